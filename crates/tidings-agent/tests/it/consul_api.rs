@@ -295,7 +295,9 @@ fn http_and_tcp_checks_behave_as_in_consul() {
     status.store(500, Relaxed);
     repeat_blocking_query_until(&agent, "health/checks/web", has_statuses("critical", "passing"));
     assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "failing", "once is enough");
-    assert!(agent.run_cli_ok(&["status"]).contains("web web fails a check of Consul's clients"));
+    assert!(
+        agent.run_cli_ok(&["status"]).contains("service web (ID web) has a critical Consul health check")
+    );
 }
 
 #[test]
@@ -367,5 +369,5 @@ fn startup_fails_if_the_consul_port_is_in_use() {
     let occupying_listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = occupying_listener.local_addr().expect("an address").to_string();
     crate::harness::run_failing_agent(&["--name", "a", "--consul", &address])
-        .assert_failed(1, "Consul's API can't be served on");
+        .assert_failed(1, &format!("cannot bind {address} for the Consul API: "));
 }

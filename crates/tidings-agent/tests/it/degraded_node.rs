@@ -72,7 +72,7 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
         agent.run_cli_ok(&["service", "deregister", "web"]);
         peer.poll_json_until("/v1/services/web", |instances| instances == &Value::Array(Vec::new()));
         let expected_reason =
-            if should_hang { "the disk has not answered" } else { "the state cannot be saved" };
+            if should_hang { "the disk has not responded" } else { "cannot save this node's state" };
         agent
             .poll_json_until("/v1/status", |status| format_status_problems(status).contains(expected_reason));
         agent.signal("TERM");
@@ -93,8 +93,8 @@ fn state_size_limit_does_not_hide_a_failing_service() {
     peer.poll_json_until("/v1/services/web", |instances| has_health(instances, "failing"));
 }
 
-/// While a service fails its health check, `tidings status` on the node that runs the check must not say "all
-/// is well".
+/// While a service fails its health check, `tidings status` on the node that runs the check must not say
+/// "this node is healthy".
 #[test]
 fn status_reports_a_failing_service_as_a_problem() {
     let agent = Agent::start("a", &[]);
@@ -103,7 +103,8 @@ fn status_reports_a_failing_service_as_a_problem() {
     drop(web_listener);
     let status = agent.poll_json_until("/v1/status", |status| status["ok"] == false);
     assert!(
-        format_status_problems(&status).contains("web 1 fails its check (it takes no connection"),
+        format_status_problems(&status)
+            .contains("service web (ID 1) is failing (the health check cannot connect"),
         "{status}"
     );
     assert_eq!(agent.run_cli(&["status", "--check"]).exit_code, Some(1));
@@ -125,15 +126,15 @@ fn file_descriptor_exhaustion_leaves_service_health_unchanged() {
     // Waits for the check at registration and for the first periodic check.
     assert_eq!(web_listener.incoming().take(2).flatten().count(), 2);
     let original_limit = agent.set_open_file_limit(1);
-    let early_log = wait_for_log(&log_path, &["an instance can't be checked"]);
+    let early_log = wait_for_log(&log_path, &["cannot run a service instance's health check"]);
     assert!(
-        early_log.contains("Too many open files") && !early_log.contains("takes no connection"),
+        early_log.contains("Too many open files") && !early_log.contains("cannot connect"),
         "{early_log}"
     );
     agent.set_open_file_limit(original_limit);
     agent.poll_json_until("/v1/status", |status| status["ok"] == true);
     let log = fs::read_to_string(&log_path).expect("there is a log");
-    assert!(!log.contains("fails its check"), "{log}");
+    assert!(!log.contains("is failing its health check"), "{log}");
 }
 
 /// Behind NAT, the advertised address is never assigned to the machine itself. The agent must not report that
@@ -167,7 +168,7 @@ fn file_descriptor_exhaustion_is_not_reported_as_ip_address_loss() {
     agent.set_open_file_limit(original_limit);
     wait_ten_rounds();
     let status = agent.get_json("/v1/status");
-    assert!(!format_status_problems(&status).contains("no longer has the address"), "{status}");
+    assert!(!format_status_problems(&status).contains("no longer has the IP address"), "{status}");
 }
 
 #[test]
@@ -178,7 +179,7 @@ fn agent_logs_seed_outage_and_recovery() {
     let _agent = Agent::start_with_log_file("one", &["--seed", &seed], &log_path);
     wait_for_log(&log_path, &[&format!("no seed has answered: {seed} never answered")]);
     let _seed = Agent::start("seed", &["--listen", &seed]);
-    wait_for_log(&log_path, &["the seeds answer"]);
+    wait_for_log(&log_path, &["the seeds are answering again"]);
 }
 
 /// A node that is cut off for longer than `forget_after` has forgotten all its unreachable members. It must
@@ -196,8 +197,8 @@ fn isolated_node_reports_a_problem_after_forgetting_all_peers() {
         peer.poll_json_until("/v1/status", |status| !format_status_problems(status).contains("unreachable"));
     let reasons = format_status_problems(&status);
     assert!(
-        reasons.contains("no other node answers, and none of the seeds: ")
-            && reasons.contains("no longer answers"),
+        reasons.contains("lost contact with all other nodes, including the seeds: ")
+            && reasons.contains("stopped answering"),
         "{reasons}"
     );
 }

@@ -29,8 +29,12 @@ fn doctor_reports_no_problems_if_the_seed_responds() {
     let seed = bob.gossip_address.to_string();
     let output = run_doctor(&["--seed", &seed]);
     assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
-    assert!(output.stdout.starts_with("all is well\n"), "{}", output.stdout);
-    assert!(output.stdout.contains(&format!("  - {seed} answers by UDP and TCP; ")), "{}", output.stdout);
+    assert!(output.stdout.starts_with("no problems found\n"), "{}", output.stdout);
+    assert!(
+        output.stdout.contains(&format!("  - the seed {seed} is reachable over UDP and TCP; ")),
+        "{}",
+        output.stdout
+    );
 
     let report = parse_report(&run_doctor(&["--seed", &seed, "-o", "json"]));
     let fields: Vec<_> = report.as_object().expect("an object").keys().map(String::as_str).collect();
@@ -75,14 +79,14 @@ fn doctor_lists_each_problem_and_exits_with_1() {
     for reason in [
         "  ! cannot use the key file /nowhere: ",
         &format!("  ! cannot listen for gossip on {occupied_address}: "),
-        &format!("  ! the name bob is taken by a process at {seed}: give this node another name"),
+        &format!("  ! the node name bob is already in use by a process at {seed}: choose another name"),
     ] {
         assert!(output.stdout.contains(reason), "{reason:?} is not in {}", output.stdout);
     }
     let output = run_doctor(&["--seed", &seed, "--cluster", "another"]);
     output.assert_failed(1, "1 problem found");
     assert!(
-        output.stdout.contains("does not answer as a node of the cluster \"another\""),
+        output.stdout.contains("does not reply as a node of the cluster \"another\""),
         "{}",
         output.stdout
     );
@@ -106,14 +110,14 @@ fn doctor_leaves_a_running_agent_undisturbed() {
         (output.exit_code, &report["running"], &report["reasons"]),
         (Some(0), &json!(true), &json!([]))
     );
-    assert!(report["notes"][0].as_str().expect("a note").contains("others were asked from another port"));
+    assert!(report["notes"][0].as_str().expect("a note").contains("probes were sent from another port"));
     for agent in [&ann, &bob] {
         assert_eq!(agent.get_json("/v1/status")["reasons"], json!([]));
     }
     let other_name_output = run_doctor(&[&["--name", "cid"], &agent_flags[..]].concat());
     other_name_output.assert_failed(1, "2 problems found");
     assert!(
-        other_name_output.stdout.contains("the agent of another node, ann, has the API's place"),
+        other_name_output.stdout.contains("the agent of another node, ann, already uses the API address"),
         "{}",
         other_name_output.stdout
     );
@@ -147,10 +151,11 @@ fn doctor_parses_seeds_like_the_agent() {
         "{report}"
     );
     for (seed, expected_message) in [
-        ("http://127.0.0.1:8434", "seed can't be"),
-        ("::1:8434", "an IPv6 address needs brackets before its port: [::1]:8434"),
+        ("http://127.0.0.1:8434", "invalid value \"http://127.0.0.1:8434\" for seed"),
+        ("::1:8434", "an IPv6 address with a port must be in brackets: [::1]:8434"),
     ] {
         run_doctor(&["--seed", seed]).assert_failed(2, expected_message);
     }
-    run_doctor(&["--config", "/nowhere.toml"]).assert_failed(2, "can't be read");
+    run_doctor(&["--config", "/nowhere.toml"])
+        .assert_failed(2, "cannot read the configuration file /nowhere.toml");
 }

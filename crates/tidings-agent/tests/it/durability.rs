@@ -198,7 +198,10 @@ fn startup_fails_if_the_generation_cannot_be_saved() {
     shell.args(["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]).env("TIDINGS_LOG", "off");
     let output: CommandOutput = shell.stdin(Stdio::null()).output().expect("there is a shell").into();
     output.assert_failed(1, &format!("cannot use the data directory {path}: "));
-    output.assert_failed(1, "\nfix: make room on the disk of the data directory, and start again\n");
+    output.assert_failed(
+        1,
+        "\nfix: free some space on the disk that holds the data directory, then start the node again\n",
+    );
     assert_eq!(output.stdout, "", "it was never ready");
     let agent = Agent::start("node", &["--data-dir", path]);
     agent.run_cli_ok(&["set", "there is", "room"]);
@@ -217,11 +220,12 @@ fn agent_reports_disk_failure_until_the_disk_recovers() {
         // Writing to a directory fails, which simulates a full disk.
         fs::rename(file, backup).and_then(|()| fs::create_dir(file)).expect("the test owns the directory");
     }
-    agent.run_cli(&["set", "color", "red"]).assert_failed(1, "the write could not be saved: ");
+    agent.run_cli(&["set", "color", "red"]).assert_failed(1, "cannot save the write to the data directory: ");
     agent.request("PUT", "/v1/kv/@self/color", b"red").assert_problem_json(507, "no-room");
     let table = agent.run_cli_ok(&["status"]);
     assert!(
-        table.contains("  ! the state cannot be saved (") && table.contains("\ndisk        failing\n"),
+        table.contains("  ! cannot save this node's state to the data directory (")
+            && table.contains("\ndisk        failing (writes cannot be saved)\n"),
         "{table}"
     );
     assert_eq!(agent.run_cli_ok(&["get", "@self", "color"]), "green");
@@ -230,5 +234,5 @@ fn agent_reports_disk_failure_until_the_disk_recovers() {
     }
     agent.poll_json_until("/v1/status", |status| status["disk"] == "well");
     agent.run_cli_ok(&["set", "color", "blue"]);
-    assert!(agent.run_cli_ok(&["status"]).contains("\ndisk        well\n"));
+    assert!(agent.run_cli_ok(&["status"]).contains("\ndisk        healthy\n"));
 }

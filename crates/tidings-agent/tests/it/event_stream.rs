@@ -471,7 +471,7 @@ fn event_readers_cannot_exhaust_file_descriptors() {
     rejection.assert_problem_json(503, "crowded");
     assert!(rejection.headers.contains("\r\nretry-after: "), "{}", rejection.headers);
     assert_eq!(agent.request("GET", "/livez", b"").status, 200);
-    assert!(agent.run_cli_ok(&["status"]).starts_with("all is well\n"));
+    assert!(agent.run_cli_ok(&["status"]).starts_with("this node is healthy\n"));
     assert!(agent.request("GET", "/metrics", b"").body.contains("\ntidings_event_readers 32\n"));
     drop(readers);
     // Connections that arrive while all descriptors are in use are served later.
@@ -560,6 +560,6 @@ fn watch_exits_with_3_if_the_agent_stays_unreachable() {
     let api = agent.api_address.to_string();
     agent.signal("KILL");
     agent.wait_for_exit();
-    run_tidings(&["watch", "--api", &api]).assert_failed(3, "no agent answers");
+    run_tidings(&["watch", "--api", &api]).assert_failed(3, "cannot reach an agent");
     assert_eq!(watch.child.wait().expect("the command ends").code(), Some(3));
 }

@@ -20,7 +20,7 @@ fn writes_cross_a_line_topology_with_mixed_gossip_modes() {
             agent.wait_for_key(&format!("{}/from={}", owner.name, owner.name));
         }
     }
-    assert!(left.run_cli_ok(&["status", "--verbose"]).contains(", by push\n"));
+    assert!(left.run_cli_ok(&["status", "--verbose"]).contains(" gossip rounds in push mode\n"));
 }
 
 #[test]
@@ -40,18 +40,18 @@ fn agent_gossips_only_with_configured_neighbours() {
         agent.wait_for_live_members(1);
         assert_eq!(agent.member(other_name)["state"], "unreachable");
         let table = agent.run_cli_ok(&["status"]);
-        assert!(table.contains("  ! 2 nodes unreachable: "), "{table}");
+        assert!(table.contains("  ! 2 nodes unreachable ("), "{table}");
     }
 }
 
 #[test]
 fn invalid_mode_or_neighbour_exits_with_2() {
     let output = run_failing_agent(&["--name", "a", "--mode", "both"]);
-    output.assert_failed(2, "mode can't be \"both\" (flag --mode)");
-    output.assert_failed(2, "\nfix: give push, pull or push-pull\n");
+    output.assert_failed(2, "invalid value \"both\" for mode (flag --mode)");
+    output.assert_failed(2, "\nfix: use push, pull or push-pull\n");
     let output = run_failing_agent(&["--name", "a", "--neighbour", "a:1", "--neighbour", "no where"]);
-    output.assert_failed(2, "neighbour can't be \"no where\" (flag --neighbour)");
-    output.assert_failed(2, "\nfix: give a list of HOST:PORT");
+    output.assert_failed(2, "invalid value \"no where\" for neighbour (flag --neighbour)");
+    output.assert_failed(2, "\nfix: use a list of HOST:PORT");
     run_failing_agent(&["--name", "a", "--neighbour", "a:1", "--seed", "b:2"])
-        .assert_failed(2, "a node has seeds or neighbours, and not both");
+        .assert_failed(2, "seeds and neighbours cannot both be configured");
 }

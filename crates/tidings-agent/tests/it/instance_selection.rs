@@ -54,9 +54,10 @@ fn single_address_lookups_prefer_the_local_zone() {
         assert_eq!(agent.get_json("/v1/services/web?zone=c")[0]["node"], "three");
     }
     assert_eq!(first_agent.run_cli_ok(&["pick", "web", "--zone", "b"]), "10.0.0.2:80\n");
-    first_agent
-        .run_cli(&["pick", "web", "--zone", "d"])
-        .assert_failed(1, "in the zone \"d\" is live\nfix: its instances are in a, b, c\n");
+    first_agent.run_cli(&["pick", "web", "--zone", "d"]).assert_failed(
+        1,
+        "in zone \"d\" is live\nfix: choose a zone in which the service has instances: a, b, c\n",
+    );
 }
 
 #[test]
@@ -76,9 +77,9 @@ fn lookup_falls_back_to_instances_with_unconfirmed_health() {
     );
     let picked = first_agent.run_cli(&["pick", "web"]);
     assert_eq!((picked.exit_code, picked.stdout.as_str()), (Some(0), "10.0.0.2:80\n"));
-    assert!(
-        picked.stderr.starts_with("warning: no instance of web is live, and 80 of other may not answer: ")
-    );
+    assert!(picked.stderr.starts_with(
+        "warning: web has no live instance, so instance 80 on other was picked although it may be down: "
+    ));
     let response = query_with_edns(dns_server, "web.service.tidings", Rtype::A, 0);
     let extended_error = response.opt().and_then(|opt| opt.opt().extended_error()).map(|error| error.code());
     assert_eq!(

@@ -17,6 +17,10 @@ fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
     path.to_str().expect("a path in UTF-8").to_owned()
 }
 
+fn lockout_message(nodes: &str) -> String {
+    format!("this change would lock out nodes that lack the required encryption key: {nodes}")
+}
+
 fn generate_key() -> String {
     let output = run_tidings(&["keyring", "generate"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
@@ -101,7 +105,7 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
         wait_for_all_keyrings(&agents[4], |keys| keys.len() == 2);
         agents[4]
             .run_cli(&["keyring", "remove", &old_fingerprints[0]])
-            .assert_failed(1, "this would lock out api-0, api-1");
+            .assert_failed(1, &lockout_message("api-0, api-1"));
         wait_for_all_keyrings(&agents[6], |keys| keys.len() == 2);
         agents[6].run_cli_ok(&["keyring", "use", &new_key_file]);
         wait_for_all_keyrings(&agents[8], |keys| keys[0] != old_fingerprints[0].as_str());
@@ -150,11 +154,11 @@ fn encryption_can_be_enabled_in_a_running_cluster() {
         (&status["encrypted"], &status["unencrypted"][0]),
         (&Value::from(false), &Value::from("plain"))
     );
-    assert!(accepting_agent.run_cli_ok(&["status"]).contains("without encryption: plain"));
+    assert!(accepting_agent.run_cli_ok(&["status"]).contains("gossip with plain is not encrypted"));
 
     write_config("on");
     accepting_agent.signal("HUP");
-    wait_for_log(&log_path, &["this would lock out plain"]);
+    wait_for_log(&log_path, &[&lockout_message("plain")]);
     assert_eq!(accepting_agent.run_cli_json(&["status"])["encrypted"], false);
     plaintext_agent.run_cli_ok(&["leave"]);
     accepting_agent.run_cli_ok(&["wait", "--members", "1"]);
@@ -168,24 +172,27 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     let dir = TempDir::new().expect("a directory");
     let invalid_key_file = write_key_file(&dir, "wrong", &["not a key at all"]);
     let output = run_failing_agent(&["--key-file", &invalid_key_file]);
-    output.assert_failed(1, "line 1 has no key: it is not base64");
+    output.assert_failed(1, "line 1 is not a valid encryption key: the text is not base64");
     run_failing_agent(&["--key-file", "/no/such/file"])
         .assert_failed(1, "cannot use the key file /no/such/file");
 
     let plaintext_agent = Agent::start("plain", &[]);
     let key_file = write_key_file(&dir, "key", &[&generate_key()]);
-    plaintext_agent.run_cli(&["keyring", "install", &key_file]).assert_failed(1, "this node has no keys");
+    plaintext_agent
+        .run_cli(&["keyring", "install", &key_file])
+        .assert_failed(1, "this node has no encryption keys");
     plaintext_agent
         .run_cli(&["keyring", "install", &invalid_key_file])
-        .assert_failed(1, "this node has no keys");
+        .assert_failed(1, "this node has no encryption keys");
     plaintext_agent
         .run_cli(&["keyring", "use", "no-such-file"])
-        .assert_failed(2, "no-such-file can't be used");
+        .assert_failed(2, "cannot read encryption keys from no-such-file");
 
     // Other machines could use this API without a token, so it refuses to change keys.
     let exposed_agent = Agent::start("open", &["--api", "0.0.0.0:0", "--key-file", &key_file]);
     let api = format!("127.0.0.1:{}", exposed_agent.api_address.port());
-    run_tidings(&["keyring", "install", &key_file, "--api", &api]).assert_failed(1, "so it changes no keys");
+    run_tidings(&["keyring", "install", &key_file, "--api", &api])
+        .assert_failed(1, "refuses to change encryption keys");
     let list_output = run_tidings(&["keyring", "list", "--api", &api]);
     assert_eq!(list_output.exit_code, Some(0), "{}", list_output.stderr);
     assert!(!list_output.stdout.contains(fs::read_to_string(&key_file).expect("a key").trim()));
@@ -208,9 +215,14 @@ fn keyring_command_reports_an_unwritable_key_file() {
     fs::create_dir(&obstacle).expect("the directory is created");
     let new_key_file = write_key_file(&dir, "new", &[&new_key]);
     let output = first_agent.run_cli(&["keyring", "install", &new_key_file]);
-    output.assert_failed(1, "the keys are changed, and these nodes can't save them: stuck\n");
-    assert!(first_agent.run_cli_ok(&["keyring", "list"]).ends_with("\nnot saved: stuck\n"));
-    assert!(stuck_agent.run_cli_ok(&["status"]).contains("the key file can't be written"));
+    output.assert_failed(
+        1,
+        "keys were changed, but these nodes cannot save the change to their key file: stuck\n",
+    );
+    assert!(
+        first_agent.run_cli_ok(&["keyring", "list"]).ends_with("\nnot saved to the key file on: stuck\n")
+    );
+    assert!(stuck_agent.run_cli_ok(&["status"]).contains("cannot write the key file"));
     assert_eq!(key_fingerprints(&first_agent, "stuck").len(), 2);
     assert!(!fs::read_to_string(&key_file).expect("a key file").contains(&new_key));
 
@@ -236,7 +248,7 @@ fn node_reports_the_missing_key_after_a_missed_rotation() {
     let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
     let old_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
     remaining_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
-    remaining_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out away");
+    remaining_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, &lockout_message("away"));
     remaining_agent.run_cli_ok(&["keyring", "use", &new_key_file, "--force"]);
     remaining_agent.run_cli_ok(&["keyring", "remove", &old_fingerprint, "--force"]);
     let active_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
@@ -247,12 +259,16 @@ fn node_reports_the_missing_key_after_a_missed_rotation() {
         (
             &returned_agent,
             format!(
-                "other nodes use a key that this node does not have ({active_fingerprint}; here: {old_fingerprint})"
+                "other nodes use an encryption key that this node does not have \
+                 (their fingerprint: {active_fingerprint}; this node's: {old_fingerprint})"
             ),
         ),
         (
             &plaintext_agent,
-            format!("this node has no key: give it their key file (key: {active_fingerprint})"),
+            format!(
+                "this node has no encryption key: start this node with a copy of their key file \
+                 (fingerprint of their encryption key: {active_fingerprint})"
+            ),
         ),
     ] {
         let is_expected =
@@ -279,7 +295,7 @@ fn key_rotation_does_not_lock_out_a_departed_node() {
 
     let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
     first_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
-    first_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out api-2");
+    first_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, &lockout_message("api-2"));
     let new_fingerprint = key_fingerprints(&first_agent, "api-1").pop().expect("the new key");
     first_agent
         .request("PUT", &format!("/v1/keyring/{new_fingerprint}"), b"")

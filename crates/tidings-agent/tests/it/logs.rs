@@ -19,7 +19,7 @@ fn logs_each_membership_change() {
     let _restarted = Agent::start_with_seed("api-3", &agent, &[]);
     let expected_lines = [
         "a node is live node=api-2",
-        "a node has left node=api-2",
+        "a node departed (left the cluster gracefully) node=api-2",
         "a node is unreachable node=api-3 phi=",
         "a node is live again node=api-3 away_s=",
     ];

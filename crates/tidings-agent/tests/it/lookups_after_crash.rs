@@ -45,7 +45,7 @@ fn address_reuse_removes_a_dead_node_from_lookups() {
     let _successor = Agent::start_with_seed("blog-1", &seed, &["--listen", &address]);
     seed.wait_for_live_members(2);
     let instances = seed.poll_json_until("/v1/services/pay", |instances| instances[0]["doubtful"].is_null());
-    assert_eq!(instances[0]["reason"], "another node has taken its node's address");
+    assert_eq!(instances[0]["reason"], "another node has taken over its node's address");
     assert_eq!(seed.run_cli(&["pick", "pay"]).exit_code, Some(1));
     for path in ["/v1/services/pay?live=true", "/v1/sd/prometheus"] {
         assert_eq!(seed.get_json(path), serde_json::json!([]), "{path}");

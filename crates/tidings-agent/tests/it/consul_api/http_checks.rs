@@ -294,7 +294,10 @@ fn running_out_of_file_descriptors_does_not_fail_a_check() {
         let (first_connection, _) = listener.accept().expect("a check");
         let original_limit = agent.set_open_file_limit(1);
         send_redirect(first_connection);
-        crate::harness::wait_for_log(&log_path, &["the agent could not make a check", "Too many open files"]);
+        crate::harness::wait_for_log(
+            &log_path,
+            &["the agent could not run a Consul health check", "Too many open files"],
+        );
         agent.set_open_file_limit(original_limit);
         let (second_connection, _) = listener.accept().expect("another check");
         let result = &super::consul_get(&agent, "health/checks/web")[0];

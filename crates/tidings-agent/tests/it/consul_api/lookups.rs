@@ -154,7 +154,7 @@ fn cassandra_lookups_fail_while_the_ring_is_unknown() {
         ] {
             let response = agent.request("GET", path, b"");
             assert!(
-                response.status == 503 && response.body.contains("not known yet"),
+                response.status == 503 && response.body.contains("still being discovered"),
                 "{path}: {}",
                 response.body
             );

@@ -21,8 +21,11 @@ fn explicit_loopback_address_is_reported_without_a_warning() {
 
     let status = agent.get_json("/v1/status");
     assert_eq!((&status["ok"], &status["loopback"]["chosen"]), (&json!(true), &json!(true)));
-    for table in [agent.run_cli_ok(&["status", "--check"]), run_doctor(&[]).stdout] {
-        assert!(table.starts_with("all is well\n"), "{table}");
+    for (table, headline) in [
+        (agent.run_cli_ok(&["status", "--check"]), "this node is healthy\n"),
+        (run_doctor(&[]).stdout, "no problems found\n"),
+    ] {
+        assert!(table.starts_with(headline), "{table}");
         assert!(table.contains(" (loopback only; to let other machines join, use --listen "), "{table}");
     }
 }
@@ -47,7 +50,7 @@ fn doctor_suggests_the_seeds_of_the_running_agent() {
         run_doctor(&["--listen", &ann.gossip_address.to_string(), "--api", &ann.api_endpoint, "-o", "json"]);
     let notes = parse_report(&output)["notes"].to_string();
     assert!(notes.contains(&format!("such as --seed {}", bob.gossip_address)), "{notes}");
-    assert!(!notes.contains("there are no seeds"), "{notes}");
+    assert!(!notes.contains("no seeds are configured"), "{notes}");
 }
 
 #[test]

@@ -52,7 +52,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         "docs/messages.md",
         "tidings query load",
         &["api-1"],
-        "until tidings query load --wait 1m | grep '^1 answer'; do :; done",
+        "until tidings query load --wait 1m | grep '^1 reply'; do :; done",
     ),
     (
         "docs/operations.md",
@@ -123,13 +123,13 @@ const PYTHON_PROGRAMS: [(&str, &str, &str); 5] = [
 /// Commands whose output varies at random. Each command is paired with a list of words that are treated as
 /// equal when its output is compared.
 const INTERCHANGEABLE_WORDS: [(&str, &[&str]); 2] =
-    [("tidings trace", &["api-2", "api-3", "rumor", "round"]), ("$(tidings pick", &["api-2", "api-3"])];
+    [("tidings trace", &["api-2", "api-3", "rumor", "periodic gossip"]), ("$(tidings pick", &["api-2", "api-3"])];
 
 /// Returns `text`, the output of `command`, without the parts that vary between runs: measured numbers,
 /// column widths and the [`INTERCHANGEABLE_WORDS`].
 fn normalise_output(command: &str, text: &str) -> String {
     let fixed_names = ["10.0.0.7", "10.0.0.8", "10.0.0.9", "127.0.0.1", "api-1", "api-2", "api-3"];
-    let exact_count_suffixes = [" live", " unreachable", " departed", " instance", " answer"];
+    let exact_count_suffixes = [" live", " unreachable", " departed", " instance", " repl"];
     let mut normalised = String::new();
     let mut rest = text.trim_end();
     while let Some(next_char) = rest.chars().next() {

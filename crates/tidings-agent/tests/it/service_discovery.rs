@@ -74,7 +74,7 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
         "--every",
         "100ms",
     ];
-    assert!(first_agent.run_cli_ok(&register_args).starts_with("web 1 of one at 127.0.0.1:"));
+    assert!(first_agent.run_cli_ok(&register_args).starts_with("web (ID 1) on one at 127.0.0.1:"));
     second_agent.run_cli_ok(&[
         "service",
         "register",
@@ -104,13 +104,13 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
     second_agent
         .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
     let error = first_agent.get_json("/v1/services/web/1")["error"].clone();
-    assert!(error.as_str().is_some_and(|error| error.contains("status 500")), "{error}");
+    assert!(error.as_str().is_some_and(|error| error.contains("/health returned 500")), "{error}");
     web.is_healthy.store(true, Ordering::SeqCst);
     second_agent.poll_json_until("/v1/services/web", |instances| {
         nodes_with_live_instances(instances) == ["one", "other"]
     });
 
-    assert!(first_agent.run_cli_ok(&["service", "maintenance", "web", "on"]).contains("is maintenance"));
+    assert!(first_agent.run_cli_ok(&["service", "maintenance", "web", "on"]).contains("is in maintenance"));
     second_agent
         .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
     assert!(first_agent.run_cli_ok(&["service", "maintenance", "web", "off"]).contains("is passing"));
@@ -121,7 +121,9 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
     second_agent
         .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
     assert!(
-        second_agent.run_cli_ok(&["service", "deregister", "web"]).contains("deregistered web 80 of other")
+        second_agent
+            .run_cli_ok(&["service", "deregister", "web"])
+            .contains("deregistered web (ID 80) on other")
     );
     assert_eq!(
         nodes_with_live_instances(&second_agent.get_json("/v1/services/web?live=true")),
@@ -279,7 +281,7 @@ fn failing_instance_is_deregistered_after_the_configured_delay() {
     assert_eq!(remaining[0]["id"], "2");
     let renewed = agent.request("PUT", "/v1/services/web/1", b"");
     renewed.assert_problem_json(404, "no-such-service");
-    assert!(renewed.body.contains("register it first, with a body"), "{}", renewed.body);
+    assert!(renewed.body.contains("register the instance with a body"), "{}", renewed.body);
 }
 
 #[test]
@@ -307,7 +309,7 @@ fn ttl_expiry_marks_an_instance_as_failing() {
     agent.run_cli_ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:200ms"]);
     agent.poll_json_until("/v1/services/web", |instances| instances[0]["health"] == "failing");
     let stdout = agent.run_cli_ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:200ms"]);
-    assert!(stdout.contains("is passing; its check is ttl:200ms"), "{stdout}");
+    assert!(stdout.contains("is passing; health check: ttl:200ms"), "{stdout}");
 }
 
 #[test]
@@ -315,14 +317,19 @@ fn invalid_service_requests_are_rejected_with_the_cause() {
     let agent = Agent::start("a", &[]);
     for (path, body, problem_type, expected_text) in [
         ("/v1/services/a_b/1", r#"{"port": 1}"#, "bad-service", "a-z"),
-        ("/v1/services/web/1", r#"{"port": 1, "check": "cmd:true"}"#, "bad-service", "own file"),
-        ("/v1/services/web/1", r#"{"port": 0}"#, "bad-service", "no port"),
+        (
+            "/v1/services/web/1",
+            r#"{"port": 1, "check": "cmd:true"}"#,
+            "bad-service",
+            "only in the agent's configuration file",
+        ),
+        ("/v1/services/web/1", r#"{"port": 0}"#, "bad-service", r#"invalid port \"0\""#),
         ("/v1/services/web/1", r#"{"port": 1, "tag": []}"#, "bad-service", "unknown field"),
-        ("/v1/services/web/1", "[]", "bad-service", "an instance is an object"),
-        ("/v1/services/web/1", "", "no-such-service", "not registered"),
-        ("/v1/services/web/1", r#"{"port": 1, "id": "2"}"#, "bad-service", "the path has"),
-        ("/v1/services/web/pick", r#"{"port": 1}"#, "bad-service", "stands for a choice"),
-        ("/v1/services/web/1/load", "7", "no-such-service", "not registered"),
+        ("/v1/services/web/1", "[]", "bad-service", "must be a JSON object"),
+        ("/v1/services/web/1", "", "no-such-service", "has no instance with ID 1"),
+        ("/v1/services/web/1", r#"{"port": 1, "id": "2"}"#, "bad-service", "is 1 in the URL path, but 2"),
+        ("/v1/services/web/pick", r#"{"port": 1}"#, "bad-service", "is reserved"),
+        ("/v1/services/web/1/load", "7", "no-such-service", "has no instance with ID 1"),
     ] {
         let response = agent.request("PUT", path, body.as_bytes());
         response.assert_problem_json(if problem_type == "bad-service" { 400 } else { 404 }, problem_type);
@@ -332,25 +339,28 @@ fn invalid_service_requests_are_rejected_with_the_cause() {
     agent.request("GET", "/v1/services?tags=a", b"").assert_problem_json(400, "bad-request");
     agent
         .run_cli(&["service", "register", "web", "--address", ":1", "--check", "cmd:true"])
-        .assert_failed(1, "own file");
+        .assert_failed(1, "only in the agent's configuration file");
     for (address, expected_message) in [
-        (":99999", "\"99999\" is no port\nfix: give 1 to 65535\n"),
-        ("http://127.0.0.1:80/", "an address has no scheme\nfix: give 127.0.0.1:80\n"),
-        ("[::1]", "the address [::1] has no port\nfix: give 10.0.0.7:8080, "),
-        ("::1:80", "the address ::1:80 has no port\nfix: give [::1]:80, with brackets\n"),
+        (":99999", "invalid port \"99999\"\nfix: use a port from 1 to 65535\n"),
+        ("http://127.0.0.1:80/", "is a URL\nfix: use 127.0.0.1:80\n"),
+        ("[::1]", "the address [::1] has no port\nfix: use an address such as 10.0.0.7:8080 "),
+        ("::1:80", "the address ::1:80 has no port\nfix: use [::1]:80, with the square brackets\n"),
     ] {
         agent
             .run_cli(&["service", "register", "web", "--id", "1", "--address", address])
             .assert_failed(2, expected_message);
     }
     let invalid_tag_output = agent.run_cli(&["service", "register", "web", "--address", ":1", "--tag", "a"]);
-    invalid_tag_output.assert_failed(1, "the tag \"a\" is not KEY=VALUE\nfix: give it as version=2\n");
+    invalid_tag_output.assert_failed(
+        1,
+        "invalid tag \"a\": a tag needs both a key and a value\nfix: use --tag KEY=VALUE, ",
+    );
     agent
         .run_cli(&["wait", "--service", "no pe"])
-        .assert_failed(1, "can't have ' '\nfix: use 1 to 63 of a-z, 0-9 and -\n");
-    agent.run_cli(&["service", "deregister", "web"]).assert_failed(1, "no service web is registered");
-    agent.run_cli(&["pick", "web"]).assert_failed(1, "no service web is registered");
-    agent.run_cli(&["route", "a", "--service", "web"]).assert_failed(1, "no service web is registered");
+        .assert_failed(1, "cannot contain ' '\nfix: use 1 to 63 characters from a-z, 0-9 and -\n");
+    agent.run_cli(&["service", "deregister", "web"]).assert_failed(1, "no service named web is registered");
+    agent.run_cli(&["pick", "web"]).assert_failed(1, "no service named web is registered");
+    agent.run_cli(&["route", "a", "--service", "web"]).assert_failed(1, "no service named web is registered");
     agent
         .run_cli(&["wait", "--service", "web", "--timeout", "0s"])
         .assert_failed(4, "0 live instances of web");
@@ -497,15 +507,15 @@ fn configured_command_checks_run_with_a_timeout() {
     std::fs::write(&config_path, text).expect("the file is written");
     let mut agent = Agent::start("a", &["--config", config_path.to_str().expect("UTF-8")]);
     agent.poll_json_until("/v1/services/job/1", |instance| {
-        instance["error"].as_str().is_some_and(|error| error.contains("exit status: 1"))
+        instance["error"].as_str().is_some_and(|error| error.contains("exited with status 1"))
     });
     std::fs::write(&ready_file, "").expect("the file is written");
     agent.poll_json_until("/v1/services/job/1", |instance| instance["live"] == true);
     agent.poll_json_until("/v1/services/slow/2", |instance| {
-        instance["error"].as_str().is_some_and(|error| error.contains("no result within"))
+        instance["error"].as_str().is_some_and(|error| error.contains("the check timed out after"))
     });
     agent.poll_json_until("/v1/services/full/3", |instance| {
-        instance["error"] == "its command ended with exit status: 3 (the disk is full)"
+        instance["error"] == "the check command exited with status 3 (the disk is full)"
             && instance["reason"] == "its command ended with exit status: 3"
     });
     agent.signal("TERM");
@@ -569,8 +579,8 @@ fn sighup_reverts_api_changes_to_configured_services() {
     assert_ne!(without_since(&agent.get_json("/v1/services")), configured_instances);
     agent.signal("HUP");
     agent.poll_json_until("/v1/services", |instances| without_since(instances) == configured_instances);
-    wait_for_log(&log_path, &["the configuration was read again: service changed"]);
+    wait_for_log(&log_path, &["reloaded the configuration: service changed"]);
     agent.signal("HUP");
-    wait_for_log(&log_path, &["the configuration was read again: nothing changed"]);
+    wait_for_log(&log_path, &["reloaded the configuration: nothing changed"]);
     assert_eq!(without_since(&agent.get_json("/v1/services")), configured_instances);
 }

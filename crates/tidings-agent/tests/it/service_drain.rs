@@ -55,7 +55,10 @@ fn lookups_omit_a_drained_instance_until_process_replacement() {
         });
     }
     let stdout = owner.run_cli_ok(&["service", "drain", "web"]);
-    assert!(stdout.starts_with("web 1 of one is drained: all 2 other live nodes know it after "), "{stdout}");
+    assert!(
+        stdout.starts_with("drained web (ID 1) on one; confirmed by all 2 other live nodes after "),
+        "{stdout}"
+    );
     for agent in peers.iter().chain([&owner]) {
         assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED_HEALTH, "{}", agent.name);
         agent.request("GET", "/v1/services/web/pick", b"").assert_problem_json(503, "none-live");
@@ -145,12 +148,16 @@ fn drain_command_reports_missing_node_confirmations() {
     let output = owner.run_cli(&["service", "drain", "web", "--timeout", "500ms"]);
     peers[1].signal("CONT");
     assert_eq!(output.exit_code, Some(4), "{}{}", output.stdout, output.stderr);
-    assert!(output.stderr.contains("1 node did not answer within 500ms: three"), "{}", output.stderr);
-    assert!(output.stdout.contains("1 of 2 other live nodes say that they know it"), "{}", output.stdout);
-    owner.run_cli(&["service", "drain", "no"]).assert_failed(1, "no service no is registered");
+    assert!(
+        output.stderr.contains("1 node did not confirm the drain within 500ms: three"),
+        "{}",
+        output.stderr
+    );
+    assert!(output.stdout.contains("confirmed by 1 of 2 other live nodes"), "{}", output.stdout);
+    owner.run_cli(&["service", "drain", "no"]).assert_failed(1, "no service named no is registered");
     owner
         .run_cli(&["service", "drain", "web", "--id", "7"])
-        .assert_failed(1, "has not registered web with the ID 7");
+        .assert_failed(1, "service web has no instance with ID 7");
     owner.request("POST", "/v1/services/web/1/drain?wait=2h", b"").assert_problem_json(400, "bad-request");
 }
 

@@ -36,17 +36,16 @@ fn sighup_reloads_the_configuration() {
     seed.wait_for_live_members(2);
     seed.run_cli_ok(&["set", "color", "green", "--owner", "api-1"]);
     assert_eq!(seed.run_cli_ok(&["get", "api-1", "kept"]), "yes", "the node went on");
-    let reload_message = "the configuration was read again: seed, log_level, allow_requests changed";
-    wait_for_log(
-        &log_path,
-        &[reload_message, "restart the agent to apply the changes of interval", " DEBUG "],
-    );
+    let reload_message = "reloaded the configuration: seed, log_level, allow_requests changed";
+    wait_for_log(&log_path, &[reload_message, "only when you restart the agent: interval", " DEBUG "]);
 
     write_config("interval = 5");
     agent.signal("HUP");
     wait_for_log(
         &log_path,
-        &["the configuration is not valid, and the agent keeps its former one: interval can't be 5"],
+        &[
+            "cannot reload the configuration, so the agent keeps its previous settings: invalid value 5 for interval",
+        ],
     );
     assert_eq!(agent.run_cli_ok(&["get", "@self", "kept"]), "yes");
 }
@@ -123,7 +122,7 @@ fn sighup_during_a_reload_is_not_lost() {
     agent.signal("HUP");
     agent.run_cli_ok(&["status"]);
     drop(fifo_writer);
-    wait_for_log(&log_path, &["the configuration was read again: api_token_file changed"]);
+    wait_for_log(&log_path, &["reloaded the configuration: api_token_file changed"]);
 }
 
 #[test]

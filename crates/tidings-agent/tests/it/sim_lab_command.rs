@@ -79,7 +79,7 @@ fn lab_prints_a_table_and_writes_html_and_markdown_reports() {
 fn result_outside_the_accepted_range_exits_with_1() {
     // The accepted ranges are for the mean of many runs, so a single run misses at least one of them.
     let output = run_tidings(&["sim", "lab", "rumors", "--runs", "1", "-o", "json"]);
-    output.assert_failed(1, " are outside of the accepted range");
+    output.assert_failed(1, " fell outside the accepted range");
     let rows = parse_rows(&output);
     assert!(rows.iter().any(|row| row["ok"] == false));
     let metrics = ["residue", "traffic", "t_ave", "t_last"];
@@ -99,12 +99,15 @@ fn invalid_experiment_parameters_exit_with_2() {
             "spread, scale, rumors, mongering, messages, broadcast, staleness, flow, digest, detect, detection, sick-links, heal, join, balancing, all",
         ),
         (&[], "<NAME>"),
-        (&["rumors", "--nodes", "100"], "are only for the experiment spread"),
-        (&["all", "--loss", "0.1"], "are only for the experiment spread"),
-        (&["spread", "--mode", "shout"], "give push, pull or push-pull, or several with commas"),
-        (&["spread", "--nodes", "1"], "give a number from 2 to 10000000"),
+        (&["rumors", "--nodes", "100"], "apply only to the `spread` experiment"),
+        (&["all", "--loss", "0.1"], "apply only to the `spread` experiment"),
+        (
+            &["spread", "--mode", "shout"],
+            "expected push, pull or push-pull (separate several modes with commas)",
+        ),
+        (&["spread", "--nodes", "1"], "expected a number from 2 to 10000000"),
         (&["spread", "--fanout", "0"], "1..=32"),
-        (&["spread", "--loss", "1"], "give a share from 0 to 0.9"),
+        (&["spread", "--loss", "1"], "expected a fraction from 0 to 0.9"),
         (&["spread", "--runs", "0"], "--runs"),
         (&["spread", "--no-report", "--out", "x"], "cannot be used with"),
     ] {
@@ -119,6 +122,6 @@ fn unwritable_report_directory_fails_before_the_experiment_runs() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let out_dir = file.path().join("folder");
     let output = run_tidings(&["sim", "lab", "spread", "--out", out_dir.to_str().expect("a proper path")]);
-    output.assert_failed(1, " can't be written: ");
+    output.assert_failed(1, &format!("cannot write {}: ", out_dir.display()));
     assert_eq!(output.stdout, "");
 }

@@ -38,22 +38,18 @@ fn fuzz_trace_hash_does_not_depend_on_the_thread_count() {
 fn sharded_fuzz_run_prints_a_coverage_table() {
     let output = run_tidings(&["sim", "fuzz", "--seeds", "0..8", "--shard", "2/2"]);
     assert_eq!(output.exit_code, Some(0), "{}{}", output.stdout, output.stderr);
-    assert!(
-        output.stdout.contains("TIMES  WHAT HAPPENED") && output.stdout.contains("crashes"),
-        "{}",
-        output.stdout
-    );
+    assert!(output.stdout.contains("COUNT  EVENT") && output.stdout.contains("crashes"), "{}", output.stdout);
     assert!(output.stdout.contains("\n4 seeds, "), "{}", output.stdout);
 }
 
 #[test]
 fn invalid_seed_ranges_and_shards_exit_with_2() {
     for (args, reason) in [
-        (["--seeds", "7"], "give two numbers, the first one below the second"),
-        (["--seeds", "7..7"], "give two numbers"),
-        (["--seeds", "0..18446744073709551615"], "that is more than 1000000000 seeds"),
-        (["--shard", "0/4"], "give which part of how many, like 3/16"),
-        (["--shard", "5/4"], "give which part of how many"),
+        (["--seeds", "7"], "expected a range START..END with START below END"),
+        (["--seeds", "7..7"], "with START below END"),
+        (["--seeds", "0..18446744073709551615"], "the range has more than 1000000000 seeds"),
+        (["--shard", "0/4"], "expected K/N with K from 1 to N, such as 3/16"),
+        (["--shard", "5/4"], "with K from 1 to N"),
     ] {
         let output = run_tidings(&[&["sim", "fuzz"], &args[..]].concat());
         assert_eq!(output.exit_code, Some(2), "{}", output.stderr);
@@ -72,7 +68,8 @@ fn same_rng_seed_reproduces_a_scenario_run() {
     assert!(report["messages"].as_u64().is_some_and(|messages| messages > 1_000), "{report}");
     let text_report = run_tidings(&["sim", "run", &file]).stdout;
     assert!(
-        text_report.contains("crashes, seed 1\n") && text_report.contains("all promises kept, trace "),
+        text_report.contains("crashes, seed 1\n")
+            && text_report.contains("kept all its promises (invariants), trace hash "),
         "{text_report}"
     );
 }
@@ -82,7 +79,10 @@ fn replay_prints_the_trace_filtered_by_time_and_node() {
     let file = format!("{}/crash.toml", scenarios_dir());
     let replay = run_tidings(&["sim", "replay", &file, "--from", "19s", "--to", "25s", "--node", "9"]).stdout;
     assert!(replay.contains("    20000000    9 crash\n"), "{replay}");
-    assert!(!replay.contains("   8 crash") && replay.ends_with("all promises kept\n"), "{replay}");
+    assert!(
+        !replay.contains("   8 crash") && replay.ends_with("kept all its promises (invariants)\n"),
+        "{replay}"
+    );
     assert!(
         run_tidings(&["sim", "replay", "5", "--to", "1ms"]).stdout.contains("\n[[step]]\n"),
         "a seed shows its scenario"
@@ -94,7 +94,7 @@ fn replay_prints_the_trace_filtered_by_time_and_node() {
     };
     assert_eq!(trace_hash("replay", "2"), trace_hash("run", "2"));
     assert_ne!(trace_hash("replay", "2"), trace_hash("replay", "3"));
-    run_tidings(&["sim", "replay", "5", "--seed", "2"]).assert_failed(2, "leave out --seed");
+    run_tidings(&["sim", "replay", "5", "--seed", "2"]).assert_failed(2, "remove --seed");
 }
 
 #[test]
@@ -107,12 +107,12 @@ fn invariant_violation_report_includes_a_replay_command() {
         tidings_command().args(args).current_dir(&dir).output().expect("the binary runs").into()
     };
     let output = run_in_dir(&["sim", "run", "many.toml", "--seed", "7"]);
-    output.assert_failed(1, "too many breaks L2 after ");
-    assert!(output.stderr.contains("`tidings sim replay many.toml --seed 7` prints"), "{}", output.stderr);
+    output.assert_failed(1, "\"too many\", the protocol broke promise L2 at ");
+    assert!(output.stderr.contains("run `tidings sim replay many.toml --seed 7`"), "{}", output.stderr);
     run_in_dir(&["sim", "replay", "many.toml", "--seed", "7"]).assert_failed(1, "--seed 7");
     let output = run_in_dir(&["sim", "compare", ".", "--update"]);
-    output.assert_failed(1, "too many breaks L2 after ");
-    assert!(output.stderr.contains("`tidings sim replay ./many.toml` prints"), "{}", output.stderr);
+    output.assert_failed(1, "\"too many\", the protocol broke promise L2 at ");
+    assert!(output.stderr.contains("run `tidings sim replay ./many.toml`"), "{}", output.stderr);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn sim_run_warns_about_skipped_scenario_steps() {
     fs::write(&file, format!("name = \"idle\"\nnodes = 3\nchaos = \"5s\"\n{steps}")).expect("it is written");
     let output = run_tidings(&["sim", "run", &file.to_string_lossy()]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
-    assert!(output.stderr.starts_with("note: the step of 2s, crashes, did nothing"), "{}", output.stderr);
+    assert!(output.stderr.starts_with("note: the step at 2s (crashes) had no effect"), "{}", output.stderr);
     assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
 }
 
@@ -178,5 +178,5 @@ fn compare_reports_differences_from_the_baseline() {
         "{messages_row}"
     );
     fs::rename(path_in_dir("namesake.toml"), path_in_dir("other.toml")).expect("it is moved");
-    compare(&[]).assert_failed(1, "has namesake, and there is no namesake.toml");
+    compare(&[]).assert_failed(1, "lists the scenario namesake, but namesake.toml does not exist");
 }

@@ -35,7 +35,7 @@ fn why_command_explains_a_peer_crash_after_an_agent_restart() {
     assert!(why_output.contains("unreachable: ") && why_output.contains("last contact "), "{why_output}");
     assert!(why_output.contains("failed probes: ") && why_output.contains(" by ann"), "{why_output}");
     assert_history_is_consistent(&ann, "bob");
-    ann.run_cli(&["why", "nobody"]).assert_failed(1, "no node \"nobody\" is known");
+    ann.run_cli(&["why", "nobody"]).assert_failed(1, "unknown node \"nobody\"");
 }
 
 /// Asserts that the history route, the timeline route, `tidings why` and `tidings timeline` report the same
@@ -92,7 +92,7 @@ fn why_command_names_the_witness_of_a_node_recovery() {
     assert!(heard_through == "cid" || heard_through == "bob", "{changes}");
     let why_output = ann.run_cli_ok(&["why", "cid"]);
     assert!(
-        why_output.contains(": it answered") || why_output.contains(": bob had contact with it"),
+        why_output.contains(": cid replied directly") || why_output.contains(": bob had contact with cid"),
         "{why_output}"
     );
     assert!(
@@ -127,7 +127,7 @@ fn cli_tables_distinguish_suspected_from_live_nodes() {
     let members = ann.run_cli_ok(&["members"]);
     assert!(members.contains("\n1 live · 1 suspected · 0 unreachable"), "{members}");
     let views = ann.run_cli_ok(&["views"]);
-    assert!(views.ends_with("\nsuspected by ann: bob\n") && !views.contains("all are live"), "{views}");
+    assert!(views.ends_with("\nsuspected by ann: bob\n") && !views.contains("all nodes are live"), "{views}");
     let wait_output = ann.run_cli_ok(&["wait", "--members", "2"]);
     assert!(wait_output.starts_with("1 live and 1 suspected, after "), "{wait_output}");
 
@@ -159,16 +159,20 @@ fn views_command_shows_agreement_and_unreachable_nodes() {
     ann.poll_json_until("/v1/views", all_see_cid_unreachable);
     assert_eq!(
         ann.run_cli_ok(&["views"]),
-        "the 2 nodes that answered agree: cid is unreachable\nnot asked, because unreachable from ann: cid\n"
+        "the 2 nodes that replied agree: cid is unreachable\nnot queried, because unreachable from ann: cid\n"
     );
     let table = ann.run_cli_ok(&["views", "bob"]);
     let rows: Vec<_> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
     assert_eq!(
         rows[..3],
-        [vec!["NODE", "STATE", "UPDATES"], vec!["ann", "live", "all"], vec!["cid", "unreachable", "all"]]
+        [
+            vec!["NODE", "STATE", "UPDATES"],
+            vec!["ann", "live", "up", "to", "date"],
+            vec!["cid", "unreachable", "up", "to", "date"]
+        ]
     );
     assert_eq!(ann.run_cli_json(&["views", "bob"])["nodes"][0]["name"], "bob");
-    ann.run_cli(&["views", "eve"]).assert_failed(1, "no live node \"eve\" is known");
+    ann.run_cli(&["views", "eve"]).assert_failed(1, "there is no live node named \"eve\"");
 }
 
 #[test]

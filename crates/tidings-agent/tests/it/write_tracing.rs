@@ -28,7 +28,7 @@ fn trace_reports_when_and_how_each_node_received_a_write() {
     assert_eq!(last_expectation["nodes"], 3);
     assert!(last_expectation["least_ms"].as_f64() <= last_expectation["after_ms"].as_f64());
     let table = ann.run_cli_ok(&["trace", "a/key"]);
-    assert!(table.starts_with("NODE ") && table.contains("\nall had it after "), "{table}");
+    assert!(table.starts_with("NODE ") && table.contains("\nall nodes had the write after "), "{table}");
     assert_eq!(peers[0].run_cli_json(&["get", "ann", "a/key"])["value"], "green");
 }
 
@@ -38,7 +38,7 @@ fn tracing_an_existing_key_preserves_value_and_ttl() {
     ann.run_cli_ok(&["set", "lease", "mine", "--ttl", "10m", "--ephemeral"]);
     let entry_before = ann.run_cli_json(&["get", "@self", "lease"]);
     let table = ann.run_cli_ok(&["trace", "lease"]);
-    assert!(table.ends_with("ann is alone: no other node has it\n"), "{table}");
+    assert!(table.ends_with("ann is the only live node, so the write was not sent anywhere\n"), "{table}");
     let entry_after = ann.run_cli_json(&["get", "@self", "lease"]);
     assert_eq!((&entry_after["value"], &entry_after["ephemeral"]), (&json!("mine"), &json!(true)));
     assert!(

@@ -125,7 +125,7 @@ fn missing_or_unrunnable_check_fails_the_instance() {
     register_service_with_check(&data_dir.start_agent(&CONSUL_FLAGS), "web", &passing_check);
     let agent = data_dir.start_agent(&[]);
     assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "failing");
-    assert!(status_problems(&agent).contains("without Consul's API"));
+    assert!(status_problems(&agent).contains("with its Consul API disabled"));
     drop(agent);
 
     consul_put(&data_dir.start_agent(&CONSUL_FLAGS), "agent/check/pass/service:web", "");

@@ -13,6 +13,9 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, reserve_address, sleep_between_polls, wait_for_log};
 
+const LOST_CHECK_WARNING: &str =
+    "service web (ID 2) is out of service because its saved health check was lost";
+
 /// A temporary data directory that several agents use one after another.
 pub(super) struct DataDir(TempDir);
 
@@ -137,7 +140,7 @@ fn corrupt_journal_line_affects_only_one_instance() {
     assert_eq!(instance_summaries(&agent), ["1 8081 passing", "2 8082 failing", "3 8083 passing"]);
     let reasons = status_problems(&agent);
     assert!(reasons.contains("line 3 of `services.journal` is damaged"), "{reasons}");
-    assert!(reasons.contains("the check of web 2 was lost"), "{reasons}");
+    assert!(reasons.contains(LOST_CHECK_WARNING), "{reasons}");
     assert!(agent.request("GET", "/metrics", b"").body.contains("\ntidings_disk_ok 0\n"));
     assert_eq!(agent.get_json("/v1/status")["disk"], "damaged");
 
@@ -145,7 +148,7 @@ fn corrupt_journal_line_affects_only_one_instance() {
     drop(agent);
     let agent = data_dir.start_agent(&[]);
     let reasons = status_problems(&agent);
-    assert!(reasons.contains("the check of web 2 was lost") && !reasons.contains("damaged"), "{reasons}");
+    assert!(reasons.contains(LOST_CHECK_WARNING) && !reasons.contains("damaged"), "{reasons}");
     agent.request("PUT", "/v1/services/web/2", b"").assert_problem_json(404, "no-such-service");
     assert_eq!(register_service(&agent, "2", &definition_with_ttl(8082))["health"], "passing");
     assert_eq!(status_problems(&agent), "[]");
@@ -168,7 +171,7 @@ fn empty_services_file_fails_health_checks_but_keeps_maintenance() {
     fs::remove_file(data_dir.file("services.journal")).expect("there is a journal");
     let agent = data_dir.start_agent(&[]);
     assert_eq!(instance_summaries(&agent), ["1 1 failing", "2 2 maintenance", "3 3 passing"]);
-    assert!(status_problems(&agent).contains("the saved services are damaged"));
+    assert!(status_problems(&agent).contains("the saved service registrations are damaged"));
     assert_eq!(register_service(&agent, "2", &definition_with_ttl(2))["health"], "maintenance");
     agent.run_cli_ok(&["delete", "service/web/1"]);
     agent.poll_json_until("/v1/status", |status| !status["reasons"].to_string().contains("was lost"));
@@ -186,8 +189,8 @@ fn torn_journal_write_is_logged_and_fails_the_affected_instance() {
     data_dir.edit_file("services.count", |_| String::new());
     let agent = data_dir.start_agent(&[]);
     assert_eq!(instance_summaries(&agent), ["1 1 passing", "2 2 failing"]);
-    assert!(status_problems(&agent).contains("the check of web 2 was lost"));
-    wait_for_log(&data_dir.file("log"), &["`services.journal` ends in the middle of a change"]);
+    assert!(status_problems(&agent).contains(LOST_CHECK_WARNING));
+    wait_for_log(&data_dir.file("log"), &["the last change in the file `services.journal` is incomplete"]);
     assert_eq!(agent.get_json("/v1/status")["disk"], "recovered");
 }
 
@@ -229,7 +232,7 @@ fn restart_restores_only_unexpired_ttl_heartbeats() {
         assert_eq!(last_heartbeat(&agent), heartbeat_before_restart, "a restart does not renew it");
         assert!(
             status_problems(&agent)
-                .contains("web 3 fails its check (it was not registered again within 500ms)")
+                .contains("service web (ID 3) is failing (no heartbeat arrived within the TTL of 500ms)")
         );
         agent.signal(signal);
         agent.wait_for_exit();
@@ -269,9 +272,14 @@ fn status_reports_instances_awaiting_a_first_check_result() {
     );
     fs::write(data_dir.file("tidings.toml"), config).expect("the file is written");
     let agent = data_dir.start_agent(&["--config", data_dir.file("tidings.toml").to_str().expect("UTF-8")]);
-    assert!(status_problems(&agent).contains("job 1 has not sent a heartbeat yet"));
+    assert!(
+        status_problems(&agent)
+            .contains("job (ID 1) is failing because its TTL check has not received a heartbeat yet")
+    );
     agent.poll_json_until("/v1/status", |status| {
-        status["reasons"].to_string().contains("slow 2 has not answered its first check yet")
+        status["reasons"]
+            .to_string()
+            .contains("slow (ID 2) is failing because it has not responded to its first health check yet")
     });
 }
 
@@ -292,7 +300,9 @@ fn startup_skips_an_oversized_saved_registration() {
     data_dir.edit_file("services", |_| services_file_contents(&[oversized_record, small_record]));
     let agent = data_dir.start_agent(&flags);
     assert_eq!(instance_summaries(&agent), ["2 2 passing"]);
-    assert!(status_problems(&agent).contains("the other nodes did not receive that web 1"));
+    assert!(
+        status_problems(&agent).contains("cannot tell other nodes that the health of service web (ID 1)")
+    );
     assert_eq!(agent.request("DELETE", "/v1/services/web/1", b"").status, 200);
     assert_eq!(status_problems(&agent), "[]");
 }

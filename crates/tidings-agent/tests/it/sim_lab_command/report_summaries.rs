@@ -146,7 +146,7 @@ fn split_despite_seed_gossip_is_an_invariant_violation() {
         chaos = "10s"
         step = [{ at = "0s", do = "split", sides = [[0], [1], [2]] }, { at = "5s", do = "crash", node = 0, stays = true }]"#,
     );
-    output.assert_failed(1, "breaks L2");
+    output.assert_failed(1, "the protocol broke promise L2");
     let summary = first_paragraph(&output);
     assert!(summary.starts_with("The cluster did not converge."), "{summary}");
     assert!(summary.contains("2 islands that do not know each other: node 1; node 2."), "{summary}");
@@ -191,7 +191,7 @@ fn many_writes_are_summarised() {
 
 #[test]
 fn rejects_invalid_scenario_settings() {
-    for (line, reason) in [("seed-rule = \"off\"", "line 4"), ("start = \"10s\"", "start is 10s")] {
+    for (line, reason) in [("seed-rule = \"off\"", "line 4"), ("start = \"10s\"", "`start` is 10s")] {
         let output = run_scenario_text(&format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{line}\n"));
         assert!(output.exit_code == Some(2) && output.stderr.contains(reason), "{}", output.stderr);
     }
@@ -201,11 +201,7 @@ fn rejects_invalid_scenario_settings() {
 fn spread_experiment_with_few_runs_gives_no_verdict() {
     let output = run_tidings(&["sim", "lab", "spread", "--nodes", "100,1000", "--runs", "5", "--no-report"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stdout);
-    assert!(
-        output.stdout.contains("none of them judged") && !output.stdout.contains("all ok"),
-        "{}",
-        output.stdout
-    );
+    assert!(output.stdout.contains("none checked") && !output.stdout.contains("all ok"), "{}", output.stdout);
     let row = output.stdout.lines().find(|line| line.starts_with("push-pull") && line.contains(" rounds "));
     let rounds: f64 = row.and_then(|row| row.split_whitespace().nth(6)?.parse().ok()).expect("a mean");
     let summary = first_paragraph(&output);

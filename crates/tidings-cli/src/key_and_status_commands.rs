@@ -332,7 +332,10 @@ fn format_seed_contact(seed: &SeedBody, own_address: SocketAddr) -> String {
         (None, 0) => "not contacted yet".to_owned(),
         (None, _) => format!("no reply after {attempts}"),
         (Some(elapsed), 0) => format!("replied {} ago", format_duration(elapsed)),
-        (Some(elapsed), _) => format!("replied {} ago, {attempts} since then", format_duration(elapsed)),
+        (Some(elapsed), _) => format!(
+            "last replied {} ago; no reply to the {attempts} made since then",
+            format_duration(elapsed)
+        ),
     };
     let source = seed
         .source

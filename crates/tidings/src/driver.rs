@@ -609,7 +609,7 @@ impl Driver {
                 Err(error) => {
                     tracing::debug!(
                         %seed, %error,
-                        "cannot open another UDP port from which to retry the seed"
+                        "cannot open another UDP port from which to retry contacting the seed node"
                     );
                 }
             }

@@ -62,7 +62,10 @@ pub enum Error {
         seed: String,
     },
     /// Both seeds and neighbours were configured, but a node can have only one of the two.
-    #[error("seeds and neighbours cannot both be configured")]
+    #[error(
+        "seeds and neighbours cannot both be configured: seeds let this node gossip with any node, \
+         whereas neighbours restrict gossip to a fixed list"
+    )]
     SeedsAndNeighbours,
     /// Another process in the cluster uses this node's name.
     #[error("the node name {name} is already in use by a process at {there} (this process is at {here})")]
@@ -173,7 +176,10 @@ pub enum Error {
     #[error(transparent)]
     Publish(PublishError),
     /// The position for resuming a subscription cannot be decoded.
-    #[error("cannot resume the subscription: the position is invalid")]
+    #[error(
+        "cannot resume the subscription: the position is invalid, so the next topic message to deliver is \
+         unknown"
+    )]
     Position,
     /// A request that another node change one of its keys was rejected locally, and was not sent.
     #[error(transparent)]
@@ -246,7 +252,9 @@ impl Error {
                  gossip to those addresses"
             }
             Self::NameTaken { there, .. } => {
-                return Some(format!("choose a different name for this node, or stop the process at {there}"));
+                return Some(format!(
+                    "choose a different name for this node, or stop the process at {there}"
+                ));
             }
             Self::Advertise { .. } => {
                 "advertise an IP address of this machine that the other nodes can reach"
@@ -290,7 +298,7 @@ impl Error {
                 "retry later or publish less often; to make more space, raise the limits on retained \
                  topic messages or shorten their retention"
             }
-            Self::Position => "subscribe again without a position",
+            Self::Position => "subscribe again without a position to resume from",
             Self::Request(RequestError::UnknownOwner { .. }) | Self::Remove(RemoveError::Unknown { .. }) => {
                 "list the cluster's members, and check the node name"
             }

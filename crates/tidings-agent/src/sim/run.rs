@@ -75,12 +75,19 @@ pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
 fn scenario_fix(error: &ScenarioError) -> String {
     match error {
         ScenarioError::Syntax(message) => syntax_fix(message).to_owned(),
-        ScenarioError::Range { what: "start", .. } => "lower `start`, or raise `chaos`".to_owned(),
+        ScenarioError::Range { what: "start", .. } => {
+            "in the scenario file, lower `start`, or raise `chaos` (the length of the fault phase)".to_owned()
+        }
         ScenarioError::Range { what, .. } => format!("set `{what}` to a value in the allowed range"),
         ScenarioError::Step { number, what, .. } => match *what {
-            "at" => format!("give step {number} an earlier `at`, or raise `chaos`"),
+            "at" => format!(
+                "give step {number} an earlier `at` time, or raise `chaos` (the length of the fault phase)"
+            ),
             "for" => format!("change or remove `for` in step {number}"),
-            "every" => format!("change `every` in step {number}, or set a `for` that fits it"),
+            "every" => format!(
+                "change the interval `every` in step {number}, or set a duration `for` that fits the \
+                 interval"
+            ),
             "shape" => format!("remove step {number}, or set `shape = \"full\"`"),
             "node" => format!("use the number of an existing node in step {number}, or raise `nodes`"),
             "value" => format!("remove either `value` or `bytes` from step {number}"),
@@ -244,12 +251,16 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
     let mut scenario_file = match args.what.parse() {
         Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario(fuzz_seed).into(),
         Ok(_) => {
-            let message =
-                format!("--seed applies only to a scenario file, but {} is itself a random seed", args.what);
+            let message = format!(
+                "--seed applies only to a scenario file, but {} is itself a random seed (a number \
+                 from which the simulator generates a scenario)",
+                args.what
+            );
             return Err(CliError::new(
                 ExitKind::Usage,
                 message,
-                "remove --seed, or pass a scenario file instead of the number",
+                "remove --seed to replay the random scenario that the number generates, or replace \
+                 the number with the path of a scenario file",
             ));
         }
         Err(_) => read_scenario(Path::new(&args.what))?,

@@ -165,7 +165,7 @@ impl PublisherSummary {
 #[non_exhaustive]
 pub enum PublishError {
     /// The payload is longer than the configured limit.
-    #[error("the message is {len} bytes long, but the limit is {most}")]
+    #[error("cannot send to the topic: the message is {len} bytes long, but the limit is {most}")]
     TooLong {
         /// The payload's length, in bytes.
         len: usize,

@@ -88,11 +88,16 @@ impl fmt::Display for RequestOutcome {
                 write!(formatter, "the node that owns the key refused the change request: {reason}")
             }
             Self::Conflict(Some((_, version))) => {
-                write!(formatter, "the key is at version {version}, which is not the expected version")
+                write!(
+                    formatter,
+                    "the conditional change was not applied: the key is at version {version}, which is \
+                     not the expected version"
+                )
             }
-            Self::Conflict(None) => {
-                formatter.write_str("the key does not exist, so it is not at the expected version")
-            }
+            Self::Conflict(None) => formatter.write_str(
+                "the conditional change was not applied: the key does not exist, so it is not at the \
+                     expected version",
+            ),
         }
     }
 }

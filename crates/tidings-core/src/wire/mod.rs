@@ -104,19 +104,19 @@ const MAX_KNOWN_TAG: u8 = TAG_OUTDATED_OWNERS;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The bytes are not a Tidings message: they do not start with the magic byte.
-    #[error("the data is not a Tidings message")]
+    #[error("the received data was discarded, because it is not a Tidings message")]
     Alien,
     /// The message is encoded in this protocol version, which this release does not support.
-    #[error("protocol version {0} is not supported by this node")]
+    #[error("the gossip message was discarded, because protocol version {0} is not supported by this node")]
     Version(u8),
     /// The message belongs to a cluster with a different name.
-    #[error("the message belongs to a cluster with a different name")]
+    #[error("the gossip message was discarded, because it belongs to a cluster with a different name")]
     Cluster,
     /// The checksum does not match, so the message was corrupted in transit.
-    #[error("the message is damaged: its checksum does not match")]
+    #[error("the gossip message was discarded, because it is damaged: its checksum does not match")]
     Checksum,
     /// The message exceeds the receiver's size limit.
-    #[error("the message is longer than is allowed")]
+    #[error("the gossip message was discarded, because it exceeds this node's size limit")]
     TooLong,
     /// The input ends before the message is complete.
     #[error("the message ends too soon")]

@@ -93,29 +93,46 @@ impl fmt::Display for StreamEnd {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RejectedMessageError {
     /// The message is a response, but matches no pending request of this node.
-    #[error("the message is a response that matches no pending request")]
+    #[error("the gossip message was ignored, because it is a response that matches no pending request")]
     Unsolicited,
     /// The sender claims an implausibly high generation, heartbeat or version.
-    #[error("the sender's start time, heartbeat or version is implausibly high")]
+    #[error(
+        "the gossip message was ignored, because the sender's start time, heartbeat or version is \
+         implausibly high"
+    )]
     Unbelievable,
     /// This node sent the message to itself, through a seed address that leads back to this node.
-    #[error("this node sent the message to itself")]
+    #[error(
+        "the gossip message was ignored, because this node sent it to itself through a seed address that \
+         leads back to this node"
+    )]
     Echo,
     /// The sender is another process that uses this node's name.
-    #[error("the sender is another process that uses this node's name")]
+    #[error(
+        "the gossip message was ignored, because the sender is another process that uses this node's name"
+    )]
     OwnName,
     /// This node is not participating in the cluster: it has not started to gossip yet, or it has left.
-    #[error("this node has not started to gossip yet, or has departed")]
+    #[error(
+        "the gossip message was ignored, because this node has not started to gossip yet, or has departed \
+         from the cluster"
+    )]
     Absent,
     /// The message requests a large response, but its source address has not been validated.
-    #[error("the message asks for a large response, but its source address has not been validated yet")]
+    #[error(
+        "the gossip request was refused, because it needs a large response and the sender has not yet \
+         proved that its source address is genuine"
+    )]
     Unproved,
     /// The source address exceeded its rate limit for requests.
-    #[error("the sender exceeded its rate limit")]
+    #[error("the gossip message was dropped, because the sender exceeded its rate limit")]
     Flood,
     /// The message may be outdated, because it may have waited in the socket buffer while this node was
     /// paused for a long time.
-    #[error("the message may be stale, because it may have arrived while this process was paused")]
+    #[error(
+        "the gossip message was ignored as possibly stale, because it may have arrived while this process \
+         was paused"
+    )]
     Stale,
 }
 

@@ -149,7 +149,8 @@ pub(super) async fn diagnose_ignored_syn(
     CliError::new(
         ExitKind::Failed,
         format!(
-            "the Cassandra node {node} ignores gossip for the cluster name {:?}",
+            "the Cassandra node {node} ignores gossip for the cluster name {:?}, probably because its \
+             own cluster name is different",
             escape_for_terminal(&cluster.name)
         ),
         fix,

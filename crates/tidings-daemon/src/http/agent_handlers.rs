@@ -67,7 +67,8 @@ pub(super) async fn list_keys(
             Problem::new(
                 ProblemKind::BadRequest,
                 error.body_text(),
-                "use only the query parameters `owner=NODE`, `prefix=TEXT` and `live=true`",
+                "remove or correct the rejected query parameter; this route accepts only \
+                 `owner=NODE`, `prefix=TEXT` and `live=true`",
             )
         })?;
     let nodes = match filter.owner {

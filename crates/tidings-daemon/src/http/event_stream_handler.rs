@@ -43,7 +43,11 @@ pub(crate) async fn stream_events(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let Query(EventFilter { prefix }) = Query::try_from_uri(&uri).map_err(|error| {
-        Problem::new(ProblemKind::BadRequest, error.body_text(), "use only the query parameter `prefix=TEXT`")
+        Problem::new(
+            ProblemKind::BadRequest,
+            error.body_text(),
+            "remove or correct the rejected query parameter; this route accepts only `prefix=TEXT`",
+        )
     })?;
     let permit = Arc::clone(&state.watcher_permits)
         .try_acquire_owned()

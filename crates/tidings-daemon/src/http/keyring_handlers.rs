@@ -36,7 +36,7 @@ impl ForceParams {
             Problem::new(
                 ProblemKind::BadRequest,
                 error.body_text(),
-                "use only the query parameter `force=true`",
+                "remove or correct the rejected query parameter; this route accepts only `force=true`",
             )
         })
     }

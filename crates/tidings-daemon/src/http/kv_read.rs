@@ -44,7 +44,8 @@ pub(super) async fn get_key(
 ) -> Result<Response, Problem> {
     let params = Query::<ReadParams>::try_from_uri(&expand_bare_query_flags(&uri));
     let Query(params) = params.map_err(|error| {
-        let fix = "use only the query parameters `wait=DURATION` (for example 30s) and `raw=true`";
+        let fix = "remove or correct the rejected query parameter; this route accepts only `wait=DURATION` (for \
+             example 30s) and `raw=true`";
         Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
     })?;
     let wait = params.wait.unwrap_or_default();

@@ -225,8 +225,8 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
         let Query(WriteParams { wait, ttl, ephemeral }) =
             Query::try_from_uri(&expand_bare_query_flags(&parts.uri)).map_err(|error| {
-                let fix = "use only the query parameters `wait=DURATION`, `ttl=DURATION` (for example \
-                     30s) and `ephemeral=true`";
+                let fix = "remove or correct the rejected query parameter; this route accepts only \
+                     `wait=DURATION`, `ttl=DURATION` (for example 30s) and `ephemeral=true`";
                 bad_request(error.body_text(), fix)
             })?;
         if wait.is_some_and(|wait| wait > MAX_BLOCKING_WAIT) {

@@ -35,7 +35,8 @@ pub(super) async fn list_members(
             Problem::new(
                 ProblemKind::BadRequest,
                 error.body_text(),
-                "use only the query parameter `all`, set to true or false",
+                "remove or correct the rejected query parameter; this route accepts only `all`, set \
+                 to true or false",
             )
         })?;
     let known_members = state.build_member_bodies().await?.into_iter().map(KnownOrForgottenMember::Known);

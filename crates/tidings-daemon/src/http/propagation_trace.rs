@@ -67,8 +67,8 @@ pub(super) async fn trace_write_propagation(
     let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
     let Query(params) =
         Query::<TraceParams>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-            let fix = "use only the query parameters `wait=DURATION`, `ttl=DURATION` (for example 30s), \
-                 `ephemeral=true` and `again=true`";
+            let fix = "remove or correct the rejected query parameter; this route accepts only `wait=DURATION`, \
+                 `ttl=DURATION` (for example 30s), `ephemeral=true` and `again=true`";
             bad_request(error.body_text(), fix)
         })?;
     let wait = params.wait.unwrap_or(DEFAULT_ARRIVAL_REPORT_TIMEOUT);

@@ -80,7 +80,8 @@ pub(super) async fn subscribe(
 ) -> Result<Response, Problem> {
     let Query(SubscribeParams { since, answer: answers_queries }) =
         Query::try_from_uri(&uri).map_err(|error| {
-            let fix = "use only the query parameters `since=DURATION` (for example 1m) and `answer=true`";
+            let fix = "remove or correct the rejected query parameter; this route accepts only `since=DURATION` \
+                 (for example 1m) and `answer=true`";
             Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
         })?;
     let permit = Arc::clone(&state.watcher_permits)
@@ -117,7 +118,8 @@ pub(super) async fn send_query(
         Problem::new(
             ProblemKind::BadRequest,
             error.body_text(),
-            "use only the query parameter `wait=DURATION` (for example 3s)",
+            "remove or correct the rejected query parameter; this route accepts only `wait=DURATION` \
+             (for example 3s)",
         )
     })?;
     let wait = wait.unwrap_or(DEFAULT_QUERY_WAIT);

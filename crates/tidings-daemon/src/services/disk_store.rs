@@ -121,7 +121,8 @@ impl InstanceJournal {
         self.len_bytes += lines.len();
         // The changes are safe either way. A count that is too low only makes damage harder to notice.
         if let Err(error) = self.write_journal_len_file() {
-            tracing::debug!(%error, "cannot record the length of the file `services.journal`");
+            tracing::debug!(%error, "cannot record the length of the file `services.journal`, so a later truncation of that \
+                 file may go unnoticed");
         }
         Ok(self)
     }

@@ -100,7 +100,8 @@ impl Journal {
             self.record_count,
         ));
         if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count_bytes) {
-            tracing::debug!(%error, "cannot save the journal's record count to the data directory");
+            tracing::debug!(%error, "cannot save the record count of the journal (the log of recent writes); the writes \
+                 themselves are saved");
         }
     }
 }

@@ -90,7 +90,8 @@ pub(crate) enum Command {
     Timeline(TimelineArgs),
     /// Compare the member lists of all nodes, to find partitions or lag
     Views {
-        /// Show only the named node's member list, and which updates that node is missing
+        /// Show the member list of this one node, and the updates from other nodes that it has not received
+        /// yet
         node: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
@@ -191,15 +192,15 @@ pub(crate) enum Command {
         /// The service name
         #[arg(value_parser = parse_service_label)]
         service: String,
-        /// The load-balancing strategy. `adaptive` prefers less busy instances while their load reports are
-        /// recent, and otherwise uses round robin
+        /// The load-balancing strategy. `adaptive` prefers less busy instances, based on the load reported
+        /// with `tidings service load`. As those reports age, `adaptive` behaves more like round robin
         #[arg(long, default_value = "adaptive", ignore_case = true, value_parser = balancing_strategy_parser())]
         by: BalancingStrategy,
         /// Pick only from instances with this tag, for example version=2. Can be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         tag: Vec<String>,
-        /// Pick only from instances in this zone, or use `any` to ignore zones. By default, this node's zone
-        /// is preferred as long as it has spare capacity
+        /// Pick only from instances in this zone, or use `any` to ignore zones. By default, instances in this
+        /// node's zone are preferred, and other zones are used when the local instances lack spare capacity
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]
         zone: Option<String>,
         #[command(flatten)]
@@ -229,7 +230,8 @@ pub(crate) enum Command {
     /// because a node that is still running rejoins the cluster. Unreachable and departed nodes are also
     /// forgotten automatically after the agent's --forget-after period.
     Remove {
-        /// The full node name. Unlike read-only commands, `remove` does not accept a short host name
+        /// The full name of the node to remove, for example api-3.eu.example.org. A shortened name such as
+        /// api-3 is not accepted for that node
         node: String,
         #[command(flatten)]
         client_args: ClientArgs,

@@ -50,8 +50,8 @@ pub(crate) struct DemoArgs {
     /// timing still varies between runs
     #[arg(long, value_name = "NUMBER")]
     pub(crate) seed_number: Option<u64>,
-    /// Keep the cluster running after the walkthrough, until you press Ctrl-C. This is the default on a
-    /// terminal
+    /// Keep the demo cluster running after the guided walkthrough, until you press Ctrl-C. This is the
+    /// default when the demo runs in a terminal
     #[arg(long)]
     pub(crate) stay: bool,
     #[command(flatten)]

@@ -21,23 +21,24 @@ pub(crate) enum SimCommand {
     ///
     /// A scenario is a TOML file that describes a cluster and what happens to it, such as writes, crashes and
     /// network partitions. See docs/simulator.md, and the examples in the scenarios directory of the source
-    /// tree. After every step, the simulator checks the protocol's promises (its invariants). The exit code is
-    /// 1 if a promise is broken.
+    /// tree. After every step, the simulator checks the invariants of the gossip protocol, which it reports
+    /// as promises. The exit code is 1 if an invariant is violated.
     Run(run::RunArgs),
-    /// Print every event of a simulation, from a scenario file or a `sim fuzz` seed
+    /// Rerun a simulation and print every event, given a scenario file or a random seed
     ///
     /// Simulations are deterministic, so a replay shows exactly what happened in the original run. The output
     /// often has thousands of lines; narrow it down with --from, --to and --node.
     Replay(run::ReplayArgs),
-    /// Run an experiment that measures the protocol and compares the results with theory
+    /// Measure simulated gossip, such as how fast a write spreads or a crash is detected
     ///
-    /// Prints each measurement next to its expected value, and writes an HTML report with charts. The exit
-    /// code is 1 if a measurement is outside its accepted range.
+    /// Prints each measurement next to its expected value, which comes from a mathematical model of gossip, a
+    /// published paper or a target set for Tidings. Also writes an HTML report with charts. The exit code is
+    /// 1 if a measurement is outside its accepted range.
     Lab(lab::LabArgs),
     /// Search for protocol bugs by simulating randomly generated scenarios
     ///
-    /// Generates one scenario from each random seed, checks the protocol's promises (its invariants) after
-    /// every step, and prints how often each kind of event occurred. If a promise is broken, the command saves
+    /// Generates one scenario from each random seed, checks the invariants of the gossip protocol after every
+    /// step, and prints how often each kind of event occurred. If an invariant is violated, the command saves
     /// the scenario, prints how to replay it, and exits with code 1. With 200 seeds or more, it also exits
     /// with code 1 if some kind of event never occurred, because that is a gap in test coverage.
     Fuzz(fuzz::FuzzArgs),

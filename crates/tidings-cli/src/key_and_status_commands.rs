@@ -29,15 +29,17 @@ use crate::{service_health, suspicion_table};
 /// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
 #[derive(Debug, Args)]
 pub struct WriteArgs {
-    /// The node that owns the key. Each node writes only its own keys, so another node is sent a change
-    /// request, which its --allow-requests setting must permit
+    /// The node whose key to change (@self means this node). Each node writes only its own keys, so this
+    /// command asks the named node to make the change. The named node refuses unless its --allow-requests
+    /// setting matches the key
     #[arg(long, value_name = "NODE", default_value = "@self")]
     pub(crate) owner: String,
-    /// Make the change only if the key is still at this generation and version (compare-and-swap). `tidings
-    /// get -o json` prints both numbers
+    /// Make the change only if the key has not changed since you read it (compare-and-swap). Pass the
+    /// `generation` and `version` numbers that `tidings get -o json` printed for the key, joined by a colon
     #[arg(long, value_name = "GENERATION:VERSION")]
     pub(crate) if_version: Option<ETag>,
-    /// With --owner, how long to wait for the other node's reply before the change request is withdrawn
+    /// How long to wait for the node given by --owner to reply. After this time, the request to change that
+    /// node's key is withdrawn
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_wait_duration)]
     pub(crate) wait: Duration,
 }

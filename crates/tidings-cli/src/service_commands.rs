@@ -45,8 +45,8 @@ pub enum ServiceCommand {
         #[command(flatten)]
         selector: InstanceSelector,
     },
-    /// Take a service's instances on this node out of service before you stop them, and wait until all live
-    /// nodes confirm
+    /// Stop routing traffic to a service's instances on this node, and wait until all live nodes have seen
+    /// the change
     Drain(DrainArgs),
     /// Turn maintenance on or off for a service's instances on this node. No traffic is routed to an instance
     /// in maintenance
@@ -88,9 +88,9 @@ pub struct RegisterArgs {
     /// The zone that the instance runs in, for example eu-1a. Defaults to this node's zone
     #[arg(long)]
     zone: Option<String>,
-    /// The health check: http://:PORT/PATH, tcp://:PORT, or a TTL such as ttl:15s, which `tidings service
-    /// renew` keeps passing. A check that runs a command (check = "cmd:COMMAND") can be set only in the
-    /// agent's configuration file
+    /// The instance's health check: http://:PORT/PATH, tcp://:PORT, or a TTL such as ttl:15s. A TTL check
+    /// fails unless you run `tidings service renew` within each TTL period. A check that runs a command
+    /// (check = "cmd:COMMAND") can be set only in the agent's configuration file
     #[arg(long)]
     check: Option<String>,
     /// The interval between health checks. Defaults to 5s
@@ -134,8 +134,9 @@ pub struct ServicesArgs {
     /// List only the instances of this service
     #[arg(value_parser = parse_service_label)]
     name: Option<String>,
-    /// List only live instances, which are passing and on a live node. If a service has no live instance,
-    /// list its instances that were passing when their node was last heard from
+    /// List the instances that clients should use. Normally these are the live instances, which are passing
+    /// and run on a reachable node. If a service has no live instance, the list falls back to instances that
+    /// were last known to be passing, because they may still work
     #[arg(long)]
     live: bool,
     /// List only instances with this tag, for example version=2. Can be repeated

@@ -41,8 +41,8 @@ pub struct WaitArgs {
     /// api-1/color=green. If the key itself contains =, escape it as \=. Can be repeated
     #[arg(long = "key", id = "keys", value_name = "OWNER/KEY[=VALUE]")]
     pub(crate) keys: Vec<KeyCondition>,
-    /// How long to wait before giving up with exit code 4. Even with a shorter timeout, the agent gets one
-    /// second to respond
+    /// How long to wait before giving up with exit code 4. The command always allows at least one second for
+    /// the agent's reply, so 0s checks the conditions once
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]

@@ -30,10 +30,12 @@ const SPREAD_HELP_HEADING: &str = "Options for the spread experiment";
 /// The arguments of `tidings sim lab`.
 #[derive(Debug, Args)]
 pub(crate) struct LabArgs {
-    /// The experiment to run, or `all` to run every experiment
+    /// The experiment to run, or `all` to run every experiment. For example, `spread` measures how long a
+    /// write takes to reach all nodes, and `detection` measures how quickly crashes are detected
     #[arg(value_parser = experiment_name_parser())]
     name: ExperimentSelection,
-    /// The gossip modes to measure, separated by commas: push, pull or push-pull
+    /// The gossip modes to measure, separated by commas: push (nodes send updates to their peers), pull
+    /// (nodes ask their peers for updates) or push-pull (both)
     #[arg(long, value_name = "MODE", value_delimiter = ',', value_parser = parse_mode, help_heading = SPREAD_HELP_HEADING)]
     mode: Vec<Mode>,
     /// The cluster sizes to measure, separated by commas, for example 100,1000
@@ -47,14 +49,15 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "SHARE", value_parser = parse_loss_rate, allow_negative_numbers = true,
           help_heading = SPREAD_HELP_HEADING)]
     loss: Option<f64>,
-    /// How many times to repeat each measurement [default: enough for a reliable comparison with theory]
+    /// How many times to repeat each measurement [default: chosen by each experiment, so that its results are
+    /// reliable]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     runs: Option<u32>,
     /// Seed for the random number generator; the same seed gives the same results on every machine
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed_number: u64,
-    /// The directory for the HTML report and its charts [default: tidings-lab; with -o json or jsonl, no report
-    /// is written unless you pass --out]
+    /// The directory for the HTML report and its charts. Pass this flag if you also want a report with -o
+    /// json or -o jsonl, which otherwise write none [default: tidings-lab]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Only print the results, without writing the HTML report and its charts

@@ -15,20 +15,23 @@ use crate::config::cassandra::seeds::CassandraSeed;
 /// Which cluster to observe.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CassandraConfig {
-    /// A node of the cluster, with its port for other nodes [default port: 7000]. May be given several times
+    /// The address of a Cassandra node to contact first. The port is Cassandra's internode port
+    /// (storage_port), 7000 by default. Repeat the flag for several nodes
     #[arg(long = "seed", value_name = "HOST[:PORT]", required = true, value_parser = CassandraSeed::parse)]
     pub(crate) seeds: Vec<CassandraSeed>,
-    /// The name of the cluster, as `nodetool describecluster` prints it
+    /// The name of the Cassandra cluster, as `nodetool describecluster` prints it
     #[arg(long = "cluster", value_name = "NAME", default_value = "Test Cluster", value_parser = parse_cluster_name)]
     pub name: String,
-    /// The partitioner of the cluster
+    /// The partitioner class of the Cassandra cluster, as `nodetool describecluster` prints it
     #[arg(long, value_name = "NAME", default_value = "Murmur3Partitioner", value_parser = parse_partitioner)]
     pub(crate) partitioner: String,
-    /// Where to listen for the replies of the nodes. The default is a free port on the address that leads to the first seed
+    /// The local address on which this command accepts connections from Cassandra nodes, which connect back
+    /// to send their replies. Defaults to a free port on the IP address that this machine uses to reach the
+    /// first --seed
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen_address)]
     pub(crate) listen: Option<SocketAddr>,
-    /// The address that the nodes send their replies to, if NAT hides the listen address from them. The port defaults to the
-    /// listen port
+    /// The address to which Cassandra nodes send their replies. Set this if NAT prevents them from reaching
+    /// this command at the --listen address. The port defaults to the --listen port
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_advertise_address)]
     pub(crate) advertise: Option<SocketAddr>,
     /// Whether these settings come from the agent's configuration rather than from the flags of

@@ -100,9 +100,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "listen",
         value_name: "IP:PORT",
         help: "The address and port to listen on for gossip (UDP and TCP), for example 10.0.0.7:8434. With \
-               auto, the agent uses port 8434 on the local address that routes to its first remote seed. If \
-               there is no remote seed, auto means 127.0.0.1, so other machines cannot join. Port 0 picks a \
-               free port",
+               auto, the agent listens on port 8434 of the IP address that this machine uses to reach a \
+               --seed on another machine. Without such a seed, auto listens on 127.0.0.1, so other machines \
+               cannot join. Port 0 picks a free port",
         valid_values_hint: "an address such as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 picks a free \
                             port",
         is_repeatable: false,
@@ -155,9 +155,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "api",
         value_name: "IP:PORT",
         help: "The address of the HTTP API: IP:PORT, or unix:PATH for a Unix socket. Repeat the flag to \
-               serve both. Port 0 picks a free port. Client commands also read TIDINGS_API to find their \
-               agent, so use TIDINGS_API_LISTEN, which takes precedence, to set the address for the agent \
-               alone",
+               listen on both a TCP port and a Unix socket. Port 0 picks a free port. The environment \
+               variable TIDINGS_API sets this address for both the agent and client commands such as \
+               `tidings members`. TIDINGS_API_LISTEN sets the address for the agent only. If both variables \
+               are set, the agent uses TIDINGS_API_LISTEN",
         valid_values_hint: "an address such as 127.0.0.1:8435 or http://127.0.0.1:8435 (https:// requires \
                             api_cert), a Unix socket such as unix:/run/tidings.sock, or one of each; port 0 \
                             picks a free port",
@@ -267,9 +268,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "encryption",
         value_name: "ON|ACCEPT|OFF",
-        help: "How to use the encryption keys in --key-file: on requires encrypted traffic, and off \
-               disables encryption. Use accept, which also allows unencrypted traffic, while you roll out \
-               encryption to a running cluster",
+        help: "Whether traffic between nodes must be encrypted with the encryption keys in --key-file. `on` \
+               rejects unencrypted traffic. `accept` allows both encrypted and unencrypted traffic, so that \
+               you can roll out encryption to a running cluster. `off` disables encryption",
         valid_values_hint: "on, accept or off",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?),
@@ -290,9 +291,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "zone",
         value_name: "NAME",
-        help: "The failure domain of this node, such as a rack or an availability zone (eu-1a). Zone-aware \
-               routing prefers service instances in the local zone, and `tidings route` spreads the nodes \
-               that it picks for a key across zones",
+        help: "The failure domain of this node, such as a rack or an availability zone (eu-1a). `tidings \
+               pick` prefers service instances in this zone. `tidings route` (consistent hashing) uses zones \
+               to choose nodes in different failure domains",
         valid_values_hint: "1 to 63 bytes of text without control characters",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -397,7 +398,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "cassandra_listen",
         value_name: "IP[:PORT]",
         help: "The address on which the agent accepts connections from Cassandra nodes. Defaults to a free \
-               port on the local address that routes to the Cassandra cluster",
+               port on the IP address that this machine uses to reach the Cassandra cluster",
         valid_values_hint: "an IP address of this machine, such as 10.0.0.9 or 10.0.0.9:7000",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -534,11 +535,12 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "rumors",
         value_name: "HOW",
-        help: "How to forward new updates immediately as rumors, without waiting for the next gossip \
-               interval. ring announces each update to a few nodes, which fetch the update if they lack it. \
-               ring+N also sends the full update to N of those nodes. off disables rumors. For experiments, \
-               (blind|feedback)-(counter|coin)-K selects one of the random strategies of Demers et al., and \
-               the suffix xN sends to N nodes at a time, for example feedback-coin-2x4",
+        help: "How this node forwards a new update immediately (as a rumor), instead of waiting for the next \
+               gossip interval. `ring` announces the update to a few nodes, which fetch the update if they \
+               lack it. `ring+N`, such as ring+1, also sends the full update to N of those nodes. `off` \
+               leaves all updates to periodic gossip. The experimental strategies, such as \
+               feedback-coin-2x4, send the update to random nodes and are described in \
+               docs/configuration.md",
         valid_values_hint: "off, ring, ring+N, or (blind|feedback)-(counter|coin)-K with an optional xN, \
                             for example feedback-coin-2x4",
         is_repeatable: false,
@@ -610,8 +612,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "topic_keys",
         value_name: "NUMBER",
-        help: "The maximum number of entries that this node stores for publishing to topics. Each retained \
-               message and each topic counts as one entry. Capped at half of --max-keys",
+        help: "The maximum number of keys that this node may use to store the messages that it publishes \
+               (`tidings publish`). Each stored message uses one key, and so does each topic. A value above \
+               half of --max-keys is treated as half of --max-keys",
         valid_values_hint: "a number from 1 to 16777216; the effective limit is at most half of max_keys",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -642,7 +645,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "topic_datagrams",
         value_name: "NUMBER",
         help: "The maximum number of datagrams per second that this node sends to forward topic messages. \
-               This limit is separate from --rumor-datagrams, which covers all other updates",
+               Other updates, such as key writes, count towards --rumor-datagrams instead",
         valid_values_hint: "a number from 1 to 100000",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -656,8 +659,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "topic_rate",
         value_name: "SIZE",
-        help: "The maximum number of bytes per second that this node sends to forward topic messages. This \
-               limit is separate from --rumor-bytes, which covers all other updates",
+        help: "The maximum number of bytes per second that this node sends to forward topic messages. Other \
+               updates, such as key writes, count towards --rumor-bytes instead",
         valid_values_hint: "a size such as 2MiB, from 1KiB to 16MiB",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -759,7 +762,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "forget_after",
         value_name: "DURATION",
         help: "How long an unreachable or departed node stays in the member list before the cluster forgets \
-               the node and its keys. The cluster always waits at least 60 gossip intervals",
+               the node and its keys. A value shorter than 60 gossip intervals (see --interval) is treated \
+               as 60 intervals",
         valid_values_hint: "a duration such as 10m or 24h, from 10ms to 3650d",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -773,8 +777,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "ready_alone_after",
         value_name: "DURATION",
-        help: "How long the agent waits for a seed to answer before /readyz reports ready anyway, or never \
-               to keep waiting",
+        help: "How long a starting agent waits for a reply from a --seed node. After this time, the \
+               readiness endpoint /readyz reports ready even though the agent has not joined the cluster. \
+               Set this to `never` to wait indefinitely",
         valid_values_hint: "a duration such as 30s or 5m, or never",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
@@ -815,9 +820,10 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "allow_requests",
         value_name: "PATTERN",
-        help: "Allow other nodes to change this node's keys that match the pattern, for example config/* (* \
-               matches any text). By default, only this node can change its keys. Repeat the flag for \
-               several patterns. In the configuration file, this is `allow` in the [requests] table",
+        help: "Allow other nodes to change the keys in this node's key-value data that match this pattern, \
+               for example config/* (* matches any text). By default, only this node can change its keys. \
+               Repeat the flag for several patterns. In the configuration file, this is `allow` in the \
+               [requests] table",
         valid_values_hint: "a list of key patterns. For several, repeat the flag, use commas in the \
                             environment variable, or write allow = [\"config/*\"] in the [requests] table \
                             of the configuration file",

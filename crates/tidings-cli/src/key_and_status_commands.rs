@@ -207,7 +207,7 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     Err(CliError::new(
         ExitKind::Failed,
         format!("the value on stdin is too large: the limit is {max_bytes} bytes"),
-        "store the data elsewhere, and send only its location, such as a URL",
+        "store the data elsewhere, and pass on only its location, such as a URL",
     ))
 }
 
@@ -534,7 +534,7 @@ mod tests {
         expect![[r#"
             2 problems:
               ! something is odd: mend it
-              ! 1 node unreachable: see which with `tidings members`
+              ! 1 node unreachable: run `tidings members` to see which
               - something is worth a look
               - gossip with api-2 is not encrypted: install the key file on every node
             node        api-1 in cluster tidings, encrypted

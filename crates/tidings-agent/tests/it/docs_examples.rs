@@ -122,8 +122,10 @@ const PYTHON_PROGRAMS: [(&str, &str, &str); 5] = [
 
 /// Commands whose output varies at random. Each command is paired with a list of words that are treated as
 /// equal when its output is compared.
-const INTERCHANGEABLE_WORDS: [(&str, &[&str]); 2] =
-    [("tidings trace", &["api-2", "api-3", "rumor", "periodic gossip"]), ("$(tidings pick", &["api-2", "api-3"])];
+const INTERCHANGEABLE_WORDS: [(&str, &[&str]); 2] = [
+    ("tidings trace", &["api-2", "api-3", "rumor", "periodic gossip"]),
+    ("$(tidings pick", &["api-2", "api-3"]),
+];
 
 /// Returns `text`, the output of `command`, without the parts that vary between runs: measured numbers,
 /// column widths and the [`INTERCHANGEABLE_WORDS`].

@@ -278,7 +278,7 @@ mod tests {
         assert_connect_fails(
             &other_cluster_node.observer_config(),
             ExitKind::Failed,
-            "cluster \"shop\"",
+            "cluster name \"shop\"",
             "`cassandra.cluster`",
         )
         .await;
@@ -338,7 +338,7 @@ mod tests {
 
         let unresolvable_config =
             CassandraConfig { seeds: vec![CassandraSeed::unresolvable()], ..working_node.observer_config() };
-        assert_connect_fails(&unresolvable_config, ExitKind::AgentUnreachable, "is not found", "resolve")
+        assert_connect_fails(&unresolvable_config, ExitKind::AgentUnreachable, "cannot resolve", "resolve")
             .await;
     }
 

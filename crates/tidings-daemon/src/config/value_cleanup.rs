@@ -81,7 +81,7 @@ mod tests {
         assert!(decode_text_file(b"a\0b\0".to_vec()).is_err_and(|error| error.contains("UTF-16")));
         assert_eq!(
             decode_text_file(b"a\n\xe9".to_vec()),
-            Err("line 2 is not UTF-8: save it as UTF-8".to_owned())
+            Err("line 2 is not valid UTF-8: save the file as UTF-8".to_owned())
         );
     }
 

@@ -29,7 +29,7 @@ pub(crate) async fn log_join_progress(state: Arc<AppState>) {
             let reason = if status.warnings.is_empty() && status.joining {
                 "it is still fetching the cluster's state".to_owned()
             } else if status.warnings.is_empty() {
-                "no seed has replied".to_owned()
+                "no seed has answered".to_owned()
             } else {
                 status.warnings.join("; ")
             };

@@ -27,7 +27,7 @@ fn invalid_setting_is_rejected_with_a_reason() {
             with_toml("interval = \"1\""),
             "invalid duration `1`: expected a number with a unit, such as 500ms, 1s or 2m",
         ),
-        (with_toml("fanout = 99"), "the fan-out is 99: it must be from 1 to 32"),
+        (with_toml("fanout = 99"), "the gossip fanout is 99, but must be between 1 and 32"),
     ]);
 }
 

@@ -130,7 +130,7 @@ async fn key_file_error_shows_the_path_but_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");
     for (name, contents, expected_message) in [
         ("none", "# no key\n", "no encryption key was found"),
-        ("short", "c2VjcmV0\n", "line 1 has no key: it has 6 bytes"),
+        ("short", "c2VjcmV0\n", "line 1 is not a valid encryption key: the text decodes to 6 bytes"),
         ("text", "secret word\n", "line 1 is not a valid encryption key: the text is not base64"),
     ] {
         let path = write_key_file(dir.path(), name, &[contents]);

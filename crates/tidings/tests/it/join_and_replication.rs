@@ -244,7 +244,7 @@ async fn peers_learn_a_newly_advertised_address() {
     live_nodes.wait_for(|nodes| nodes.get("ann").is_some()).await.unwrap();
     for (unusable_address, expected_message) in [
         ("[::1]:0", "one address is IPv4 and the other is IPv6"),
-        ("[fe80::1]:0", "the link-local address [fe80::1]:0"),
+        ("[fe80::1]:0", "[fe80::1]:0: other machines cannot use a link-local address"),
         ("0.0.0.0:0", "a wildcard or multicast address"),
     ] {
         let unusable_address: SocketAddr = unusable_address.parse().unwrap();

@@ -111,11 +111,11 @@ async fn node_departure_or_dropped_limit_releases_the_share() {
 async fn invalid_limits_fail_and_the_lowest_configured_rate_wins() {
     let [(ann, ann_limit), (bob, bob_limit)] = start_nodes_with_limit::<2>(&Network::new()).await;
     for (name, rate, expected_message) in [
-        ("api", 0.0, "0 requests a second can't be a limit"),
+        ("api", 0.0, "invalid rate limit of 0 requests per second"),
         ("api", -1.0, "-1 requests"),
         ("api", f64::NAN, "NaN requests"),
         ("api", f64::INFINITY, "inf requests"),
-        ("", 5.0, "\"\" invalid rate limit name of a limit"),
+        ("", 5.0, "invalid rate limit name \"\""),
         ("a\nb", 5.0, "invalid rate limit name"),
     ] {
         let error = ann.rate_limit(name, rate).await.unwrap_err();

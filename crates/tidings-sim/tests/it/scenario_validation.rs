@@ -93,7 +93,7 @@ fn invalid_step_is_rejected_with_a_reason() {
         ),
         (with_step("do = \"set\"\nnode = 1\nkey = \"\""), "`key` is \"\": "),
         (with_step("do = \"set\"\nnode = 1\nkey = \"tidings/x\""), "reserved for the protocol"),
-        (with_step("do = \"publish\"\nnode = 1\ntopic = \"\""), "`topic` is \"\": the topic is empty"),
+        (with_step("do = \"publish\"\nnode = 1\ntopic = \"\""), "`topic` is \"\": the topic name is empty"),
         (
             with_step("do = \"move-subscribers\"\nnode = 1\nto = 3"),
             "`node` is 3: the scenario has only 3 nodes",

@@ -67,9 +67,9 @@ fn rejected_update_warning(names: &str, cause: RejectionCause, config: &Config) 
             config.max_nodes
         ),
         RejectionCause::Peers | _ => format!(
-            "updates from {names} do not arrive, because other nodes reject those updates as too large. \
-             Keys and service health from there may be out of date on this node: set the same `max_bytes` \
-             and `max_keys` on all nodes"
+            "updates from {names} do not arrive, because the nodes that would relay them reject them as too \
+             large. The keys and service health of {names} may be out of date on this node: set the same \
+             `max_bytes` and `max_keys` on all nodes"
         ),
     }
 }

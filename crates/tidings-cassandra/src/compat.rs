@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::{Accept, DecodeError, Initiate, JavaString, Member, ReplicaLag};
 
+#[doc(hidden)]
 pub use crate::{
     DecodeError as Invalid, FrameDecoder as Frames, JavaString as Text, MAX_MEMBERS as MEMBERS,
     MAX_MESSAGING_VERSION as HIGHEST, MIN_MESSAGING_VERSION as LOWEST, ReplicaLag as Behind,

@@ -12,6 +12,7 @@ use tidings_services::Registration;
 
 use crate::{ApiRequest, Check, Directory, Instance, ReadRequest, RequestError, Status};
 
+#[doc(hidden)]
 pub use crate::{
     ApiRequest as Asked, CheckKind as Kind, HttpCheckRequest as Request, ReadRequest as Question,
     RequestError as Refusal, WatchScope as Subject, WriteRequest as Change,

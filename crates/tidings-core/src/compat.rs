@@ -20,6 +20,7 @@ use crate::{
     UnresponsiveNodes, Value, Version, WriteError, WriteQuota,
 };
 
+#[doc(hidden)]
 pub use crate::{
     ABSENT_REVISION as NOTHING, AddressFamily as Reach, ApplyOutcome as Applied, ArrivalPath as Way,
     BookkeepingStats as Load, CheckResponse as Seen, CompactDuration as Age, DeathCertificate as Certificate,

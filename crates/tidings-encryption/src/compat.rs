@@ -11,6 +11,7 @@ use crate::{
     DatagramCipher, DecryptError, Fingerprint, Key, KeyError, KeyHint, Keyring, KeyringError, StreamCipher,
 };
 
+#[doc(hidden)]
 pub use crate::{
     DATAGRAM_OVERHEAD_BYTES as MORE, DatagramCipher as Datagrams, DecryptError as Refused, KeyHint as Note,
 };

@@ -5,6 +5,7 @@
 
 use crate::{Experiment, ExperimentDescription, Figure, Findings, Lab, Row, SpreadSettings};
 
+#[doc(hidden)]
 pub use crate::{
     ExperimentDescription as Text, SeriesStyle as Marks, SpreadSettings as Spread,
     UnknownExperimentError as Unknown, render_html_report as report, render_markdown_page as book,

@@ -18,6 +18,7 @@ use crate::{
     Picker, Registration, Ring, RingMemberSpec, TrafficShare, ZoneAwarePicker, ZonePreference,
 };
 
+#[doc(hidden)]
 pub use crate::{
     Assignment as Taken, BalancingStrategy as By, BoundedLoadRing as Bounded, ClientKind as Asker,
     LookupError as Unnamed, NodeDescription as About, ParseStrategyError as UnknownBy,

@@ -5,6 +5,7 @@
 
 use crate::swarm::{Campaign, Report};
 
+#[doc(hidden)]
 pub use crate::{
     CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
     PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,

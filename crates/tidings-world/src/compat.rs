@@ -14,6 +14,7 @@ use crate::scenario::Action;
 use crate::scenario::Scenario;
 use crate::{Host, HostId, Network, NodeIndex, Rule, RuleId, Simulation};
 
+#[doc(hidden)]
 pub use crate::{
     CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
     PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,

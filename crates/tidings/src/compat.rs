@@ -15,41 +15,53 @@ use crate::services::{BalancingStrategy, LookupError, ZonePreference};
 use crate::testing::NetworkFaults;
 use crate::{Builder, Error, Key, Lifetime, Node, NodeName, NodeState, Snapshot, Value, Version};
 
+#[doc(hidden)]
 pub use crate::config::{
     ConfigError, Mode, ParseModeError as UnknownMode, RumorSpread as Mongering, RumorSpread,
     RumorSpreadError as MongeringError, RumorSpreadError, RumorStopRule as Stop,
     parse_address as read_address,
 };
 #[cfg(feature = "encryption")]
+#[doc(hidden)]
 pub use crate::config::{fingerprints, random_key};
+#[doc(hidden)]
 pub use crate::diagnostics::{
     AddressDiagnosis, ArrivalPath as Way, BlockedStream, ClockDifference, ClusterViews as Views, Contact,
     Counters, Diagnosis, DiskHealth, Encryption, Exchange, NodeView as View, SeedContact, SeedDiagnosis,
     Status, StreamDiagnosis, StreamEnd, Trace, TraceArrival as Arrival, Traffic, UnknownEncryption,
 };
+#[doc(hidden)]
 pub use crate::membership::{
     ForgottenNode as Forgotten, Heartbeat, LiveNode, LiveNodes, LiveNodesWatcher as Live,
     NodeDescription as About, NodeId, PhiBreakdown as Suspected, RemoveError, RemovedNode as Removed,
     UnreachableCause as Cause, UnresponsiveNodes as Silence,
 };
+#[doc(hidden)]
 pub use crate::rate_limit::{InvalidLimit, RateLimit as Limit};
+#[doc(hidden)]
 pub use crate::requests::{
     ABSENT_REVISION as NOTHING, IncomingRequest as Question, Request, RequestError, RequestId,
     RequestOutcome as Outcome,
 };
+#[doc(hidden)]
 pub use crate::routing::{Assignment as Taken, BoundedLoadRing as Bounded, Ring, RingMemberSpec as Share};
+#[doc(hidden)]
 pub use crate::services::{
     Balancer, BalancingStrategy as By, ClientKind as Asker, Directory, DrainReport as Drained, Health,
     Instance, InvalidRegistration, Label, LabelError, LiveService, Load, LookupError as Unnamed,
     ParseStrategyError as UnknownBy, PickedInstance as Picked, Registration, Services,
     TrafficShare as Portion, ZonePreference as Within,
 };
+#[doc(hidden)]
 pub use crate::testing::{Network, NetworkFaults as Trouble, PauseGuard as Paused};
+#[doc(hidden)]
 pub use crate::topics::{
     Answer, Answers, Delivery, Gap, Publication, PublishError, PublisherSummary as Published, Query,
     Subscription, Topic, TopicError, WallClock,
 };
+#[doc(hidden)]
 pub use crate::transport::{ByteStream, Transport};
+#[doc(hidden)]
 pub use crate::{KeyRecord as Found, MemberState as Standing, Revision as Stamp, VersionedValue as Shown};
 
 #[doc(hidden)]

@@ -6,6 +6,7 @@
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 mod first_time_setup;
@@ -18,9 +19,12 @@ pub(crate) struct NamespacedHosts {
 }
 
 impl NamespacedHosts {
-    /// Creates an empty set of hosts. `test_name` keeps their namespaces apart from those of other tests.
+    /// Creates an empty set of hosts. `test_name` becomes part of the names of their namespaces.
     pub(crate) fn new(test_name: &str) -> Self {
-        Self { test_id: format!("{}-{test_name}", std::process::id()), children: Vec::new() }
+        // Namespaces are cleaned up by prefix, so no test's id may be a prefix of another's.
+        static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        Self { test_id: format!("{}-{number}-{test_name}", std::process::id()), children: Vec::new() }
     }
 
     fn namespace(&self, host: &str) -> String {
@@ -355,4 +359,13 @@ fn cluster_tracks_a_node_switching_between_ipv4_and_ipv6() {
         wait_for_instances_at("10.9.0.2");
         hosts.wait_for_output("x", &["members"], "2 live");
     }
+}
+
+#[test]
+#[ignore = "needs root and ip"]
+fn cleanup_spares_the_hosts_of_a_test_with_a_longer_name() {
+    let [short_name, long_name] = ["cleanup", "cleanup-other"].map(NamespacedHosts::new);
+    long_name.run_script("ip netns add @host");
+    drop(short_name);
+    long_name.run_script("ip netns exec @host true");
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{ChildStdin, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -110,11 +110,13 @@ impl SimulatedMachines {
         };
         let stdout = read_output("");
         let stderr = read_output(".errors");
-        let Ok(exit_code) = exit_code else {
-            panic!(
-                "{machine} does not end this before the page has had its time: {command}\n{stdout}{stderr}"
-            );
-        };
+        let exit_code = exit_code.unwrap_or_else(|error| {
+            let reason = match error {
+                RecvTimeoutError::Timeout => "the test's time limit passed",
+                RecvTimeoutError::Disconnected => "the shell exited",
+            };
+            panic!("{reason} while {machine} ran: {command}\n{stdout}{stderr}")
+        });
         ShellOutput { exit_code, stdout, stderr }
     }
 

@@ -18,8 +18,8 @@ pub(crate) const CAPTION: &str = "The chart plots how often running nodes are wr
      failure detection timeout (\"patience\") and a timeout of 2 s. A logarithmic axis cannot show zero, so a run without \
      false positives is drawn as if it had one.";
 
-/// Builds the chart. Returns `None` unless both the `crash` and the `false-convictions` workloads ran at full
-/// size.
+/// Builds the chart of crash detection time against false positives. Returns `None` unless both the `crash`
+/// and the `false-convictions` workloads ran at full size.
 pub(crate) fn false_positives_chart(results: &[(Workload, Vec<Row>)]) -> Option<Figure> {
     let rows: Vec<_> = results.iter().flat_map(|(_, rows)| rows).collect();
     let mut points: BTreeMap<(String, String), Vec<(f64, f64)>> = BTreeMap::new();

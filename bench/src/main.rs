@@ -5,9 +5,9 @@
 
 mod cli;
 mod cpu_time;
-mod docs_page;
 mod false_positives_chart;
 mod library_versions;
+mod markdown_report;
 mod peer_libraries;
 mod result_row;
 mod simulated_cluster;
@@ -46,7 +46,11 @@ fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     if let Some([implementation, nodes, exchanges]) = cli.exchanges.as_deref() {
-        if !workload::instructions::run_idle_exchanges(implementation, nodes.parse()?, exchanges.parse()?) {
+        if !workload::cpu_instruction_count::run_idle_exchanges(
+            implementation,
+            nodes.parse()?,
+            exchanges.parse()?,
+        ) {
             bail!("unknown library {implementation:?}: expected `ours` or `chitchat`");
         }
         return Ok(());
@@ -63,7 +67,7 @@ fn main() -> anyhow::Result<()> {
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&rows().collect::<Vec<_>>())?),
     }
     if let Some(page_path) = cli.docs {
-        write_docs_page(&page_path, &results)
+        write_markdown_report(&page_path, &results)
             .with_context(|| format!("cannot write the report {}", page_path.display()))?;
     }
     Ok(())
@@ -71,7 +75,7 @@ fn main() -> anyhow::Result<()> {
 
 /// Writes the Markdown report to `page_path`, and its chart to a sibling folder with the same name as the
 /// report. Creates any missing directories.
-fn write_docs_page(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::io::Result<()> {
+fn write_markdown_report(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::io::Result<()> {
     if let Some(parent) = page_path.parent() {
         std::fs::create_dir_all(parent)?;
     }
@@ -84,7 +88,7 @@ fn write_docs_page(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::i
         image_markdown =
             Some(format!("![{}]({folder_name}/{})", figure.title, false_positives_chart::FILE_NAME));
     }
-    std::fs::write(page_path, docs_page::render_page(results, image_markdown.as_deref()))
+    std::fs::write(page_path, markdown_report::render_report(results, image_markdown.as_deref()))
 }
 
 /// Returns the workloads whose name contains one of `filters`, or all workloads if there are no filters.
@@ -140,7 +144,7 @@ mod tests {
     fn report_is_written_into_a_missing_directory() {
         let directory = std::env::temp_dir().join(format!("tidings-bench-report-{}", std::process::id()));
         let path = directory.join("target/report.md");
-        write_docs_page(&path, &[]).expect("the report is written");
+        write_markdown_report(&path, &[]).expect("the report is written");
         let report = std::fs::read_to_string(&path).expect("the report exists");
         std::fs::remove_dir_all(&directory).expect("the directory is removed");
         assert!(report.starts_with("# Tidings compared with chitchat and foca"), "{report}");

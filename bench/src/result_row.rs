@@ -16,12 +16,13 @@ pub(crate) struct Row {
     pub(crate) params: Map<String, Value>,
     /// The name and version of the peer library. `None` if the workload measures only Tidings.
     pub(crate) peer: Option<String>,
-    /// The peer's measurement. `None` if the peer cannot run the workload, or was not measured.
+    /// The measurement of the library that Tidings is compared with. `None` if that library cannot run the
+    /// workload, or was not measured.
     pub(crate) theirs: Option<f64>,
     /// The measurement of Tidings. `None` if it could not be taken.
     pub(crate) ours: Option<f64>,
-    /// The ratio of the two measurements, oriented so that a value above 1 means that the peer is better.
-    /// `None` if either measurement is missing.
+    /// The ratio between `ours` and `theirs`, oriented so that a value above 1 means that the other library
+    /// beats Tidings. `None` if either measurement is missing.
     pub(crate) ratio: Option<f64>,
     /// The unit of the measurements and of the goal.
     pub(crate) unit: &'static str,
@@ -29,7 +30,7 @@ pub(crate) struct Row {
     pub(crate) better: BetterDirection,
     /// The target value for Tidings. `None` if the measure has no target.
     pub(crate) goal: Option<f64>,
-    /// Whether the comparison is fair. It is `false` if the peer does less work than Tidings in this
+    /// Whether the comparison is fair. It is `false` if the other library does less work than Tidings in this
     /// workload.
     pub(crate) comparable: bool,
     /// A footnote for the table that explains a missing measurement.
@@ -48,14 +49,14 @@ pub(crate) enum BetterDirection {
 }
 
 impl Row {
-    /// Creates a row with the measurement of Tidings, and no peer yet.
+    /// Creates a row with only the measurement of Tidings. [`Self::with_peer`] adds another library's.
     pub(crate) fn new(measure: &str, unit: &'static str, better: BetterDirection, ours: Option<f64>) -> Self {
         Self {
             work: measure.to_owned(),
             params: Map::new(),
             peer: None,
             theirs: None,
-            ours: ours.map(round_to_four_digits),
+            ours: ours.map(round_to_four_significant_digits),
             ratio: None,
             unit,
             better,
@@ -82,11 +83,11 @@ impl Row {
     /// lower measurement as `resolution`, so two such measurements count as equal.
     pub(crate) fn with_peer(mut self, peer: String, theirs: Option<f64>, resolution: f64) -> Self {
         self.peer = Some(peer);
-        self.theirs = theirs.map(round_to_four_digits);
+        self.theirs = theirs.map(round_to_four_significant_digits);
         self.ratio = self.theirs.zip(self.ours).map(|(theirs, ours)| {
             let theirs = theirs.max(resolution);
             let ours = ours.max(resolution);
-            round_to_four_digits(match self.better {
+            round_to_four_significant_digits(match self.better {
                 BetterDirection::Less => ours / theirs,
                 BetterDirection::More => theirs / ours,
             })
@@ -100,7 +101,7 @@ impl Row {
         self
     }
 
-    /// Marks the row as one in which the peer does less work than Tidings.
+    /// Marks the comparison as unfair, because the other library does less work than Tidings.
     pub(crate) fn mark_not_comparable(mut self) -> Self {
         self.comparable = false;
         self
@@ -132,7 +133,7 @@ impl Row {
 }
 
 /// Rounds `value` to four significant digits, which is more precision than any of the measurements has.
-fn round_to_four_digits(value: f64) -> f64 {
+fn round_to_four_significant_digits(value: f64) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return value;
     }

@@ -61,11 +61,11 @@ pub(crate) struct UpdateArrival {
 /// One node's decision that another node has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Conviction {
-    /// The index of the node that made the decision.
+    /// The index of the node that declared `subject` failed.
     pub(crate) observer: usize,
     /// The index of the node that was declared failed.
     pub(crate) subject: usize,
-    /// The virtual time of the decision.
+    /// The virtual time at which `observer` declared `subject` failed.
     pub(crate) convicted_at: Duration,
 }
 
@@ -96,7 +96,7 @@ pub(crate) trait Cluster {
 
     /// Returns the arrivals of updates since the previous call. A writer's own update does not count as an
     /// arrival.
-    fn take_arrivals(&mut self) -> Vec<UpdateArrival>;
+    fn take_update_arrivals(&mut self) -> Vec<UpdateArrival>;
 
     /// Stops `node` permanently, without notifying the other nodes.
     fn crash(&mut self, node: usize);

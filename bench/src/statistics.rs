@@ -2,9 +2,9 @@
 
 /// Repeated measurements of one quantity, in ascending order.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sample(Vec<f64>);
+pub(crate) struct SortedMeasurements(Vec<f64>);
 
-impl Sample {
+impl SortedMeasurements {
     /// Creates a sample from `measurements`, which may be in any order.
     pub(crate) fn new(measurements: impl IntoIterator<Item = f64>) -> Self {
         let mut sorted: Vec<f64> = measurements.into_iter().collect();
@@ -30,9 +30,9 @@ mod tests {
 
     #[test]
     fn computes_the_median_and_the_99th_percentile() {
-        let sample = Sample::new((1..=200).rev().map(f64::from));
+        let sample = SortedMeasurements::new((1..=200).rev().map(f64::from));
         assert_eq!((sample.median(), sample.percentile(99)), (Some(100.0), Some(198.0)));
-        assert_eq!(Sample::new([3.0]).percentile(99), Some(3.0));
-        assert_eq!(Sample::default().median(), None);
+        assert_eq!(SortedMeasurements::new([3.0]).percentile(99), Some(3.0));
+        assert_eq!(SortedMeasurements::default().median(), None);
     }
 }

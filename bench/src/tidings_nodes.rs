@@ -3,6 +3,6 @@
 
 pub(crate) mod agent_processes;
 pub(crate) mod cluster;
-pub(crate) mod direct_group;
+pub(crate) mod directly_linked_nodes;
 mod member_impersonation;
 pub(crate) mod prebuilt_cluster;

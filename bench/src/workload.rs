@@ -4,15 +4,15 @@
 
 mod change_reconciliation;
 mod cold_join;
+pub(crate) mod cpu_instruction_count;
 mod crash_detection;
 mod encryption_overhead;
 mod false_positives;
 mod hash_ring;
 mod idle_cluster;
 mod idle_exchange;
-pub(crate) mod instructions;
 mod largest_cluster;
-mod memory;
+mod memory_per_member;
 mod simultaneous_join;
 mod update_spread;
 mod write_load;
@@ -90,10 +90,10 @@ pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 pub(crate) const ALL_WORKLOADS: [Workload; 14] = [
     idle_exchange::WORKLOAD,
     change_reconciliation::WORKLOAD,
-    instructions::WORKLOAD,
+    cpu_instruction_count::WORKLOAD,
     idle_cluster::WORKLOAD,
     cold_join::WORKLOAD,
-    memory::WORKLOAD,
+    memory_per_member::WORKLOAD,
     update_spread::WORKLOAD,
     write_load::WORKLOAD,
     crash_detection::WORKLOAD,

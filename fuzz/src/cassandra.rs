@@ -55,10 +55,10 @@ pub fn fuzz_cassandra(bytes: &[u8]) -> bool {
         for message in &messages {
             observer.handle_message(now, node_address(sender_octet), message.clone());
         }
-        assert_eq!(drain_syns(&mut observer), 0, "the observer answered");
+        assert_eq!(drain_outgoing_syns(&mut observer), 0, "the observer answered");
         for second in 4..40 {
             observer.handle_timeout(Duration::from_secs(second));
-            drain_syns(&mut observer);
+            drain_outgoing_syns(&mut observer);
         }
         while observer.poll_event().is_some() {}
         assert!(observer.members().len() <= MAX_MEMBERS);
@@ -66,7 +66,7 @@ pub fn fuzz_cassandra(bytes: &[u8]) -> bool {
     !messages.is_empty()
 }
 
-/// Returns the seeds of this target, each with its file name.
+/// Returns the initial inputs for the Cassandra fuzz target, each with its file name.
 pub(crate) fn seed_corpus() -> Vec<(String, Vec<u8>)> {
     CORPUS_CAPTURE_NAMES.iter().map(|name| ((*name).to_owned(), captured_payload(name))).collect()
 }
@@ -98,13 +98,13 @@ fn connected_observer() -> Observer {
         observer.handle_message(Duration::ZERO, node_address(1), message);
     }
     observer.handle_timeout(Duration::from_secs(2));
-    drain_syns(&mut observer);
+    drain_outgoing_syns(&mut observer);
     observer
 }
 
 /// Drains the observer's outgoing messages, which must be SYNs that fit in a frame. Returns their total size
 /// in bytes.
-fn drain_syns(observer: &mut Observer) -> usize {
+fn drain_outgoing_syns(observer: &mut Observer) -> usize {
     let mut total_bytes = 0;
     while let Some((_, message)) = observer.poll_send() {
         assert!(matches!(message.body, Body::Syn { .. }), "{message:?}");

@@ -51,7 +51,7 @@ struct Datagram {
 }
 
 /// Two nodes that exchange encrypted datagrams over a network that the fuzz input controls.
-struct AttackScenario {
+struct CipherAttackScenario {
     nodes: [DatagramCipher; 2],
     accepts_plaintext: [bool; 2],
     codec: MessageCodec,
@@ -76,7 +76,7 @@ struct AttackScenario {
 pub fn fuzz_sealed(bytes: &[u8]) -> bool {
     let mut bytes = bytes.iter().copied();
     let Some(plaintext_flags) = bytes.next() else { return false };
-    let mut scenario = AttackScenario::new([plaintext_flags & 1 > 0, plaintext_flags & 2 > 0]);
+    let mut scenario = CipherAttackScenario::new([plaintext_flags & 1 > 0, plaintext_flags & 2 > 0]);
     while let Some(step) = bytes.next() {
         scenario.run_step(step & 7, step >> 3, &mut bytes);
     }
@@ -92,7 +92,7 @@ pub fn fuzz_sealed(bytes: &[u8]) -> bool {
     delivered_count > 0
 }
 
-impl AttackScenario {
+impl CipherAttackScenario {
     fn new(accepts_plaintext: [bool; 2]) -> Self {
         let keyring = Keyring::new([Key::new([7; 32])]).expect("the key is valid");
         let new_cipher = |index: u8| {

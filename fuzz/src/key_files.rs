@@ -42,7 +42,7 @@ pub fn fuzz_keys(bytes: &[u8]) -> bool {
     decrypted_keyring.is_some() || parsed.is_ok()
 }
 
-/// Returns the keyring of the receiving node.
+/// Returns the keyring of the node under test, which decrypts the keyrings that peers send.
 pub(crate) fn local_keyring() -> Keyring {
     Keyring::new([Key::new([7; 32])]).expect("the key is valid")
 }
@@ -52,7 +52,7 @@ pub(crate) fn peer_keyring() -> Keyring {
     Keyring::new([[0xfb; 32], [7; 32]].map(Key::new)).expect("the keys are valid")
 }
 
-/// Returns [`peer_keyring`], sealed with the key that both nodes share.
+/// Returns [`peer_keyring`], encrypted ("sealed") with the key that it shares with [`local_keyring`].
 pub(crate) fn sealed_peer_keyring() -> String {
     peer_keyring().seal(&local_keyring().keys()[0], CLUSTER_NAME, KEYRING_TIMESTAMP)
 }

@@ -8,14 +8,15 @@ mod cassandra;
 mod datagram;
 mod encrypted_datagram;
 mod encrypted_stream;
+mod input_mutator;
 mod key_files;
-mod mutate;
 mod node_harness;
 mod seed_corpus;
 mod state_files;
 mod stream;
 
-/// The library's file formats. They are private to the library, so their source is compiled in here.
+/// The formats of the files in a node's data directory. They are private to the `tidings` crate, so their
+/// source is compiled in here.
 #[path = "../../crates/tidings/src/disk/file_formats.rs"]
 mod format;
 
@@ -25,8 +26,8 @@ pub use cassandra::fuzz_cassandra;
 pub use datagram::fuzz_datagram;
 pub use encrypted_datagram::fuzz_sealed;
 pub use encrypted_stream::fuzz_sealed_stream;
+pub use input_mutator::{InputShape, mutate};
 pub use key_files::fuzz_keys;
-pub use mutate::{InputShape, mutate};
 pub use seed_corpus::generate_seeds;
 pub use state_files::fuzz_state;
 pub use stream::fuzz_stream;

@@ -99,8 +99,8 @@ impl NodeHarness {
         harness
     }
 
-    /// Makes the peer tell the node about the other members and respond to a few gossip rounds. The node then
-    /// asks the peer to write a key.
+    /// Makes the simulated peer at [`PEER_ADDRESS`] tell the node under test about the other members, and
+    /// respond to a few gossip rounds. The node then asks the peer to write a key.
     fn join_cluster(&mut self) {
         let deltas: Vec<Delta> = [("carl", PEER_ADDRESS), ("ann", ipv4_address(7)), ("bob", ipv4_address(8))]
             .map(new_member_delta)
@@ -145,8 +145,8 @@ impl NodeHarness {
         }
     }
 
-    /// Returns the ID of the latest gossip exchange that the node started with the peer, or zero if there is
-    /// none.
+    /// Returns the ID of the latest gossip exchange that the node under test started with [`PEER_ADDRESS`],
+    /// or zero if there is none.
     pub(crate) fn latest_peer_exchange_id(&self) -> u32 {
         self.latest_exchange_ids.get(&PEER_ADDRESS).copied().unwrap_or_default()
     }
@@ -255,7 +255,7 @@ impl NodeHarness {
     }
 }
 
-/// Builds a message whose sender is the peer.
+/// Builds a message from the simulated peer at [`PEER_ADDRESS`].
 pub(crate) fn message_from_peer(exchange: u32, body: Body) -> Message {
     let heartbeat_state = HeartbeatState { generation: PEER_GENERATION, heartbeat: Heartbeat(100) };
     Message {
@@ -265,7 +265,7 @@ pub(crate) fn message_from_peer(exchange: u32, body: Body) -> Message {
     }
 }
 
-/// Builds a digest entry for `owner` with a version far above the one that the node has.
+/// Builds a digest entry for `owner` with a version far above the one that the node under test has.
 pub(crate) fn far_ahead_digest_entry(owner: &str) -> DigestEntry {
     DigestEntry { id: node_name(owner).id(), generation: PEER_GENERATION, max: Version(900) }
 }

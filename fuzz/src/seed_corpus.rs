@@ -15,7 +15,7 @@ use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
 use crate::node_harness::{CLUSTER_NAME, message_from_peer};
 use crate::{cassandra, encrypted_stream, format};
 
-/// Returns the seeds of the target `target_name`, each with its file name.
+/// Returns the initial inputs (seed corpus) for the fuzz target `target_name`, each with its file name.
 ///
 /// # Errors
 /// Fails if the files with the golden messages cannot be read or parsed.

@@ -59,7 +59,7 @@ fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
     let identity = Identity { name: name.clone(), address: LOCAL_ADDRESS, saved: Some(saved.clone()) };
     let config = Config { durable: true, ..Config::new(CLUSTER_NAME) };
     let mut node = Gossiper::new(config, identity, 1, now).expect("this configuration works");
-    assert_saves_round_trip(&mut node, now, name);
+    assert_saved_states_round_trip(&mut node, now, name);
     node.handle_seeds(now, vec![PEER_ADDRESS]);
     node.handle_timeout(now);
     let is_last_generation = saved.generation == Generation(u64::MAX);
@@ -71,17 +71,17 @@ fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
         let delete_result = node.delete(now, key.clone());
         assert!(entry.value.is_some() || delete_result.is_err() || saved.entries.len() > 1);
     }
-    assert_saves_round_trip(&mut node, now, name);
+    assert_saved_states_round_trip(&mut node, now, name);
     let _ = node.snapshot(now.moment);
     node.leave(now);
-    assert_saves_round_trip(&mut node, now, name);
+    assert_saved_states_round_trip(&mut node, now, name);
     while node.poll_transmit().is_some() {}
     while node.poll_event().is_some() {}
 }
 
 /// Completes every pending save of `node`, and asserts that the saved state round-trips through the file
 /// format.
-fn assert_saves_round_trip(node: &mut Gossiper, now: Time, name: &NodeName) {
+fn assert_saved_states_round_trip(node: &mut Gossiper, now: Time, name: &NodeName) {
     while let Some(persist) = node.poll_persist() {
         let slot = format::encode_state_slot(7, &format::encode_state(name, &persist.saved));
         let decoded = format::decode_state_slot(&slot).and_then(|(_, content)| format::decode_state(content));

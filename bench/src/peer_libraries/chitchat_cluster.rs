@@ -33,7 +33,7 @@ pub(crate) struct ChitchatCluster {
 
 /// The key under which every node writes its updates.
 const UPDATE_KEY: &str = "update";
-/// How often the nodes' sets of live nodes are polled to detect convictions.
+/// How often each node's set of live nodes is polled to find out which peers it has declared failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of heartbeat intervals that the failure detector keeps in large clusters. The default of a
 /// thousand takes 8 kB for each pair of nodes, which is 8 GB with a thousand nodes.
@@ -99,7 +99,7 @@ impl ChitchatCluster {
                 }
                 let handle =
                     spawn_chitchat(config, Vec::new(), &self.network).await.expect("the node starts");
-                self.record_arrivals(&handle).await;
+                self.record_update_arrivals(&handle).await;
                 handles[number] = Some(handle);
             }
             handles
@@ -107,7 +107,7 @@ impl ChitchatCluster {
     }
 
     /// Subscribes to the updates that the node behind `handle` receives, and records each as an arrival.
-    async fn record_arrivals(&self, handle: &ChitchatHandle) {
+    async fn record_update_arrivals(&self, handle: &ChitchatHandle) {
         let arrivals = Arc::clone(&self.update_arrivals);
         let started_at = self.started_at;
         let on_key_change = move |event: chitchat::KeyChangeEvent<'_>| {
@@ -187,7 +187,7 @@ impl Cluster for ChitchatCluster {
             .retain(|arrival| arrival.update_id != update_id);
     }
 
-    fn take_arrivals(&mut self) -> Vec<UpdateArrival> {
+    fn take_update_arrivals(&mut self) -> Vec<UpdateArrival> {
         std::mem::take(&mut *self.update_arrivals.lock().expect("the mutex is not poisoned"))
     }
 

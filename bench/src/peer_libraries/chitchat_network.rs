@@ -50,7 +50,7 @@ impl NetworkState {
     }
 
     /// Draws the delivery time for a message that was just sent. Returns `None` if the message is lost.
-    fn draw_delivery_time(&mut self) -> Option<Instant> {
+    fn random_delivery_time(&mut self) -> Option<Instant> {
         if self.loss_per_mille > 0 && self.rng.random_ratio(self.loss_per_mille.into(), 1_000) {
             return None;
         }
@@ -75,8 +75,8 @@ impl NetworkState {
         self.update_copies_sent += copies as u64;
     }
 
-    /// Counts the copies of the tracked payload in a message. It searches the `Debug` output, because
-    /// chitchat exposes a message's contents in no other way.
+    /// Counts how often `tracked_payload`, the value of the update being measured, occurs in a message. It
+    /// searches the `Debug` output, because chitchat exposes a message's contents in no other way.
     fn count_update_copies(&self, envelope: &ChitchatEnvelope) -> usize {
         match (&self.tracked_payload, &envelope.message) {
             (
@@ -148,7 +148,7 @@ impl DelayingSocket {
     }
 
     fn delay_or_drop(&mut self, received: RecvOutcome) {
-        let Some(due_at) = self.network.state().draw_delivery_time() else { return };
+        let Some(due_at) = self.network.state().random_delivery_time() else { return };
         self.last_sequence += 1;
         self.delayed_messages.push(Reverse(DelayedMessage {
             due_at,
@@ -157,7 +157,7 @@ impl DelayingSocket {
         }));
     }
 
-    fn pop_due(&mut self) -> Option<RecvOutcome> {
+    fn pop_due_message(&mut self) -> Option<RecvOutcome> {
         let Reverse(earliest) = self.delayed_messages.peek()?;
         if earliest.due_at > Instant::now() {
             return None;
@@ -185,7 +185,7 @@ impl Socket for DelayingSocket {
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
         loop {
             self.wait_while_stalled().await;
-            if let Some(received) = self.pop_due() {
+            if let Some(received) = self.pop_due_message() {
                 return Ok(received);
             }
             let next_due_at = self.delayed_messages.peek().map(|Reverse(earliest)| earliest.due_at);

@@ -229,7 +229,7 @@ impl Cluster for FocaCluster {
         }
     }
 
-    fn take_arrivals(&mut self) -> Vec<UpdateArrival> {
+    fn take_update_arrivals(&mut self) -> Vec<UpdateArrival> {
         std::mem::take(&mut self.update_arrivals)
     }
 

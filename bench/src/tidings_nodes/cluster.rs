@@ -131,7 +131,7 @@ impl Cluster for TidingsCluster {
         self.update_arrivals.retain(|arrival| arrival.update_id != update_id);
     }
 
-    fn take_arrivals(&mut self) -> Vec<UpdateArrival> {
+    fn take_update_arrivals(&mut self) -> Vec<UpdateArrival> {
         self.collect_events();
         std::mem::take(&mut self.update_arrivals)
     }

@@ -8,9 +8,9 @@ use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::synthetic_data;
-use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::{self, PrebuiltCluster};
 use crate::workload::{BenchContext, Workload};
 
@@ -29,7 +29,7 @@ use crate::workload::{BenchContext, Workload};
 pub(crate) const WORKLOAD: Workload = Workload { name: "changed-exchange", run };
 
 /// One case of the workload: the cluster size, and how many owners change how many keys.
-struct ChangeCase {
+struct ReconciliationCase {
     node_count: usize,
     changed_owners: usize,
     changed_keys_per_owner: usize,
@@ -38,13 +38,21 @@ struct ChangeCase {
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let node_count = bench.full_or_quick(1_000, 50);
     let cases = [
-        ChangeCase { node_count, changed_owners: bench.full_or_quick(100, 5), changed_keys_per_owner: 1 },
-        ChangeCase { node_count, changed_owners: bench.full_or_quick(10, 1), changed_keys_per_owner: 10 },
+        ReconciliationCase {
+            node_count,
+            changed_owners: bench.full_or_quick(100, 5),
+            changed_keys_per_owner: 1,
+        },
+        ReconciliationCase {
+            node_count,
+            changed_owners: bench.full_or_quick(10, 1),
+            changed_keys_per_owner: 10,
+        },
     ];
     cases.iter().flat_map(|case| run_case(bench, case)).collect()
 }
 
-fn run_case(bench: &BenchContext<'_>, case: &ChangeCase) -> Vec<Row> {
+fn run_case(bench: &BenchContext<'_>, case: &ReconciliationCase) -> Vec<Row> {
     bench.report_progress(&format!("changed exchange, {} owners", case.changed_owners));
     let protocol_versions = [ProtocolVersion::V0, ProtocolVersion::V1];
     let mut ours = Vec::new();
@@ -56,7 +64,7 @@ fn run_case(bench: &BenchContext<'_>, case: &ChangeCase) -> Vec<Row> {
         }
     }
     let median = |costs: &[ReconciliationCost], metric: fn(&ReconciliationCost) -> f64| {
-        Sample::new(costs.iter().map(metric)).median()
+        SortedMeasurements::new(costs.iter().map(metric)).median()
     };
     let mut rows = Vec::new();
     for (protocol_version, theirs) in protocol_versions.into_iter().zip(&theirs) {
@@ -83,13 +91,13 @@ struct ReconciliationCost {
     exchange_count: f64,
 }
 
-fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> ReconciliationCost {
+fn measure_tidings(cluster: PrebuiltCluster, case: &ReconciliationCase) -> ReconciliationCost {
     // Node 1 receives the changes. Meanwhile node 0 gossips with a third node that does not have them.
     let behind = 0;
     let ahead = 1;
     let bystander = 2;
     let owners = 3..3 + case.changed_owners;
-    let mut group = DirectNodeGroup::new([
+    let mut group = DirectlyLinkedNodes::new([
         (behind, cluster.node_gossiping_only_with(behind, bystander)),
         (bystander, cluster.node_gossiping_only_with(bystander, behind)),
     ]);
@@ -102,7 +110,7 @@ fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> Reconciliatio
         group.nodes.insert(owner, node);
     }
     let changed_version = Version(10 + case.changed_keys_per_owner as u64);
-    let has_all_changes = |group: &DirectNodeGroup, number: usize| {
+    let has_all_changes = |group: &DirectlyLinkedNodes, number: usize| {
         owners.clone().all(|owner| {
             let replica = group.nodes[&number].replica(prebuilt_cluster::node_name(owner).id());
             replica.is_some_and(|replica| replica.max_version() == changed_version)
@@ -117,7 +125,7 @@ fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> Reconciliatio
     group.set_only_gossip_peer(ahead, behind);
     let bytes_before = group.total_bytes;
     let exchanges_before = group.exchange_count;
-    let cpu_time = group.run_until(1_000, DirectNodeGroup::has_converged).expect("the nodes converge");
+    let cpu_time = group.run_until(1_000, DirectlyLinkedNodes::has_converged).expect("the nodes converge");
     assert!(has_all_changes(&group, behind), "the nodes converged on the written changes");
     ReconciliationCost {
         traffic_bytes: (group.total_bytes - bytes_before) as f64,
@@ -126,7 +134,7 @@ fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> Reconciliatio
     }
 }
 
-fn measure_chitchat(case: &ChangeCase, protocol_version: ProtocolVersion) -> ReconciliationCost {
+fn measure_chitchat(case: &ReconciliationCase, protocol_version: ProtocolVersion) -> ReconciliationCost {
     let pair = ChitchatPair::new(protocol_version);
     let base_round = |owner: usize| synthetic_data::key_rewrite_count(owner);
     pair.preload_members(0, case.node_count, 10, |owner, _| base_round(owner));

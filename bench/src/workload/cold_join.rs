@@ -6,9 +6,9 @@ use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::synthetic_data;
-use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
 use crate::workload::{BenchContext, Workload};
 
@@ -39,7 +39,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         }
     }
     let median = |costs: &[ColdJoinCost], metric: &dyn Fn(&ColdJoinCost) -> f64| {
-        Sample::new(costs.iter().map(metric)).median()
+        SortedMeasurements::new(costs.iter().map(metric)).median()
     };
     let mut rows = Vec::new();
     for (protocol_version, theirs) in protocol_versions.into_iter().zip(&theirs) {
@@ -69,12 +69,12 @@ fn measure_tidings(cluster: &PrebuiltCluster) -> ColdJoinCost {
     let member = 0;
     let new_node = cluster.node_count;
     let total_node_count = cluster.node_count + 1;
-    let mut group = DirectNodeGroup::new([
+    let mut group = DirectlyLinkedNodes::new([
         (member, cluster.node_gossiping_only_with(member, new_node)),
         (new_node, cluster.isolated_node(new_node)),
     ]);
     group.set_only_gossip_peer(new_node, member);
-    let is_done = |group: &DirectNodeGroup| {
+    let is_done = |group: &DirectlyLinkedNodes| {
         group.has_converged() && group.nodes[&new_node].node_ids().len() >= total_node_count
     };
     let cpu_time = group.run_until(1_000, is_done).expect("the new node receives the whole state");

@@ -10,7 +10,7 @@ use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
 use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::tidings_nodes::cluster::TidingsCluster;
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 
@@ -69,15 +69,15 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 return DetectionTimes::default();
             }
             report_case("chitchat");
-            measure_crashes::<ChitchatCluster>(setup, bench.full_or_quick(4, 1), warm_up_rounds)
+            measure_crash_detection::<ChitchatCluster>(setup, bench.full_or_quick(4, 1), warm_up_rounds)
         }));
         jobs.push(Box::new(move || {
             report_case("ours");
-            measure_crashes::<TidingsCluster>(setup, bench.full_or_quick(15, 1), 10)
+            measure_crash_detection::<TidingsCluster>(setup, bench.full_or_quick(15, 1), 10)
         }));
         jobs.push(Box::new(move || {
             report_case("foca");
-            measure_crashes::<FocaCluster>(setup, bench.full_or_quick(10, 1), 10)
+            measure_crash_detection::<FocaCluster>(setup, bench.full_or_quick(10, 1), 10)
         }));
     }
     let results = run_in_parallel(jobs);
@@ -115,12 +115,18 @@ fn comparison_rows(
         row("crash/first", "s", |detection| median(&detection.first_observer_seconds), 0.0, None),
         row("crash/median", "s", |detection| median(&detection.median_observer_seconds), 0.0, Some(3.2)),
         row("crash/last", "s", |detection| median(&detection.last_observer_seconds), 0.0, Some(3.5)),
-        row("crash/unseen", "of 100 crashes", |detection| Some(detection.undetected_percent()), 1.0, None),
+        row(
+            "crash/unseen",
+            "of 100 crashes",
+            |detection| Some(detection.undetected_crash_percent()),
+            1.0,
+            None,
+        ),
     ]
 }
 
 fn median(measurements: &[f64]) -> Option<f64> {
-    Sample::new(measurements.iter().copied()).median()
+    SortedMeasurements::new(measurements.iter().copied()).median()
 }
 
 /// The seconds from each crash until the first, the median and the last of the other nodes detected it. A
@@ -135,12 +141,12 @@ struct DetectionTimes {
 
 impl DetectionTimes {
     /// Returns the percentage of crashes that at least one node did not detect in time.
-    fn undetected_percent(&self) -> f64 {
+    fn undetected_crash_percent(&self) -> f64 {
         100.0 - 100.0 * self.last_observer_seconds.len() as f64 / f64::from(self.crash_count)
     }
 }
 
-fn measure_crashes<C: Cluster>(
+fn measure_crash_detection<C: Cluster>(
     setup: &ClusterSetup,
     crash_count: u32,
     warm_up_rounds: u32,

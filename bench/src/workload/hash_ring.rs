@@ -9,7 +9,7 @@ use tidings_services::{Ring, RingMemberSpec};
 use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::library_versions;
 use crate::result_row::{BetterDirection, Row};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::synthetic_data;
 use crate::workload::{BenchContext, Workload};
 
@@ -28,9 +28,9 @@ const VIRTUAL_NODES: usize = 160;
 
 /// A node's number and name, as a type that `hrw-hash` accepts.
 #[derive(PartialEq, Eq, Hash)]
-struct HrwMember(usize, String);
+struct RendezvousHashMember(usize, String);
 
-impl HrwNode for HrwMember {}
+impl HrwNode for RendezvousHashMember {}
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let sizes: &[usize] = if bench.is_quick { &[10] } else { &[10, 100, 1_000] };
@@ -42,8 +42,9 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
     let names: Vec<String> = (0..node_count).map(synthetic_data::node_name).collect();
     let tidings_ring =
         Ring::new(names.iter().enumerate().map(|(number, name)| (number, RingMemberSpec::from_name(name))));
-    let hrw_nodes =
-        HrwNodes::new(names.iter().enumerate().map(|(number, name)| HrwMember(number, name.clone())));
+    let hrw_nodes = HrwNodes::new(
+        names.iter().enumerate().map(|(number, name)| RendezvousHashMember(number, name.clone())),
+    );
     let mut hash_ring = HashRing::new();
     hash_ring.batch_add(
         names
@@ -104,6 +105,6 @@ fn measure_ring(
         (0..bench.full_or_quick(9, 1)).map(|_| as_micros_f64(time_lookups()) / timed_keys.len() as f64);
     RingMeasurement {
         max_to_mean_load: max_load_ratio,
-        lookup_micros: Sample::new(micros_per_lookup).median().unwrap_or_default(),
+        lookup_micros: SortedMeasurements::new(micros_per_lookup).median().unwrap_or_default(),
     }
 }

@@ -6,9 +6,9 @@ use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::synthetic_data;
-use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
 use crate::workload::{BenchContext, Workload};
 
@@ -50,7 +50,7 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
     let mut their_bytes = [None, None];
     let exchanges_per_batch = bench.full_or_quick(20, 2);
     for _ in 0..bench.full_or_quick(BATCH_COUNT, 2) {
-        let mut pair = idle_pair(&cluster);
+        let mut pair = converged_node_pair(&cluster);
         let exchanges_before = pair.exchange_count;
         let bytes_before = pair.total_bytes;
         let ((), cpu_time) = measure_cpu_time(|| pair.run_exchanges(exchanges_per_batch));
@@ -69,8 +69,8 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
             their_bytes[index] = Some(sent_bytes as f64 / exchange_count as f64);
         }
     }
-    let our_bytes = Sample::new(our_bytes).median();
-    let our_cpu_micros = Sample::new(our_cpu_micros).median();
+    let our_bytes = SortedMeasurements::new(our_bytes).median();
+    let our_cpu_micros = SortedMeasurements::new(our_cpu_micros).median();
     let has_goals = [100, 1_000, 10_000].contains(&node_count);
     let mut rows = Vec::new();
     for (index, (protocol_version, pair)) in chitchat_pairs.iter().enumerate() {
@@ -91,20 +91,20 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
             "idle-exchange/cpu",
             "µs",
             our_cpu_micros,
-            Sample::new(their_cpu_micros[index].clone()).median(),
+            SortedMeasurements::new(their_cpu_micros[index].clone()).median(),
             2.0,
         ));
     }
     rows
 }
 
-/// The footnote that explains a missing measurement of chitchat.
+/// The footnote for cluster sizes at which chitchat has no result because its digest exceeds a datagram.
 const DIGEST_TOO_LARGE_NOTE: &str =
     "chitchat sends nothing at this cluster size, because its digest does not fit in a datagram";
 
 /// Returns two Tidings nodes that know all of `cluster`, and have run enough exchanges to agree.
-fn idle_pair(cluster: &PrebuiltCluster) -> DirectNodeGroup {
-    let mut pair = DirectNodeGroup::impersonating_pair(cluster);
+fn converged_node_pair(cluster: &PrebuiltCluster) -> DirectlyLinkedNodes {
+    let mut pair = DirectlyLinkedNodes::pair_simulating_cluster(cluster);
     pair.run_exchanges(20);
     assert!(pair.has_converged(), "the nodes have converged");
     pair

@@ -10,7 +10,7 @@ use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::peer_libraries::foca_node::{FocaId, new_foca_node};
 use crate::result_row::{BetterDirection, Row};
 use crate::synthetic_data;
-use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
 use crate::workload::{BenchContext, Workload};
 
@@ -66,7 +66,7 @@ fn find_largest_working_size(max_nodes: usize, works_with: impl Fn(usize) -> boo
 
 fn node_count_if_tidings_can_exchange(node_count: usize) -> Option<usize> {
     let cluster = PrebuiltCluster::new(node_count, 1);
-    let mut pair = DirectNodeGroup::new([
+    let mut pair = DirectlyLinkedNodes::new([
         (0, cluster.node_gossiping_only_with(0, 1)),
         (1, cluster.node_gossiping_only_with(1, 0)),
     ]);

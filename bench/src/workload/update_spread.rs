@@ -9,7 +9,7 @@ use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
 use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::tidings_nodes::cluster::TidingsCluster;
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 
@@ -29,7 +29,7 @@ use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 /// whole milliseconds. A thousand chitchat nodes take minutes of CPU time, so they run only with `--slow`.
 pub(crate) const WORKLOAD: Workload = Workload { name: "update", run };
 
-/// The footnote that explains a missing measurement of chitchat.
+/// The footnote for the cases in which chitchat is skipped because `--slow` was not given.
 const NEEDS_SLOW_FLAG_NOTE: &str =
     "skipped, because 1,000 chitchat nodes take minutes to simulate; pass --slow to include them";
 /// How long a run waits for the write to reach the last node.
@@ -50,9 +50,9 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             });
         }
     }
-    let mut jobs: Vec<Job<'_, SpreadResults>> = Vec::new();
+    let mut jobs: Vec<Job<'_, UpdateSpreadResults>> = Vec::new();
     for setup in &cases {
-        for implementation in [Implementation::Chitchat, Implementation::Tidings, Implementation::Foca] {
+        for implementation in [GossipLibrary::Chitchat, GossipLibrary::Tidings, GossipLibrary::Foca] {
             jobs.push(Box::new(move || implementation.measure(bench, setup)));
         }
     }
@@ -68,14 +68,14 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 
 /// The library whose cluster is measured.
 #[derive(Debug, Clone, Copy)]
-enum Implementation {
+enum GossipLibrary {
     Tidings,
     Chitchat,
     Foca,
 }
 
-impl Implementation {
-    fn measure(self, bench: &BenchContext<'_>, setup: &ClusterSetup) -> SpreadResults {
+impl GossipLibrary {
+    fn measure(self, bench: &BenchContext<'_>, setup: &ClusterSetup) -> UpdateSpreadResults {
         let is_large = setup.node_count > 500;
         let runs = match (self, is_large) {
             (Self::Tidings, false) => 100,
@@ -106,18 +106,18 @@ impl Implementation {
 /// The measurements of all runs of one case. If a run's write never reached half, 99 % or all of the nodes,
 /// the corresponding list of times has no entry for that run.
 #[derive(Default)]
-struct SpreadResults {
+struct UpdateSpreadResults {
     seconds_to_half_nodes: Vec<f64>,
     seconds_to_99_percent: Vec<f64>,
     seconds_to_all_nodes: Vec<f64>,
     copies_per_node: Vec<f64>,
     bytes_per_node: Vec<f64>,
-    incomplete_runs: u32,
+    runs_with_unreached_nodes: u32,
     run_count: u32,
 }
 
-fn measure_spread<C: Cluster>(setup: &ClusterSetup, runs: u32) -> SpreadResults {
-    let mut results = SpreadResults { run_count: runs, ..SpreadResults::default() };
+fn measure_spread<C: Cluster>(setup: &ClusterSetup, runs: u32) -> UpdateSpreadResults {
+    let mut results = UpdateSpreadResults { run_count: runs, ..UpdateSpreadResults::default() };
     if runs == 0 {
         return results;
     }
@@ -136,9 +136,9 @@ fn measure_one_update(
     setup: &ClusterSetup,
     update_id: u64,
     writer: usize,
-    results: &mut SpreadResults,
+    results: &mut UpdateSpreadResults,
 ) {
-    cluster.take_arrivals();
+    cluster.take_update_arrivals();
     let written_at = cluster.now();
     let traffic_before = cluster.traffic();
     cluster.write_update(writer, update_id);
@@ -147,7 +147,7 @@ fn measure_one_update(
     let mut window_bytes = None;
     loop {
         cluster.run_for(POLL_INTERVAL);
-        for arrival in cluster.take_arrivals() {
+        for arrival in cluster.take_update_arrivals() {
             if arrival.update_id == update_id {
                 arrival_seconds.push((arrival.arrived_at - written_at).as_secs_f64());
             }
@@ -168,7 +168,7 @@ fn measure_one_update(
     results.seconds_to_half_nodes.extend(seconds_to_percent(50));
     results.seconds_to_99_percent.extend(seconds_to_percent(99));
     results.seconds_to_all_nodes.extend(seconds_to_percent(100));
-    results.incomplete_runs += u32::from(arrival_seconds.len() < setup.node_count);
+    results.runs_with_unreached_nodes += u32::from(arrival_seconds.len() < setup.node_count);
     let node_count = setup.node_count as f64;
     results
         .copies_per_node
@@ -178,14 +178,14 @@ fn measure_one_update(
 
 fn comparison_rows(
     setup: &ClusterSetup,
-    ours: &SpreadResults,
-    theirs: &SpreadResults,
+    ours: &UpdateSpreadResults,
+    theirs: &UpdateSpreadResults,
     peer: String,
     is_comparable: bool,
 ) -> Vec<Row> {
     let node_count = setup.node_count;
     let loss_per_mille = setup.loss_per_mille;
-    let row = |measure, unit, metric: fn(&SpreadResults) -> Option<f64>, resolution, goal| {
+    let row = |measure, unit, metric: fn(&UpdateSpreadResults) -> Option<f64>, resolution, goal| {
         let row =
             Row::new(measure, unit, BetterDirection::Less, metric(ours)).with_param("nodes", node_count);
         let row = row.with_param("loss", f64::from(loss_per_mille) / 1_000.0).with_peer(
@@ -219,24 +219,31 @@ fn comparison_rows(
         row(
             "update/all-p99",
             "s",
-            |results| Sample::new(results.seconds_to_all_nodes.iter().copied()).percentile(99),
+            |results| SortedMeasurements::new(results.seconds_to_all_nodes.iter().copied()).percentile(99),
             0.0,
             p99_goal,
         ),
         row("update/copies", "copies/node", |results| median(&results.copies_per_node), 0.0, copies_goal),
         row("update/bytes", "B/node in 3 s", |results| median(&results.bytes_per_node), 0.0, None),
-        row("update/missed", "of 100 runs", SpreadResults::incomplete_percent, 1.0, missed_goal),
+        row(
+            "update/missed",
+            "of 100 runs",
+            UpdateSpreadResults::percent_of_runs_with_unreached_nodes,
+            1.0,
+            missed_goal,
+        ),
     ]
 }
 
-impl SpreadResults {
+impl UpdateSpreadResults {
     /// Returns the percentage of runs in which the write did not reach every node, or `None` if there were no
     /// runs.
-    fn incomplete_percent(&self) -> Option<f64> {
-        (self.run_count > 0).then(|| 100.0 * f64::from(self.incomplete_runs) / f64::from(self.run_count))
+    fn percent_of_runs_with_unreached_nodes(&self) -> Option<f64> {
+        (self.run_count > 0)
+            .then(|| 100.0 * f64::from(self.runs_with_unreached_nodes) / f64::from(self.run_count))
     }
 }
 
 fn median(measurements: &[f64]) -> Option<f64> {
-    Sample::new(measurements.iter().copied()).median()
+    SortedMeasurements::new(measurements.iter().copied()).median()
 }

@@ -9,7 +9,7 @@ use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
 use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
-use crate::statistics::Sample;
+use crate::statistics::SortedMeasurements;
 use crate::tidings_nodes::cluster::TidingsCluster;
 use crate::workload::{BenchContext, Workload};
 
@@ -64,7 +64,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 struct WriteLoadResults {
     payload_bytes: f64,
     cpu_micros: f64,
-    delivery_delays_secs: Sample,
+    delivery_delays_secs: SortedMeasurements,
     delivered_percent: f64,
 }
 
@@ -93,7 +93,7 @@ fn measure_load(mut cluster: impl Cluster, node_count: usize, measured_cycles: u
     for _ in 0..node_count {
         write_next(&mut cluster, false);
     }
-    cluster.take_arrivals();
+    cluster.take_update_arrivals();
     let traffic_before = cluster.traffic();
     for _ in 0..node_count * measured_cycles as usize {
         cpu_time += write_next(&mut cluster, true);
@@ -102,7 +102,7 @@ fn measure_load(mut cluster: impl Cluster, node_count: usize, measured_cycles: u
     for _ in 0..node_count {
         write_next(&mut cluster, false);
     }
-    let arrivals = cluster.take_arrivals();
+    let arrivals = cluster.take_update_arrivals();
     let delays = arrivals.iter().filter_map(|arrival| {
         Some((arrival.arrived_at - *written_at.get(&arrival.update_id)?).as_secs_f64())
     });
@@ -112,6 +112,6 @@ fn measure_load(mut cluster: impl Cluster, node_count: usize, measured_cycles: u
         payload_bytes: bytes as f64 / node_seconds,
         cpu_micros: as_micros_f64(cpu_time) / node_seconds,
         delivered_percent: 100.0 * delays.len() as f64 / (written_at.len() * (node_count - 1)) as f64,
-        delivery_delays_secs: Sample::new(delays),
+        delivery_delays_secs: SortedMeasurements::new(delays),
     }
 }

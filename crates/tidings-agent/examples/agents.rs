@@ -16,7 +16,7 @@ use serde_json::Value;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the agents to converge and become idle.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long the busy loop occupies a core once the agents are idle.
+/// How long this program keeps one CPU core busy after the agents have become idle, to put them under load.
 const CPU_LOAD_DURATION: Duration = Duration::from_secs(60);
 /// The agents count as idle when the whole machine uses fewer CPU cores than this.
 const MAX_IDLE_CORES: f64 = 0.5;
@@ -53,7 +53,7 @@ fn main() {
     let load_thread = std::thread::spawn(move || while Instant::now() < deadline {});
     while !load_thread.is_finished() {
         std::thread::sleep(POLL_INTERVAL);
-        println!("live nodes known: {:?}", sample_live_counts(agent_count));
+        println!("live nodes known: {:?}", sample_live_node_counts(agent_count));
     }
     wait_until_converged_and_idle(agent_count, "it ended");
     drop(agents);
@@ -70,7 +70,7 @@ fn wait_until_converged_and_idle(agent_count: u16, start_event: &str) -> bool {
         std::thread::sleep(POLL_INTERVAL);
         let busy_cores =
             (total_busy_cpu_seconds() - busy_seconds_before) / sample_started_at.elapsed().as_secs_f64();
-        let live_counts = sample_live_counts(agent_count);
+        let live_counts = sample_live_node_counts(agent_count);
         let elapsed_seconds = started_at.elapsed().as_secs();
         println!(
             "{elapsed_seconds:>4} s: {busy_cores:.2} processors busy, live nodes known: {live_counts:?}"
@@ -89,8 +89,8 @@ fn wait_until_converged_and_idle(agent_count: u16, start_event: &str) -> bool {
 }
 
 /// Returns the number of live nodes that each of five evenly spaced agents reports.
-fn sample_live_counts(agent_count: u16) -> Vec<Option<u64>> {
-    (0..5).map(|quartile| fetch_live_count(quartile * (agent_count - 1) / 4)).collect()
+fn sample_live_node_counts(agent_count: u16) -> Vec<Option<u64>> {
+    (0..5).map(|quartile| fetch_live_node_count(quartile * (agent_count - 1) / 4)).collect()
 }
 
 fn spawn_agent(program: &str, index: u16) -> Child {
@@ -106,7 +106,7 @@ fn spawn_agent(program: &str, index: u16) -> Child {
 }
 
 /// Asks agent number `index` how many live nodes it knows. Returns `None` if the agent does not respond.
-fn fetch_live_count(index: u16) -> Option<u64> {
+fn fetch_live_node_count(index: u16) -> Option<u64> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 20_000 + index)).ok()?;
     stream.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
     stream.write_all(b"GET /v1/status HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n").ok()?;

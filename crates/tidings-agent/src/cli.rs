@@ -27,7 +27,7 @@ use crate::cassandra::CassandraCommand;
 use crate::sim::SimCommand;
 
 #[cfg(not(all(feature = "cassandra", feature = "sim")))]
-pub(crate) mod disabled;
+pub(crate) mod disabled_feature_command;
 pub(crate) mod serf_hints;
 
 /// Cluster membership, failure detection, shared keys and service discovery over gossip.
@@ -247,11 +247,14 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Cassandra(
         #[cfg(feature = "cassandra")] CassandraCommand,
-        #[cfg(not(feature = "cassandra"))] disabled::DisabledCommand,
+        #[cfg(not(feature = "cassandra"))] disabled_feature_command::DisabledCommand,
     ),
     /// Run simulated clusters, with simulated time and network faults
     #[command(subcommand)]
-    Sim(#[cfg(feature = "sim")] SimCommand, #[cfg(not(feature = "sim"))] disabled::DisabledCommand),
+    Sim(
+        #[cfg(feature = "sim")] SimCommand,
+        #[cfg(not(feature = "sim"))] disabled_feature_command::DisabledCommand,
+    ),
     /// Inspect the agent's configuration without starting the agent
     #[command(subcommand)]
     Config(ConfigCommand),

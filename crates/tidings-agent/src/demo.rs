@@ -22,15 +22,15 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, interval, sleep_until};
 
 use crate::demo::cluster::{DemoCluster, ObservedEvent};
-use crate::demo::page_state::{ActionRequest, DemoPageState};
 use crate::demo::printer::{DemoPrinter, DemoStep};
+use crate::demo::web_page_state::{ActionRequest, DemoPageState};
 use crate::demo::web_server::DemoWebServer;
 
 mod cluster;
 mod expected_rounds;
-mod page_state;
 mod printer;
 mod web_actions;
+mod web_page_state;
 mod web_server;
 
 /// The arguments of `tidings demo`.
@@ -67,7 +67,9 @@ pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
         let result = walkthrough.run_all_phases().await;
         // The steps completed so far are printed even if the walkthrough failed.
         walkthrough.printer.print_buffered_json()?;
-        if let Some(web_server) = walkthrough.web_server.as_ref().filter(|_| should_keep_running(args)) {
+        if let Some(web_server) =
+            walkthrough.web_server.as_ref().filter(|_| should_run_after_walkthrough(args))
+        {
             if let Err(CliError::Message { message, .. }) = &result
                 && args.output_args.output.is_human_readable()
             {
@@ -89,7 +91,7 @@ pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
 
 /// Returns whether the cluster should keep running after the walkthrough: with `--stay`, or when text output
 /// goes to a terminal. Otherwise the demo exits, so that scripts can continue.
-fn should_keep_running(args: &DemoArgs) -> bool {
+fn should_run_after_walkthrough(args: &DemoArgs) -> bool {
     args.stay || args.output_args.output.is_human_readable() && io::stdout().is_terminal()
 }
 
@@ -163,7 +165,8 @@ impl Walkthrough {
         let node_count = usize::from(args.nodes);
         let rng_seed = args.seed_number.unwrap_or_else(cluster::rng_seed_from_clock);
         let gossip_interval = expected_rounds::choose_gossip_interval(time_limit, node_count);
-        let (page_state, action_requests) = DemoPageState::new(should_keep_running(args), gossip_interval);
+        let (page_state, action_requests) =
+            DemoPageState::new(should_run_after_walkthrough(args), gossip_interval);
         Self {
             cluster: DemoCluster::new(node_count, gossip_interval, rng_seed, args.loss),
             printer: DemoPrinter::new(args.output_args.output, Arc::clone(&page_state)),
@@ -242,7 +245,7 @@ impl Walkthrough {
         self.wait_until("the nodes did not all discover each other", DemoCluster::is_fully_joined).await?;
         self.report_step(
             "known",
-            format!("{} nodes have discovered each other", format_all_or_both(node_count)),
+            format!("{} nodes have discovered each other", format_count_as_all_or_both(node_count)),
         )
         .await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
@@ -264,7 +267,7 @@ impl Walkthrough {
             .await
             .map_err(|error| node_error_to_cli_error(&error))?;
         let other_nodes = self.node_names_except(&writer);
-        self.wait_for_each_node(other_nodes, "arrival", "did not receive the write", |observed| {
+        self.wait_for_event_from_each_node(other_nodes, "arrival", "did not receive the write", |observed| {
             let EventKind::Set { key, value, .. } = &observed.event.kind else { return None };
             let is_greeting = observed.event.node.as_str() == writer && key.as_str() == GREETING_KEY;
             if is_greeting && value.as_str() == Some("hello") {
@@ -276,8 +279,10 @@ impl Walkthrough {
         .await?;
         let node_count = self.cluster.node_count();
         let expected_rounds = expected_rounds::expected_spread_rounds(node_count);
-        let step =
-            DemoStep::new("spread", format!("{} nodes have the write", format_all_or_both(node_count)));
+        let step = DemoStep::new(
+            "spread",
+            format!("{} nodes have the write", format_count_as_all_or_both(node_count)),
+        );
         let theory_note = "log3 n + log2 ln n (Karp et al., 2000)";
         self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
     }
@@ -295,16 +300,19 @@ impl Walkthrough {
         )?;
         let other_nodes = self.node_names_except(&victim);
         let other_count = other_nodes.len();
-        self.wait_for_each_node(other_nodes, "convicted", "did not detect the crash", |observed| {
-            match &observed.event {
+        self.wait_for_event_from_each_node(
+            other_nodes,
+            "convicted",
+            "did not detect the crash",
+            |observed| match &observed.event {
                 Event { node, kind: EventKind::Unreachable { phi, cause }, .. }
                     if node.as_str() == victim =>
                 {
                     Some(format!("{} marks {victim} unreachable: phi {phi:.1}", observed.emitting_node))
                 }
                 _ => None,
-            }
-        })
+            },
+        )
         .await?;
         let step = DemoStep::new(
             "unreachable",
@@ -343,7 +351,7 @@ impl Walkthrough {
             .set_key(&name, GREETING_KEY, "back")
             .await
             .map_err(|error| node_error_to_cli_error(&error))?;
-        self.wait_for_each_node(
+        self.wait_for_event_from_each_node(
             self.node_names_except(&name),
             "restarted",
             "did not detect the restart",
@@ -379,7 +387,7 @@ impl Walkthrough {
         let digest = self.cluster.digest_if_all_agree(|_| true).await.unwrap_or_default();
         self.report_step(
             "converged",
-            format!("converged: {} checksums are {digest}", format_all_or_both(other_count + 1)),
+            format!("converged: {} checksums are {digest}", format_count_as_all_or_both(other_count + 1)),
         )
         .await
     }
@@ -443,7 +451,7 @@ impl Walkthrough {
     ///
     /// `describe_event` returns the text to print for a matching event, and `None` for any other. If the
     /// deadline passes first, the error lists the remaining nodes followed by `timeout_message`.
-    async fn wait_for_each_node(
+    async fn wait_for_event_from_each_node(
         &mut self,
         mut pending_nodes: BTreeSet<String>,
         step_name: &'static str,
@@ -470,7 +478,8 @@ impl Walkthrough {
         Ok(())
     }
 
-    /// Keeps redrawing the live table until `ends_at` or the walkthrough's deadline, whichever comes first.
+    /// Keeps redrawing the terminal's table of nodes until `ends_at` or the walkthrough's deadline, whichever
+    /// comes first.
     async fn redraw_table_until(&mut self, ends_at: Instant) -> Result<(), CliError> {
         loop {
             tokio::select! {
@@ -480,8 +489,8 @@ impl Walkthrough {
         }
     }
 
-    /// Waits for the next event from any node while redrawing the live table. Returns `None` once the
-    /// deadline passes.
+    /// Waits for the next event from any node while redrawing the terminal's table of nodes. Returns `None`
+    /// once the walkthrough's deadline passes.
     async fn next_event(&mut self) -> Result<Option<ObservedEvent>, CliError> {
         loop {
             tokio::select! {
@@ -533,7 +542,7 @@ fn has_key_with_value(node: &NodeState, key: &str, value: &str) -> bool {
 }
 
 /// Returns "both" for a count of two, and otherwise a phrase such as "all 5".
-fn format_all_or_both(count: usize) -> String {
+fn format_count_as_all_or_both(count: usize) -> String {
     if count == 2 { "both".to_owned() } else { format!("all {count}") }
 }
 
@@ -543,7 +552,7 @@ fn format_other_nodes_phrase(count: usize, singular_verb: &str, plural_verb: &st
     if count == 1 {
         format!("the other node {singular_verb}")
     } else {
-        format!("{} other nodes {plural_verb}", format_all_or_both(count))
+        format!("{} other nodes {plural_verb}", format_count_as_all_or_both(count))
     }
 }
 
@@ -555,8 +564,8 @@ const MAX_WALKTHROUGH_DURATION: Duration = Duration::from_secs(30);
 /// table.
 const PAUSE_AFTER_CRASH: Duration = Duration::from_secs(1);
 
-/// The time between redraws of the live table: short enough to look smooth, and long enough to cost the nodes
-/// little.
+/// The time between redraws of the terminal's table of nodes: short enough to look smooth, and long enough to
+/// take little CPU time from the nodes.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of gossip rounds to wait before measuring the idle cluster. With a hundred nodes, the traffic

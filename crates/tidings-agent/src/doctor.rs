@@ -31,14 +31,14 @@ struct DoctorFindings {
     problems: Vec<String>,
     notes: Vec<String>,
     /// How many of the `problems` are about a seed address at which no agent seems to run.
-    absent_seed_count: usize,
+    seeds_without_agent_count: usize,
 }
 
 impl DoctorFindings {
     /// Returns a note that seeds without a running agent are to be expected while a cluster is being set up.
     /// Returns `None` if there are no such seeds, or if this node is already running.
-    fn first_start_note(&self, is_running: bool) -> Option<String> {
-        (!is_running && self.absent_seed_count > 0).then(|| {
+    fn seeds_not_started_note(&self, is_running: bool) -> Option<String> {
+        (!is_running && self.seeds_without_agent_count > 0).then(|| {
             "if you are setting up a new cluster, it is normal that seeds do not reply until their agents \
              have been started"
                 .to_owned()
@@ -46,8 +46,8 @@ impl DoctorFindings {
     }
 
     /// Returns the `fix:` line that follows the list of problems.
-    fn overall_fix(&self, is_running: bool) -> &'static str {
-        if !is_running && self.absent_seed_count == self.problems.len() {
+    fn advice_for_all_problems(&self, is_running: bool) -> &'static str {
+        if !is_running && self.seeds_without_agent_count == self.problems.len() {
             "if the seeds have not been started yet, nothing is wrong: start the agents and run `tidings \
              doctor` again; otherwise follow the advice given with each problem"
         } else {
@@ -127,8 +127,8 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     findings.notes.extend(seed_checks::no_peers_note(&diagnosis, status, loopback.is_some()));
     seed_checks::add_seed_findings(config, &diagnosis, &mut findings);
     let is_running = host_checks.is_node_running(&diagnosis);
-    findings.notes.extend(findings.first_start_note(is_running));
-    let fix = findings.overall_fix(is_running);
+    findings.notes.extend(findings.seeds_not_started_note(is_running));
+    let fix = findings.advice_for_all_problems(is_running);
     let report = DoctorReport {
         // The running agent may have other flags than this command.
         gossip: status.map_or(diagnosis.advertised, |status| status.gossip),
@@ -241,23 +241,25 @@ impl From<&AddressDiagnosis> for AddressReport {
 mod tests {
     use super::*;
 
-    fn findings(problem_count: usize, absent_seed_count: usize) -> DoctorFindings {
+    fn findings(problem_count: usize, seeds_without_agent_count: usize) -> DoctorFindings {
         let problems = vec!["a problem".to_owned(); problem_count];
-        DoctorFindings { problems, notes: Vec::new(), absent_seed_count }
+        DoctorFindings { problems, notes: Vec::new(), seeds_without_agent_count }
     }
 
     #[test]
     fn absent_seeds_are_called_normal_only_before_the_node_runs() {
         let only_absent_seeds = findings(2, 2);
-        assert!(only_absent_seeds.first_start_note(false).is_some_and(|note| note.contains("it is normal")));
-        assert!(only_absent_seeds.overall_fix(false).contains("nothing is wrong"));
-        assert_eq!(only_absent_seeds.first_start_note(true), None);
-        assert!(!only_absent_seeds.overall_fix(true).contains("nothing is wrong"));
+        assert!(
+            only_absent_seeds.seeds_not_started_note(false).is_some_and(|note| note.contains("it is normal"))
+        );
+        assert!(only_absent_seeds.advice_for_all_problems(false).contains("nothing is wrong"));
+        assert_eq!(only_absent_seeds.seeds_not_started_note(true), None);
+        assert!(!only_absent_seeds.advice_for_all_problems(true).contains("nothing is wrong"));
     }
 
     #[test]
     fn other_problems_are_never_called_normal() {
-        assert!(!findings(2, 1).overall_fix(false).contains("nothing is wrong"));
-        assert_eq!(findings(1, 0).first_start_note(false), None);
+        assert!(!findings(2, 1).advice_for_all_problems(false).contains("nothing is wrong"));
+        assert_eq!(findings(1, 0).seeds_not_started_note(false), None);
     }
 }

@@ -47,7 +47,7 @@ pub(crate) enum SimCommand {
     Compare(compare::CompareArgs),
 }
 
-/// The verdict on a simulation that violated none of the protocol's promises.
+/// The message printed when a simulation violated none of the protocol's invariants.
 const ALL_PROMISES_KEPT: &str = "the protocol kept all its promises (invariants)";
 
 /// The default directory for generated files, such as reports and failing scenarios.
@@ -92,7 +92,8 @@ fn format_violation(violation: &Violation) -> String {
     )
 }
 
-/// Returns a readable label for an event name in the coverage counters. JSON output keeps the short names.
+/// Returns a readable label for `name`, one of the kinds of event that the simulator counts to measure test
+/// coverage. JSON output keeps the short names.
 fn event_label(name: &str) -> &str {
     match name {
         "calls for help" => "messages of indirect probes",

@@ -150,13 +150,13 @@ impl ServiceProcess {
 
     /// Starts the service's HTTP server in the calling thread's network namespace.
     pub(crate) fn start(&mut self, run: &TestRun) -> Result<()> {
-        self.record_healthy(run);
+        self.record_instance_healthy(run);
         self.child = Some(Command::new("/proc/self/exe").args(["--serve", &self.port.to_string()]).spawn()?);
         Ok(())
     }
 
     pub(crate) fn kill(&mut self, run: &TestRun) -> Result<()> {
-        self.record_unhealthy(run);
+        self.record_instance_unhealthy(run);
         if let Some(mut child) = self.child.take() {
             child.kill()?;
             child.wait()?;
@@ -166,23 +166,23 @@ impl ServiceProcess {
 
     pub(crate) fn pause(&self, run: &TestRun, duration_secs: f64) {
         let Some(child) = &self.child else { return };
-        self.record_unhealthy(run);
+        self.record_instance_unhealthy(run);
         send_signal(child, Signal::STOP);
         sleep_secs(duration_secs);
-        self.record_healthy(run);
+        self.record_instance_healthy(run);
         send_signal(child, Signal::CONT);
     }
 
     /// Records that the instance is healthy from now on. Does nothing for the `job` service, which is healthy
     /// only while the test renews its TTL check.
-    pub(crate) fn record_healthy(&self, run: &TestRun) {
+    pub(crate) fn record_instance_healthy(&self, run: &TestRun) {
         if self.service != TestService::NativeTtl {
             run.recorder.begin_condition(MaybeHealthy(self.port));
             run.recorder.begin_condition(Healthy(self.port));
         }
     }
 
-    fn record_unhealthy(&self, run: &TestRun) {
+    fn record_instance_unhealthy(&self, run: &TestRun) {
         if self.service != TestService::NativeTtl {
             run.recorder.end_condition(Healthy(self.port));
             run.recorder.end_condition(MaybeHealthy(self.port));

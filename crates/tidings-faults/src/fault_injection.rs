@@ -113,9 +113,9 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             wait_for_fault_end();
             Machine::from_host(host).limit_bandwidth(None)
         }),
-        Fault::OversizedState { host } => {
-            record_conditions_during(run, [Ballast(host)], || hold_filler_keys(run, host, duration_secs))
-        }
+        Fault::OversizedState { host } => record_conditions_during(run, [Ballast(host)], || {
+            inflate_state_with_filler_keys(run, host, duration_secs)
+        }),
         Fault::StalledReaders { host, count } => {
             open_stalled_reader_connections(host, count, duration_secs, &mut rng)
         }
@@ -302,7 +302,7 @@ fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Resu
     sleep_secs(ends_at - run.recorder.now());
     run.recorder.begin_condition(MaybeHealthy(web_process.port));
     set_maintenance(run, host, web_process.port, "off");
-    web_process.record_healthy(run);
+    web_process.record_instance_healthy(run);
     Ok(())
 }
 
@@ -357,7 +357,7 @@ fn run_short_lived_pods(
     Ok(())
 }
 
-fn hold_filler_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
+fn inflate_state_with_filler_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let client = AgentClient::new();
     for index in 0..FILLER_KEY_COUNT {

@@ -14,7 +14,8 @@ use crate::run_history::{ElapsedSecs, HOSTS, Node};
 /// The host that, in some test runs, has a lower limit on state size than the others. The test never loads it
 /// with large filler keys, because they would exceed its own limit.
 pub(crate) const LOW_SIZE_LIMIT_HOST: Node = HOSTS[4];
-/// The host that may start on the previous release. Its first restart upgrades it.
+/// The host whose agent may start on the previous release of Tidings, to test upgrades. Its first restart
+/// switches it to the binary under test.
 pub(crate) const PREVIOUS_RELEASE_HOST: Node = HOSTS[3];
 /// In a soak test, the agents on this host and on all hosts with a lower number are never restarted.
 const LAST_STABLE_SOAK_HOST: Node = HOSTS[1];
@@ -81,7 +82,7 @@ pub(crate) enum Fault {
     ServiceMaintenance {
         host: Node,
     },
-    /// Runs successive groups of pods that start, register a service and stop.
+    /// Runs successive groups of short-lived agents (pods) that start, register a service and stop.
     PodChurn {
         waves: u32,
         pods_per_wave: usize,
@@ -209,7 +210,7 @@ impl Fault {
         }
     }
 
-    fn restarts_stable_soak_host(&self) -> bool {
+    fn restarts_agent_under_leak_check(&self) -> bool {
         matches!(self, Self::CrashAgent { host, .. } | Self::StopAgentGracefully { host } | Self::CorruptDataFile { host } if *host <= LAST_STABLE_SOAK_HOST)
     }
 }
@@ -314,7 +315,7 @@ impl FaultPlan {
             let are_resources_free = resources.iter().all(|resource| {
                 busy_until.get(resource).is_none_or(|&busy_until_secs| busy_until_secs < start_at)
             });
-            if are_resources_free && !(is_soak && fault.restarts_stable_soak_host()) {
+            if are_resources_free && !(is_soak && fault.restarts_agent_under_leak_check()) {
                 // The margin keeps two short pauses from adding up to a long one.
                 busy_until
                     .extend(resources.into_iter().map(|resource| (resource, start_at + fault_secs + 3.0)));
@@ -374,7 +375,7 @@ mod tests {
             FaultPlan::generate(1, 3_600.0, is_soak)
                 .planned_faults
                 .iter()
-                .any(|step| step.fault.restarts_stable_soak_host())
+                .any(|step| step.fault.restarts_agent_under_leak_check())
         };
         assert!(restarts_stable_host(false));
         assert!(!restarts_stable_host(true));

@@ -74,7 +74,7 @@ impl fmt::Display for Guarantee {
     }
 }
 
-/// An answer or an observation that contradicts a guarantee.
+/// An agent's response or observed behaviour that contradicts a [`Guarantee`].
 #[derive(Debug)]
 pub(crate) struct Violation {
     pub(crate) time: ElapsedSecs,
@@ -123,9 +123,9 @@ impl GuaranteeCheckResults {
 pub(crate) fn check_history(history: &History) -> GuaranteeCheckResults {
     let mut results = GuaranteeCheckResults::default();
     service_lookups::check_lookups(history, &mut results);
-    key_reads::check_reads(history, &mut results);
+    key_reads::check_key_reads(history, &mut results);
     topic_messages::check_subscriptions(history, &mut results);
-    resource_usage::check_resources(history, &mut results);
+    resource_usage::check_resource_usage(history, &mut results);
     results
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn is_inconclusive(history: &History) -> bool {
 }
 
 /// Returns the time window within which `observer` must notice that `owner` is dead. The window ends with the
-/// request, and is longer if either node has a degraded link.
+/// client request being checked, and is longer if either node's link has low bandwidth or a low MTU.
 ///
 /// Returns `None` if no time bound applies. That is the case if one of the two agents was paused, if the test
 /// machine stalled, or if megabytes of filler keys (ballast) had to cross a degraded or lossy link.
@@ -157,11 +157,12 @@ fn failure_detection_window(
     // A transfer of ballast can go on for as long as a stream lives, even after the ballast is gone.
     let is_congested = (is_degraded || history.was_true_during(PacketLoss, short_window))
         && history.was_true_on_any_host(Ballast, long_window);
-    (!is_congested && !was_stalled_or_paused(history, observer, owner, window)).then_some(window)
+    (!is_congested && !was_machine_stalled_or_agent_paused(history, observer, owner, window))
+        .then_some(window)
 }
 
 /// Returns the time window within which an update of `owner` must reach `observer`, or `None` if no time
-/// bound applies. The window ends with the request.
+/// bound applies. The window ends with the client request being checked.
 ///
 /// It can be longer than the [`failure_detection_window`], because an update may have to wait behind a large
 /// value. Large values travel over TCP, which is slow under packet loss. Any host may also relay them, and
@@ -179,10 +180,10 @@ fn update_delivery_window(
     let is_delivery_slow =
         observer != owner && (is_relay_congested || history.was_true_during(PacketLoss, short_window));
     let window = if is_delivery_slow { long_window } else { short_window };
-    (!was_stalled_or_paused(history, observer, owner, window)).then_some(window)
+    (!was_machine_stalled_or_agent_paused(history, observer, owner, window)).then_some(window)
 }
 
-fn was_stalled_or_paused(history: &History, observer: Node, owner: Node, window: Span) -> bool {
+fn was_machine_stalled_or_agent_paused(history: &History, observer: Node, owner: Node, window: Span) -> bool {
     [Stall, Paused(observer), Paused(owner)].into_iter().any(|fault| history.was_true_during(fault, window))
 }
 

@@ -200,7 +200,8 @@ pub(crate) struct TimelineEvent {
     pub(crate) text: String,
 }
 
-/// Everything that a run recorded, which is the only input of the checker.
+/// Everything that a fault test recorded: the active faults, the clients' requests and the agents' responses.
+/// The guarantees are checked against this record alone.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) condition_spans: BTreeMap<ClusterCondition, Vec<Span>>,

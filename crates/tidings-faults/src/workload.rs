@@ -205,7 +205,7 @@ pub(crate) fn send_ttl_heartbeats(run: &TestRun, host: Node) {
     let ttl_secs = job_service_ttl_secs(host);
     loop {
         let was_renewed = ensure_service_responds(port).is_ok()
-            && register_with_ttl(run, TestService::NativeTtl.name(), port, ttl_secs);
+            && register_instance_with_ttl(run, TestService::NativeTtl.name(), port, ttl_secs);
         sleep_secs(if was_renewed { f64::from(ttl_secs) * 0.6 } else { 0.5 });
     }
 }
@@ -219,7 +219,7 @@ fn ensure_service_responds(port: Port) -> Result<()> {
 
 /// Registers an instance with a TTL check, which makes it healthy for the next `ttl_secs` seconds. Returns
 /// whether the agent acknowledged the request.
-fn register_with_ttl(run: &TestRun, service: &str, port: Port, ttl_secs: u32) -> bool {
+fn register_instance_with_ttl(run: &TestRun, service: &str, port: Port, ttl_secs: u32) -> bool {
     let mut body = json!({"address": format!(":{port}"), "check": format!("ttl:{ttl_secs}s")});
     if service == BURST_SERVICE_NAME {
         body["remove_after"] = "30s".into();
@@ -243,7 +243,7 @@ fn register_with_ttl(run: &TestRun, service: &str, port: Port, ttl_secs: u32) ->
 pub(crate) fn register_instance_burst(run: &TestRun, host: Node) {
     for _ in 0..100 {
         let port = run.recorder.allocate_instance(host, BURST_SERVICE_NAME);
-        if !register_with_ttl(run, BURST_SERVICE_NAME, port, 1) {
+        if !register_instance_with_ttl(run, BURST_SERVICE_NAME, port, 1) {
             break;
         }
     }
@@ -281,7 +281,8 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
     }
 }
 
-/// Registers a pod's only instance, which has no check and so is healthy as long as the pod runs.
+/// Registers the only service instance of a short-lived node (pod). The instance has no health check, so it
+/// is healthy as long as the pod runs.
 pub(crate) fn register_pod_instance(run: &TestRun, pod: Node, service: &'static str) {
     let port = run.recorder.allocate_instance(pod, service);
     run.recorder.begin_condition(MaybeHealthy(port));

@@ -15,7 +15,7 @@ use tidings_fuzz::{FuzzTarget, TARGETS, mutate};
 /// The maximum number of successfully parsed inputs that are kept for further mutation.
 const MAX_INPUT_POOL_SIZE: usize = 2_000;
 
-struct Options {
+struct SmokeRunOptions {
     seconds: u64,
     rng_seed: u64,
     target: Option<String>,
@@ -41,8 +41,8 @@ fn main() -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse_options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
-    let mut options = Options { seconds: 10, rng_seed: 1, target: None };
+fn parse_options(mut args: impl Iterator<Item = String>) -> Result<SmokeRunOptions, String> {
+    let mut options = SmokeRunOptions { seconds: 10, rng_seed: 1, target: None };
     while let Some(flag) = args.next() {
         let value = args.next().ok_or_else(|| format!("{flag} wants a value"))?;
         let number = value.parse().map_err(|_| format!("{value} is no number"));

@@ -88,8 +88,8 @@ pub(super) async fn run(args: &StatusArgs) -> Result<(), CliError> {
     })
 }
 
-/// Polls every Cassandra node, and returns the status report once all have answered or [`POLL_ALL_NODES_TIMEOUT`] has
-/// passed.
+/// Polls every Cassandra node, and returns the status report once all have answered or
+/// [`POLL_ALL_NODES_TIMEOUT`] has passed.
 async fn poll_all_nodes(config: &CassandraConfig) -> Result<CassandraStatusReport, CliError> {
     let mut driver = connect(config).await?;
     driver.observer.start_survey();
@@ -195,7 +195,7 @@ impl CassandraStatusReport {
                 )
             });
         }
-        reasons.extend(nodes.iter().flat_map(CassandraNodeBody::describe_lag));
+        reasons.extend(nodes.iter().flat_map(CassandraNodeBody::describe_gossip_lag));
         reasons.extend(describe_schema_disagreement(&nodes));
         let gone_nodes = nodes.iter().filter(|node| node.has_left_ring());
         let gone_nodes: Vec<_> = gone_nodes
@@ -222,7 +222,7 @@ impl CassandraStatusReport {
 impl CassandraNodeBody {
     /// Returns a sentence that lists the peers for which this node has outdated state. Returns `None` if
     /// there are none, or if this node is not up.
-    fn describe_lag(&self) -> Option<String> {
+    fn describe_gossip_lag(&self) -> Option<String> {
         let format_lag = |lag: &ReplicaLagBody| {
             let missing = lag.versions.map_or_else(
                 || "not known to be running".to_owned(),

@@ -378,11 +378,11 @@ impl DemoCluster {
     }
 
     /// Returns whether the node `name` has an instance of the demo's service.
-    pub(super) fn has_instance(&self, name: &str) -> bool {
+    pub(super) fn has_service_instance(&self, name: &str) -> bool {
         self.node_names.iter().take(MAX_SERVICE_INSTANCES).any(|other| other == name)
     }
 
-    /// Returns the registration of the instance on the node `name`, as JSON.
+    /// Returns the JSON that registers an instance of the demo's service on the node `name`.
     pub(super) fn instance_registration(&self, name: &str) -> String {
         let mut registration =
             json!({ "address": self.fake_host(name), "port": SERVICE_PORT, "checked": false });
@@ -393,9 +393,9 @@ impl DemoCluster {
         registration.to_string()
     }
 
-    /// Publishes the current health of the instance on the node `name`.
-    pub(super) async fn publish_instance(&self, name: &str) -> Result<(), Error> {
-        self.set_key(name, &instance_key(), &self.instance_registration(name)).await
+    /// Publishes the current health of the demo service's instance on the node `name`.
+    pub(super) async fn publish_instance_health(&self, name: &str) -> Result<(), Error> {
+        self.set_key(name, &service_instance_key(), &self.instance_registration(name)).await
     }
 
     /// Starts a node, sets its [`SERVICE_ADDRESS_KEY`], and registers its instance if it has one. The node's
@@ -412,15 +412,15 @@ impl DemoCluster {
             .await?;
         node.set(SERVICE_ADDRESS_KEY, self.fake_service_address(name)).await?;
         // The seed, which starts before there is a seed address, registers its instance through its API.
-        if self.seed_address.is_some() && self.has_instance(name) {
-            node.set(instance_key().as_str(), self.instance_registration(name)).await?;
+        if self.seed_address.is_some() && self.has_service_instance(name) {
+            node.set(service_instance_key().as_str(), self.instance_registration(name)).await?;
         }
         Ok(node)
     }
 }
 
 /// Returns the key under which a node registers its instance of the demo's service.
-fn instance_key() -> String {
+fn service_instance_key() -> String {
     format!("service/{SERVICE_NAME}/{SERVICE_PORT}")
 }
 

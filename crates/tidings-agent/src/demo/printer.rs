@@ -14,7 +14,7 @@ use tidings_api::error::CliError;
 use tidings_cli::output::{self, Column, OutputFormat, colourise_member_state};
 
 use crate::demo::cluster::{DemoCluster, PhaseMeasurement};
-use crate::demo::page_state::DemoPageState;
+use crate::demo::web_page_state::DemoPageState;
 
 /// One step of the demo's walkthrough, with the time and traffic since its phase began. This struct is also
 /// the step's JSON output.
@@ -86,7 +86,8 @@ impl DemoStep {
     }
 }
 
-/// The writer of the demo's output, which also keeps the live table at the bottom of the terminal.
+/// Prints the demo's output, and keeps a continuously redrawn table of nodes (the live table) at the bottom
+/// of the terminal.
 pub(super) struct DemoPrinter {
     format: OutputFormat,
     /// Whether a live table of the nodes is drawn, which requires text output to a terminal.
@@ -200,7 +201,8 @@ impl DemoPrinter {
         output::print_bytes(format!("{erase_sequence}{}", self.table_on_screen).as_bytes())
     }
 
-    /// Shows the remaining measurement time below the live table. A duration of zero removes the countdown.
+    /// Shows how much longer the idle cluster will be measured, below the terminal's table of nodes. A
+    /// duration of zero removes the countdown.
     pub(super) fn draw_countdown(&mut self, remaining: Duration) -> Result<(), CliError> {
         if !self.has_live_table {
             return Ok(());
@@ -250,7 +252,7 @@ impl DemoPrinter {
         format!("   total: {datagrams} datagrams, {bytes} bytes{lost_suffix}\n")
     }
 
-    /// Prints a line above the live table.
+    /// Prints a line above the table of nodes that stays at the bottom of the terminal.
     fn print_above_table(&mut self, line: &str) -> Result<(), CliError> {
         output::print_bytes(format!("{}{line}\n{}", self.ansi_erase_table(), self.table_on_screen).as_bytes())
     }

@@ -17,7 +17,7 @@ use tidings_api::text_format::format_count;
 use tidings_daemon::http::problem_details::{Problem, ProblemKind};
 
 use crate::demo::cluster::{DemoCluster, SERVICE_NAME};
-use crate::demo::page_state::InjectedFaultsBody;
+use crate::demo::web_page_state::InjectedFaultsBody;
 
 /// An action requested by the web page. If `node` is `None`, the action applies to the last eligible node.
 #[derive(Debug, Deserialize)]
@@ -69,7 +69,7 @@ pub(super) struct InjectedFaults {
 /// The extra delay of a slow node's outgoing datagrams, in gossip rounds.
 const SLOW_NODE_DELAY_ROUNDS: u32 = 3;
 
-/// The fix for an action that cannot be applied to any node.
+/// The advice in the error that the web page gets when its requested action applies to no node.
 const NO_CANDIDATE_HINT: &str = "choose another action, or undo all faults first";
 
 /// The key that [`DemoAction::Write`] sets.
@@ -158,7 +158,7 @@ impl DemoCluster {
         let failing_nodes = &self.injected_faults.nodes_with_failing_instance;
         let candidates = self
             .responsive_non_seed_names()
-            .filter(|name| self.has_instance(name) && !failing_nodes.contains(name))
+            .filter(|name| self.has_service_instance(name) && !failing_nodes.contains(name))
             .collect();
         let name = self.choose_target_node(
             requested,
@@ -166,7 +166,7 @@ impl DemoCluster {
             "has a healthy service instance and does not serve this page",
         )?;
         self.injected_faults.nodes_with_failing_instance.insert(name.clone());
-        self.publish_instance(&name).await?;
+        self.publish_instance_health(&name).await?;
         Ok(format!("Service {SERVICE_NAME:?} on {name} is now failing, so lookups skip that instance."))
     }
 
@@ -207,7 +207,7 @@ impl DemoCluster {
         self.injected_faults = InjectedFaults::default();
         self.loss_rate = 0.0;
         for name in failing_nodes {
-            self.publish_instance(&name).await?;
+            self.publish_instance_health(&name).await?;
         }
         for name in self.killed_node_names() {
             self.restart(&name).await?;

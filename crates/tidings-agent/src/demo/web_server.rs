@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use crate::demo::cluster::{SERVICE_NAME, SERVICE_PORT};
-use crate::demo::page_state::DemoPageState;
+use crate::demo::web_page_state::DemoPageState;
 
 /// A handle to the demo's HTTP server. Dropping the handle stops the server.
 pub(super) struct DemoWebServer {

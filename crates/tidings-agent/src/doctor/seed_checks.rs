@@ -75,7 +75,8 @@ pub(super) fn no_peers_note(
     ))
 }
 
-/// Returns the problem with a seed that has no address to probe, or `None` if at least one address is usable.
+/// Returns a message that explains why resolving `seed` gave no address to probe, or `None` if at least one
+/// address is usable.
 fn dns_resolution_problem(seed: &SeedDiagnosis) -> Option<String> {
     let name = &seed.seed;
     if let Some(error) = &seed.error {
@@ -118,7 +119,7 @@ impl ProbedSeedAddress<'_> {
         }
         if !probe.answers {
             findings.problems.push(self.explain_no_udp_reply());
-            findings.absent_seed_count += usize::from(self.seems_absent());
+            findings.seeds_without_agent_count += usize::from(self.seems_to_have_no_agent());
             return;
         }
         if probe.is_plain {
@@ -141,7 +142,7 @@ impl ProbedSeedAddress<'_> {
 
     /// Returns whether a seed that did not reply over UDP may simply not have been started: this machine could
     /// send the probes, and there is no sign of a process at the seed's address.
-    fn seems_absent(&self) -> bool {
+    fn seems_to_have_no_agent(&self) -> bool {
         let probe = self.probe_result;
         let is_confined_to_loopback =
             self.diagnosis.listen.ip().is_loopback() && !probe.address.ip().is_loopback();
@@ -250,7 +251,7 @@ impl ProbedSeedAddress<'_> {
         )
     }
 
-    /// Returns a problem if the seed encrypts with a key that this node does not use.
+    /// Returns a message for the doctor's report if the seed encrypts with a key that this node does not use.
     fn encryption_key_problem(&self) -> Option<String> {
         let display_name = &self.display_name;
         let key = self.probe_result.other_key.as_ref()?;

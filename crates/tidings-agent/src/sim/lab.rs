@@ -140,7 +140,7 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     if let Some(file) = &args.docs {
         write_markdown_page(file, args, &findings)?;
     }
-    fail_if_outside_range(&findings)
+    fail_if_measurement_out_of_range(&findings)
 }
 
 /// Builds the settings of the `spread` experiment from the flags. Fails if those flags are given for another
@@ -276,7 +276,7 @@ fn with_write_error_context(path: &Path, write: impl FnOnce() -> io::Result<()>)
     })
 }
 
-fn fail_if_outside_range(findings: &[Findings]) -> Result<(), CliError> {
+fn fail_if_measurement_out_of_range(findings: &[Findings]) -> Result<(), CliError> {
     let row_count: usize = findings.iter().map(|findings| findings.rows.len()).sum();
     match findings.iter().map(Findings::failure_count).sum() {
         0 => Ok(()),

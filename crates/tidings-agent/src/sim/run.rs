@@ -67,14 +67,14 @@ pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
     })?;
     ScenarioFile::parse(&text).map_err(|error| {
         let message = format!("invalid scenario file {}: {error}", file.display());
-        CliError::new(ExitKind::Usage, message, scenario_fix(&error))
+        CliError::new(ExitKind::Usage, message, scenario_error_advice(&error))
     })
 }
 
 /// Returns the advice for a scenario file that was rejected with `error`.
-fn scenario_fix(error: &ScenarioError) -> String {
+fn scenario_error_advice(error: &ScenarioError) -> String {
     match error {
-        ScenarioError::Syntax(message) => syntax_fix(message).to_owned(),
+        ScenarioError::Syntax(message) => syntax_error_advice(message).to_owned(),
         ScenarioError::Range { what: "start", .. } => {
             "in the scenario file, lower `start`, or raise `chaos` (the length of the fault phase)".to_owned()
         }
@@ -98,7 +98,7 @@ fn scenario_fix(error: &ScenarioError) -> String {
 
 /// Returns the advice for a [`ScenarioError::Syntax`]. The TOML parser reports its errors only as text, whose
 /// last line states the cause.
-fn syntax_fix(message: &str) -> &'static str {
+fn syntax_error_advice(message: &str) -> &'static str {
     let cause = message.lines().last().unwrap_or_default();
     if cause.starts_with("unknown field") {
         "rename or remove that field; settings of the whole scenario must come before the first [[step]]"
@@ -329,7 +329,7 @@ mod tests {
         ] {
             let toml = format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n");
             let error = ScenarioFile::parse(&toml).expect_err(&toml);
-            let fix = scenario_fix(&error);
+            let fix = scenario_error_advice(&error);
             assert!(fix.starts_with(expected_fix), "{error}: {fix}");
         }
     }

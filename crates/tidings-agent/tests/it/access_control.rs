@@ -155,7 +155,7 @@ fn invalid_token_file_prevents_startup() {
     assert!(!output.stderr.contains("secret"), "{}", output.stderr);
 }
 
-/// The command prints the warning and then fails to read the token file, so the test never contacts the
+/// The CLI warns about plain HTTP and then fails to read the token file, so the test never contacts the
 /// remote host.
 #[test]
 fn cli_warns_before_sending_a_token_over_plain_http() {

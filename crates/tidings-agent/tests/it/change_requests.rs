@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::event_stream::EventStream;
 use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, tidings_command};
 
-/// Three agents in a line. The requester and the owner gossip only with the agent in the middle.
+/// Three agents in a line. `requester` asks `owner` to change a key, and both gossip only with `middle`.
 struct LineTopology {
     requester: Agent,
     middle: Agent,
@@ -179,8 +179,9 @@ fn change_request_timeout_gives_exit_4_or_http_504() {
     requester.wait_for_key("owner/config/color=green");
 }
 
-/// The owner is paused when the request is made, and is then killed and restarted from its data directory. It
-/// must grant the request exactly once, and the requester must learn the resulting version.
+/// A key's owner is paused when another node asks it to change the key, and is then killed and restarted from
+/// its data directory. It must grant the request exactly once, and the requester must learn the resulting
+/// version.
 #[test]
 fn restarted_key_owner_applies_a_pending_change_request_once() {
     let dir = tempfile::TempDir::new().expect("a directory");

@@ -10,7 +10,11 @@ use tidings::services::Registration;
 use crate::harness::Agent;
 
 /// Returns the given `fields` of each change in `timeline` that satisfies `condition`.
-fn select_changes(timeline: &Value, fields: &[&str], condition: impl Fn(&Value) -> bool) -> Vec<Vec<Value>> {
+fn select_timeline_changes(
+    timeline: &Value,
+    fields: &[&str],
+    condition: impl Fn(&Value) -> bool,
+) -> Vec<Vec<Value>> {
     let matching =
         timeline["changes"].as_array().expect("an array").iter().filter(|change| condition(change));
     matching.map(|change| fields.iter().map(|field| change[*field].clone()).collect()).collect()
@@ -22,12 +26,15 @@ fn timeline_lists_node_changes_instance_changes_and_write_counts() {
     let bob = Agent::start_with_seed("bob", &ann, &[]);
     ann.wait_for_live_members(2);
     let pay_changes = |timeline: &Value| {
-        select_changes(timeline, &["health", "was", "checked", "node"], |change| change["service"] == "pay")
+        select_timeline_changes(timeline, &["health", "was", "checked", "node"], |change| {
+            change["service"] == "pay"
+        })
     };
     bob.run_cli_ok(&["service", "register", "pay", "--address", ":80", "--zone", "a", "--tag", "b=c"]);
     let timeline = ann.poll_json_until("/v1/timeline", |timeline| pay_changes(timeline).len() == 1);
     assert_eq!(pay_changes(&timeline), [[json!("passing"), Value::Null, json!(false), json!("bob")]]);
-    let identities = select_changes(&timeline, &["id", "zone", "tags"], |change| change["service"] == "pay");
+    let identities =
+        select_timeline_changes(&timeline, &["id", "zone", "tags"], |change| change["service"] == "pay");
     assert_eq!(identities, [[json!("80"), json!("a"), json!({"b": "c"})]]);
     let since = ann.get_json("/v1/services/pay")[0]["since"].clone();
     assert_eq!(
@@ -39,8 +46,9 @@ fn timeline_lists_node_changes_instance_changes_and_write_counts() {
     bob.run_cli_ok(&["service", "deregister", "pay"]);
     ann.poll_json_until("/v1/timeline", |timeline| pay_changes(timeline).len() == 3);
     drop(bob);
-    let state_changes =
-        |timeline: &Value| select_changes(timeline, &["state", "was"], |change| change["state"].is_string());
+    let state_changes = |timeline: &Value| {
+        select_timeline_changes(timeline, &["state", "was"], |change| change["state"].is_string())
+    };
     let timeline = ann.poll_json_until("/v1/timeline?since=2h", |timeline| state_changes(timeline).len() > 1);
     let healths = pay_changes(&timeline).into_iter().map(|change| change[0].clone()).collect::<Vec<_>>();
     assert_eq!(healths, ["passing", "maintenance", "deregistered"]);

@@ -28,7 +28,7 @@ impl ConfigFile {
     }
 
     /// Returns the origin that `config show` prints for a setting on the given line of this file.
-    fn origin_for_line(&self, origin_of_line: usize) -> String {
+    fn setting_origin_for_line(&self, origin_of_line: usize) -> String {
         format!("file {}:{origin_of_line}", self.path)
     }
 }
@@ -85,9 +85,12 @@ fn precedence_is_flags_then_environment_then_file_then_defaults() {
         "an empty variable is none"
     );
     let only_file = file.show_config(&json_flags, &[]);
-    assert_eq!(value_and_origin(&only_file, "interval"), (json!("2m"), file.origin_for_line(2)));
-    assert_eq!(value_and_origin(&only_file, "seed"), (json!(["a:1", "b:2"]), file.origin_for_line(3)));
-    assert_eq!(value_and_origin(&only_file, "fanout"), (json!(3), file.origin_for_line(4)));
+    assert_eq!(value_and_origin(&only_file, "interval"), (json!("2m"), file.setting_origin_for_line(2)));
+    assert_eq!(
+        value_and_origin(&only_file, "seed"),
+        (json!(["a:1", "b:2"]), file.setting_origin_for_line(3))
+    );
+    assert_eq!(value_and_origin(&only_file, "fanout"), (json!(3), file.setting_origin_for_line(4)));
     let defaults = show_config(&["--name", "a", "-o", "json"], &[]);
     assert_eq!(value_and_origin(&defaults, "interval"), (json!("1s"), "default".to_owned()));
     assert_eq!(value_and_origin(&defaults, "seed"), (json!([]), "default".to_owned()));
@@ -286,7 +289,7 @@ fn agent_ignores_a_remote_address_in_the_api_env_var() {
     );
     assert_eq!(
         api_setting(&[("TIDINGS_API", "http://tidings.example:80")]),
-        (json!("127.0.0.1:4"), file.origin_for_line(1))
+        (json!("127.0.0.1:4"), file.setting_origin_for_line(1))
     );
     let both_variables = [("TIDINGS_API", "127.0.0.1:5"), ("TIDINGS_API_LISTEN", "127.0.0.1:6")];
     assert_eq!(
@@ -305,7 +308,7 @@ fn agent_ignores_a_remote_address_in_the_api_env_var() {
     let both_endpoints = json!(["127.0.0.1:4", "unix:/run/t.sock"]);
     assert_eq!(
         api_setting_with_variable("unix:/run/t.sock"),
-        (both_endpoints, two_endpoint_file.origin_for_line(1))
+        (both_endpoints, two_endpoint_file.setting_origin_for_line(1))
     );
     assert_eq!(
         api_setting_with_variable("unix:/run/u.sock"),
@@ -396,7 +399,8 @@ fn warns_about_an_unknown_environment_variable() {
 #[test]
 fn invalid_setting_error_shows_origin_and_accepted_values() {
     let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
-    let expected_message = format!("invalid value 8_388_608 for max_bytes ({})", file.origin_for_line(3));
+    let expected_message =
+        format!("invalid value 8_388_608 for max_bytes ({})", file.setting_origin_for_line(3));
     file.show_config(&[], &[]).assert_failed(2, &expected_message);
     file.show_config(&[], &[])
         .assert_failed(2, "\nfix: use a size such as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");
@@ -459,7 +463,7 @@ fn invalid_service_error_shows_line_number_and_fix() {
             2,
             &format!(
                 "invalid service definition ({}): [[service]] number 2 {expected_message}\nfix: {expected_fix}",
-                file.origin_for_line(6)
+                file.setting_origin_for_line(6)
             ),
         );
     }
@@ -469,7 +473,7 @@ fn invalid_service_error_shows_line_number_and_fix() {
     );
 }
 
-/// The table abbreviates services so that the `FROM` column stays readable.
+/// The table of `tidings config show` abbreviates services so that the `FROM` column stays readable.
 #[test]
 fn services_are_abbreviated_in_the_table_and_complete_in_json() {
     let file = ConfigFile::new(

@@ -93,7 +93,8 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/simulator.md", "", &["api-1"], COPY_SCENARIOS),
 ];
 
-/// The made-up values in the pages, each with a shell expression that yields the real value in this test.
+/// The made-up values in the documentation's examples, each with a shell expression that yields the real
+/// value in this test.
 const PLACEHOLDER_SUBSTITUTIONS: [(&str, &str); 2] = [
     ("1f007390", "$(tidings keyring list | awk 'END { print $4 }')"),
     (

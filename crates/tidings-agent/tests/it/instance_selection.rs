@@ -13,7 +13,7 @@ use crate::service_discovery::{DnsResponse, dns_lookup};
 use crate::simulated_machines::SimulatedMachines;
 
 /// Calls `lookup` often enough to see every possible result, and returns all addresses that it returned.
-fn sample_addresses(lookup: impl FnMut() -> Vec<String>) -> BTreeSet<String> {
+fn collect_lookup_addresses(lookup: impl FnMut() -> Vec<String>) -> BTreeSet<String> {
     std::iter::repeat_with(lookup).take(40).flatten().collect()
 }
 
@@ -35,7 +35,7 @@ fn single_address_lookups_prefer_the_local_zone() {
         agent.run_cli_ok(&["wait", "--service", "web=3"]);
         let dns_server = agent.dns_address.expect("the agent serves DNS");
         assert_eq!(
-            sample_addresses(|| dns_lookup(dns_server, "web.service.tidings", Rtype::A).records),
+            collect_lookup_addresses(|| dns_lookup(dns_server, "web.service.tidings", Rtype::A).records),
             [nearby_ip.to_owned()].into()
         );
         assert_eq!(
@@ -47,9 +47,9 @@ fn single_address_lookups_prefer_the_local_zone() {
             let picked = agent.get_json(&format!("/v1/services/web/pick{query}"));
             vec![picked["address"].as_str().expect("it has one").to_owned()]
         };
-        assert_eq!(sample_addresses(|| pick("")), [nearby_ip.to_owned()].into());
-        assert_eq!(sample_addresses(|| pick("?zone=any")).len(), 3);
-        assert_eq!(sample_addresses(|| pick("?zone=c")), ["10.0.0.3".to_owned()].into());
+        assert_eq!(collect_lookup_addresses(|| pick("")), [nearby_ip.to_owned()].into());
+        assert_eq!(collect_lookup_addresses(|| pick("?zone=any")).len(), 3);
+        assert_eq!(collect_lookup_addresses(|| pick("?zone=c")), ["10.0.0.3".to_owned()].into());
         assert_eq!(agent.get_json("/v1/services/web?live=true").as_array().map(Vec::len), Some(3));
         assert_eq!(agent.get_json("/v1/services/web?zone=c")[0]["node"], "three");
     }

@@ -17,7 +17,7 @@ fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
     path.to_str().expect("a path in UTF-8").to_owned()
 }
 
-fn lockout_message(nodes: &str) -> String {
+fn key_lockout_message(nodes: &str) -> String {
     format!("this change would lock out nodes that lack the required encryption key: {nodes}")
 }
 
@@ -27,10 +27,11 @@ fn generate_key() -> String {
     output.stdout.trim().to_owned()
 }
 
-/// A guard that sets a flag on drop. It stops the writer thread even if an assertion fails.
-struct SetOnDrop<'a>(&'a AtomicBool);
+/// A guard that sets a flag on drop, so that a background thread that polls the flag stops even if an
+/// assertion fails.
+struct SetFlagOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for SetOnDrop<'_> {
+impl Drop for SetFlagOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -86,7 +87,7 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
 
     let should_stop = AtomicBool::new(false);
     let write_count: u32 = std::thread::scope(|scope| {
-        let stop_writer = SetOnDrop(&should_stop);
+        let stop_writer = SetFlagOnDrop(&should_stop);
         let writer = scope.spawn(|| {
             let mut write_count = 0;
             while !should_stop.load(Ordering::SeqCst) {
@@ -105,7 +106,7 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
         wait_for_all_keyrings(&agents[4], |keys| keys.len() == 2);
         agents[4]
             .run_cli(&["keyring", "remove", &old_fingerprints[0]])
-            .assert_failed(1, &lockout_message("api-0, api-1"));
+            .assert_failed(1, &key_lockout_message("api-0, api-1"));
         wait_for_all_keyrings(&agents[6], |keys| keys.len() == 2);
         agents[6].run_cli_ok(&["keyring", "use", &new_key_file]);
         wait_for_all_keyrings(&agents[8], |keys| keys[0] != old_fingerprints[0].as_str());
@@ -158,7 +159,7 @@ fn encryption_can_be_enabled_in_a_running_cluster() {
 
     write_config("on");
     accepting_agent.signal("HUP");
-    wait_for_log(&log_path, &[&lockout_message("plain")]);
+    wait_for_log(&log_path, &[&key_lockout_message("plain")]);
     assert_eq!(accepting_agent.run_cli_json(&["status"])["encrypted"], false);
     plaintext_agent.run_cli_ok(&["leave"]);
     accepting_agent.run_cli_ok(&["wait", "--members", "1"]);
@@ -248,7 +249,9 @@ fn node_reports_the_missing_key_after_a_missed_rotation() {
     let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
     let old_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
     remaining_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
-    remaining_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, &lockout_message("away"));
+    remaining_agent
+        .run_cli(&["keyring", "use", &new_key_file])
+        .assert_failed(1, &key_lockout_message("away"));
     remaining_agent.run_cli_ok(&["keyring", "use", &new_key_file, "--force"]);
     remaining_agent.run_cli_ok(&["keyring", "remove", &old_fingerprint, "--force"]);
     let active_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
@@ -295,7 +298,7 @@ fn key_rotation_does_not_lock_out_a_departed_node() {
 
     let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
     first_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
-    first_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, &lockout_message("api-2"));
+    first_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, &key_lockout_message("api-2"));
     let new_fingerprint = key_fingerprints(&first_agent, "api-1").pop().expect("the new key");
     first_agent
         .request("PUT", &format!("/v1/keyring/{new_fingerprint}"), b"")

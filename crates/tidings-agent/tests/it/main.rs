@@ -6,11 +6,11 @@
 mod access_control;
 mod change_requests;
 mod change_timeline;
-mod cli_advice;
 mod cli_errors;
+mod cli_health_and_error_hints;
+mod cli_script_compatibility;
 mod client_commands;
 mod cluster_lifecycle;
-mod compatibility;
 mod completions_and_man_pages;
 mod config;
 #[cfg(feature = "consul")]

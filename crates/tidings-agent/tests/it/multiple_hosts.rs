@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 mod first_time_setup;
-mod sysctls;
+mod socket_bind_sysctls;
 
 /// The network namespaces of one test. Dropping this value kills their processes and deletes the namespaces.
 pub(crate) struct NamespacedHosts {

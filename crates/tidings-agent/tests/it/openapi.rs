@@ -15,13 +15,13 @@ use crate::harness::{Agent, HttpResponse, http_request, run_tidings};
 use crate::openapi::schema_validator::OpenApiDocument;
 
 /// An HTTP client that validates each request and response against the OpenAPI document.
-struct ValidatingClient {
+struct OpenApiValidatingClient {
     document: OpenApiDocument,
     /// The IDs of the operations that have returned status 200 so far.
     covered_operations: BTreeSet<String>,
 }
 
-impl ValidatingClient {
+impl OpenApiValidatingClient {
     fn new(agent: &Agent) -> Self {
         Self {
             document: OpenApiDocument(agent.get_json("/openapi.json")),
@@ -47,7 +47,7 @@ impl ValidatingClient {
     ) -> HttpResponse {
         let response = http_request(agent.api_address, &format!("{request} HTTP/1.1"), headers, body);
         assert_eq!(response.status, status, "{request}: {}", response.body);
-        let (content, operation_id) = self.documented_content(request, status);
+        let (content, operation_id) = self.documented_response_content(request, status);
         let Some(content) = content else {
             assert_eq!(response.body, "", "{request}");
             return response;
@@ -77,7 +77,7 @@ impl ValidatingClient {
     /// Returns the documented `content` of the response with `status`, if it has a body, and the operation's
     /// ID. Panics if the status or a query parameter is undocumented.
     #[track_caller]
-    fn documented_content(&self, request: &str, status: u16) -> (Option<Value>, String) {
+    fn documented_response_content(&self, request: &str, status: u16) -> (Option<Value>, String) {
         let (method, path) = request.split_once(' ').expect("a method and a path");
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let operation = self.document.operation(method, path);
@@ -98,7 +98,7 @@ impl ValidatingClient {
     /// events.
     fn read_events(&mut self, agent: &Agent, path: &str, count: usize) -> (EventStream, Vec<Value>) {
         let mut stream = EventStream::open_route(agent.api_address, path, None);
-        let (content, operation_id) = self.documented_content(&format!("GET {path}"), 200);
+        let (content, operation_id) = self.documented_response_content(&format!("GET {path}"), 200);
         let schema = &content.expect("there is one")["text/event-stream"]["schema"];
         let events: Vec<_> = (0..count).map(|_| stream.next_event().expect("an event")).collect();
         for event in &events {
@@ -129,7 +129,7 @@ fn responses_of_every_route_match_the_openapi_document() {
     let bob = start_encrypted_agent("bob", &dir, &keys[0], Some(&ann));
     ann.wait_for_live_members(2);
     bob.wait_for_live_members(2);
-    let mut client = ValidatingClient::new(&ann);
+    let mut client = OpenApiValidatingClient::new(&ann);
     exercise_key_routes(&mut client, &ann);
     exercise_topic_routes(&mut client, &ann);
     exercise_service_routes(&mut client, &ann);
@@ -151,7 +151,7 @@ fn responses_of_every_route_match_the_openapi_document() {
     assert_eq!(client.covered_operations, operation_ids, "each route was asked");
 }
 
-fn exercise_key_routes(client: &mut ValidatingClient, ann: &Agent) {
+fn exercise_key_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     let host = format!("Host: {}", ann.api_address);
     client.request(ann, 200, "PUT /v1/kv/@self/a%2Fb?ttl=1h&ephemeral=true&wait=1s", b"text");
     let response = client.request(ann, 200, "PUT /v1/kv/@self/raw", b"\xff");
@@ -183,7 +183,7 @@ fn exercise_key_routes(client: &mut ValidatingClient, ann: &Agent) {
     client.request(ann, 404, "DELETE /v1/kv/@self/raw", b"");
 }
 
-fn exercise_topic_routes(client: &mut ValidatingClient, ann: &Agent) {
+fn exercise_topic_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     client.request(ann, 200, "POST /v1/topics/news", b"text");
     client.request(ann, 200, "POST /v1/topics/news", b"\xff");
     client.request(ann, 200, "GET /v1/topics", b"");
@@ -191,7 +191,7 @@ fn exercise_topic_routes(client: &mut ValidatingClient, ann: &Agent) {
     std::thread::scope(|scope| {
         let query = scope.spawn(|| ann.request("POST", "/v1/topics/news/query?wait=1m", b"how?"));
         let event = stream.next_event().expect("a query");
-        let (content, _) = client.documented_content("GET /v1/topics/news", 200);
+        let (content, _) = client.documented_response_content("GET /v1/topics/news", 200);
         let schema = &content.expect("there is one")["text/event-stream"]["schema"];
         assert_eq!(client.document.validate(schema, &event), Ok(()), "{event}");
         let id = event["query"].as_str().expect("text");
@@ -206,7 +206,7 @@ fn exercise_topic_routes(client: &mut ValidatingClient, ann: &Agent) {
     client.request(ann, 413, "POST /v1/topics/news", &vec![b'v'; 70_000]);
 }
 
-fn exercise_service_routes(client: &mut ValidatingClient, ann: &Agent) {
+fn exercise_service_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     let host = format!("Host: {}", ann.api_address);
     let instance = json!({
         "name": "web", "id": "1", "address": "127.0.0.1:8080", "port": 8080, "tags": {"version": "2"}, "weight": 2,
@@ -252,7 +252,7 @@ fn exercise_service_routes(client: &mut ValidatingClient, ann: &Agent) {
     client.request(ann, 400, "GET /v1/services?live=perhaps", b"");
 }
 
-fn exercise_keyring_routes(client: &mut ValidatingClient, ann: &Agent, new_key: &str) {
+fn exercise_keyring_routes(client: &mut OpenApiValidatingClient, ann: &Agent, new_key: &str) {
     let keyrings = client.request(ann, 200, "GET /v1/keyring", b"").json();
     let old_fingerprint = keyrings[0]["keys"][0].as_str().expect("a fingerprint").to_owned();
     let keyrings = client.request(ann, 200, "PUT /v1/keyring", new_key.as_bytes()).json();
@@ -271,7 +271,7 @@ fn exercise_keyring_routes(client: &mut ValidatingClient, ann: &Agent, new_key: 
     client.request(ann, 400, &format!("PUT /v1/keyring/{new_fingerprint}?force=perhaps"), b"");
 }
 
-fn exercise_member_routes(client: &mut ValidatingClient, ann: &Agent, mut bob: Agent) {
+fn exercise_member_routes(client: &mut OpenApiValidatingClient, ann: &Agent, mut bob: Agent) {
     for path in [
         "/v1/members",
         "/v1/members/bob",
@@ -306,7 +306,7 @@ fn token_requirements_match_the_openapi_document() {
     let token_file = token_file.to_str().expect("a path in UTF-8");
     let agent = Agent::start("ann", &["--api-token-file", token_file, "--api-token-for", "all"]);
     // The document itself can be fetched without a token.
-    let mut client = ValidatingClient::new(&agent);
+    let mut client = OpenApiValidatingClient::new(&agent);
     let requests: Vec<_> = client
         .document
         .operations()

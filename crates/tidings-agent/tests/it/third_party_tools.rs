@@ -16,7 +16,7 @@ use crate::event_stream::EventStream;
 use crate::harness::{Agent, http_request, reserve_address, sleep_between_polls};
 
 mod dns_resolvers;
-mod restarts;
+mod restarts_under_load;
 
 /// A third-party server process, which is terminated on drop.
 struct ServerProcess(Child);

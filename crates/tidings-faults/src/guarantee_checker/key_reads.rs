@@ -6,7 +6,7 @@ use super::{GuaranteeCheckResults, Violation, delivery_window_if_connected};
 use crate::run_history::ClusterCondition::{PreviousRelease, ReportedLoss, Running};
 use crate::run_history::{ElapsedSecs, HOSTS, History, Node, Read, RequestOutcome, Value, Write};
 
-pub(super) fn check_reads(history: &History, results: &mut GuaranteeCheckResults) {
+pub(super) fn check_key_reads(history: &History, results: &mut GuaranteeCheckResults) {
     for read in &history.reads {
         let observer = read.observer;
         if !history.was_true_throughout(Running(observer), read.time)

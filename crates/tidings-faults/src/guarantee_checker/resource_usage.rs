@@ -63,7 +63,7 @@ pub(crate) fn resource_trends(history: &History) -> Vec<ResourceTrend> {
     trends
 }
 
-pub(super) fn check_resources(history: &History, results: &mut GuaranteeCheckResults) {
+pub(super) fn check_resource_usage(history: &History, results: &mut GuaranteeCheckResults) {
     let make_violation =
         |node, time, description| Violation { time, observer: node, subject: node, description };
     for (&(node, _), samples) in &history.resource_samples {

@@ -6,19 +6,19 @@ use tidings_sim::lab::{Experiment, Findings, Row};
 
 use crate::sim::join_with_and;
 
-/// Returns the summary of an experiment, one sentence per line. Returns `None` if the experiment has only a
-/// table.
+/// Returns the summary of an experiment, one sentence per line. Returns `None` for experiments whose results
+/// are printed only as a table.
 pub(super) fn summarise_findings(findings: &Findings) -> Option<Vec<String>> {
     if findings.experiment == Experiment::Spread {
-        summarise_spread(&findings.rows)
+        summarise_write_spread(&findings.rows)
     } else if findings.experiment == Experiment::Balancing {
-        summarise_balancing(&findings.rows)
+        summarise_load_balancing(&findings.rows)
     } else {
         None
     }
 }
 
-fn summarise_spread(rows: &[Row]) -> Option<Vec<String>> {
+fn summarise_write_spread(rows: &[Row]) -> Option<Vec<String>> {
     let mean_rows: Vec<_> = rows
         .iter()
         .filter(|row| row.param_equals("timing", "sync") && row.param_equals("metric", "rounds"))
@@ -56,7 +56,7 @@ fn rounds_per_tenfold_growth(series: &[&Row]) -> Option<f64> {
     (factor >= 10.0).then(|| (largest.measured - smallest.measured) / factor.log10())
 }
 
-fn summarise_balancing(rows: &[Row]) -> Option<Vec<String>> {
+fn summarise_load_balancing(rows: &[Row]) -> Option<Vec<String>> {
     let wait_factor = |strategy: &str, load_age_seconds: f64| {
         rows.iter()
             .find(|row| row.param_equals("by", strategy) && row.numeric_param("age_s") == load_age_seconds)

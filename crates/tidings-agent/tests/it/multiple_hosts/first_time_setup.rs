@@ -38,7 +38,8 @@ fn recommended_listen_flag(advice: &str) -> String {
     format!("--listen {}", rest.split_whitespace().next().expect("an address follows"))
 }
 
-/// Restarts the first agent with `flags`, and asserts that the second agent, which keeps running, joins it.
+/// Restarts the seed agent with `flags`, and asserts that the agent on the other machine, which keeps
+/// running, joins it.
 fn restart_seed_expecting_join(machines: &mut SimulatedMachines, flags: &str) {
     run_ok(machines, FIRST_MACHINE, "tidings leave; wait");
     start_agent(machines, FIRST_MACHINE, flags);

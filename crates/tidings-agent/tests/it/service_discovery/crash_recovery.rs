@@ -62,7 +62,7 @@ fn register_service(agent: &Agent, id: &str, body: &Value) -> Value {
     response.json()
 }
 
-fn definition_with_ttl(port: u16) -> Value {
+fn service_definition_with_ttl(port: u16) -> Value {
     json!({"port": port, "check": "ttl:1h"})
 }
 
@@ -77,7 +77,7 @@ fn instance_summaries(agent: &Agent) -> Vec<String> {
 
 /// Sends a registration to an agent that may be killed at any moment. Returns whether it was acknowledged.
 fn try_to_register(api: SocketAddr, id: usize) -> bool {
-    let body = definition_with_ttl(80).to_string();
+    let body = service_definition_with_ttl(80).to_string();
     let request_head = format!("PUT /v1/services/web/{id} HTTP/1.1\r\nHost: {api}\r\nConnection: close");
     let request = format!("{request_head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let mut response = String::new();
@@ -132,7 +132,7 @@ fn corrupt_journal_line_affects_only_one_instance() {
     let data_dir = DataDir::new();
     let agent = data_dir.start_agent(&[]);
     for (id, port) in [("1", 8081), ("2", 8082), ("3", 8083)] {
-        register_service(&agent, id, &definition_with_ttl(port));
+        register_service(&agent, id, &service_definition_with_ttl(port));
     }
     drop(agent);
     data_dir.edit_file("services.journal", |text| text.replace("\"port\":8082", "\"port\":9082"));
@@ -150,7 +150,7 @@ fn corrupt_journal_line_affects_only_one_instance() {
     let reasons = status_problems(&agent);
     assert!(reasons.contains(LOST_CHECK_WARNING) && !reasons.contains("damaged"), "{reasons}");
     agent.request("PUT", "/v1/services/web/2", b"").assert_problem_json(404, "no-such-service");
-    assert_eq!(register_service(&agent, "2", &definition_with_ttl(8082))["health"], "passing");
+    assert_eq!(register_service(&agent, "2", &service_definition_with_ttl(8082))["health"], "passing");
     assert_eq!(status_problems(&agent), "[]");
 }
 
@@ -158,9 +158,11 @@ fn corrupt_journal_line_affects_only_one_instance() {
 fn empty_services_file_fails_health_checks_but_keeps_maintenance() {
     let data_dir = DataDir::new();
     let mut agent = data_dir.start_agent(&[]);
-    for (id, body) in
-        [("1", definition_with_ttl(1)), ("2", definition_with_ttl(2)), ("3", json!({"port": 3}))]
-    {
+    for (id, body) in [
+        ("1", service_definition_with_ttl(1)),
+        ("2", service_definition_with_ttl(2)),
+        ("3", json!({"port": 3})),
+    ] {
         register_service(&agent, id, &body);
     }
     agent.run_cli_ok(&["service", "maintenance", "web", "--id", "2", "on"]);
@@ -172,7 +174,7 @@ fn empty_services_file_fails_health_checks_but_keeps_maintenance() {
     let agent = data_dir.start_agent(&[]);
     assert_eq!(instance_summaries(&agent), ["1 1 failing", "2 2 maintenance", "3 3 passing"]);
     assert!(status_problems(&agent).contains("the saved service registrations are damaged"));
-    assert_eq!(register_service(&agent, "2", &definition_with_ttl(2))["health"], "maintenance");
+    assert_eq!(register_service(&agent, "2", &service_definition_with_ttl(2))["health"], "maintenance");
     agent.run_cli_ok(&["delete", "service/web/1"]);
     agent.poll_json_until("/v1/status", |status| !status["reasons"].to_string().contains("was lost"));
 }
@@ -181,8 +183,8 @@ fn empty_services_file_fails_health_checks_but_keeps_maintenance() {
 fn torn_journal_write_is_logged_and_fails_the_affected_instance() {
     let data_dir = DataDir::new();
     let agent = data_dir.start_agent(&[]);
-    register_service(&agent, "1", &definition_with_ttl(1));
-    register_service(&agent, "2", &definition_with_ttl(2));
+    register_service(&agent, "1", &service_definition_with_ttl(1));
+    register_service(&agent, "2", &service_definition_with_ttl(2));
     drop(agent);
     data_dir.edit_file("services.journal", |text| text[..text.len() - 5].to_owned());
     // A power cut in the middle of a change never leaves the count ahead of the journal.
@@ -203,7 +205,7 @@ fn file_damage_does_not_undo_later_changes_to_an_instance() {
     }
     agent.run_cli_ok(&["service", "deregister", "web", "--id", "1"]);
     agent.run_cli_ok(&["service", "maintenance", "web", "--id", "2", "on"]);
-    register_service(&agent, "3", &definition_with_ttl(3));
+    register_service(&agent, "3", &service_definition_with_ttl(3));
     drop(agent);
     data_dir.edit_file("services.journal", |text| {
         let damage_line =
@@ -217,7 +219,7 @@ fn file_damage_does_not_undo_later_changes_to_an_instance() {
 fn restart_restores_only_unexpired_ttl_heartbeats() {
     let data_dir = DataDir::new();
     let agent = data_dir.start_agent(&[]);
-    register_service(&agent, "1", &definition_with_ttl(1));
+    register_service(&agent, "1", &service_definition_with_ttl(1));
     register_service(&agent, "2", &json!({"port": 2, "check": "ttl:1h", "health": "failing"}));
     agent.run_cli_ok(&["service", "renew", "web", "--id", "1"]);
     let last_heartbeat =
@@ -329,7 +331,7 @@ fn frequent_registrations_do_not_postpone_a_check() {
 fn new_agent_waits_for_the_old_agents_disk_writes() {
     let data_dir = DataDir::new();
     let mut old_agent = data_dir.start_agent(&[]);
-    register_service(&old_agent, "1", &definition_with_ttl(1));
+    register_service(&old_agent, "1", &service_definition_with_ttl(1));
     // This request keeps the process running after its node has stopped.
     let mut stalled_request = TcpStream::connect(old_agent.api_address).expect("the agent listens");
     let request_head = "PUT /v1/services/web/9 HTTP/1.1\r\nContent-Length: 9\r\nExpect: 100-continue";
@@ -343,9 +345,9 @@ fn new_agent_waits_for_the_old_agents_disk_writes() {
     stalled_request.set_nonblocking(true).expect("a socket");
     let read_result = stalled_request.read(&mut [0]).map_err(|error| error.kind());
     assert_ne!(read_result, Err(ErrorKind::WouldBlock), "the first agent still runs");
-    register_service(&new_agent, "2", &definition_with_ttl(2));
+    register_service(&new_agent, "2", &service_definition_with_ttl(2));
     old_agent.wait_for_exit();
-    register_service(&new_agent, "3", &definition_with_ttl(3));
+    register_service(&new_agent, "3", &service_definition_with_ttl(3));
     drop(new_agent);
     assert_eq!(instance_summaries(&data_dir.start_agent(&[])), ["1 1 passing", "2 2 passing", "3 3 passing"]);
 }

@@ -8,7 +8,7 @@ use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
 use crate::synthetic_data;
-use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
 use crate::workload::{BenchContext, Workload};
 
@@ -76,7 +76,7 @@ pub(crate) fn run_idle_exchanges(implementation: &str, node_count: usize, exchan
         "ours" => {
             let cluster = PrebuiltCluster::new(node_count, 10);
             // The first exchanges are not idle, because the two nodes still learn each other's state.
-            DirectNodeGroup::impersonating_pair(&cluster).run_exchanges(20 + exchanges);
+            DirectlyLinkedNodes::pair_simulating_cluster(&cluster).run_exchanges(20 + exchanges);
         }
         "chitchat" => {
             let pair = ChitchatPair::new(ProtocolVersion::V0);

@@ -8,7 +8,7 @@ use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::peer_libraries::foca_node::{FocaId, new_foca_node};
 use crate::result_row::{BetterDirection, Row};
-use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
 use crate::workload::{BenchContext, Workload};
 
@@ -58,16 +58,17 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 }
 
 /// Runs `operation`, and returns the growth in allocated bytes divided by `node_count`.
-fn allocated_per_node(node_count: usize, operation: impl FnOnce()) -> f64 {
+fn allocated_bytes_per_node(node_count: usize, operation: impl FnOnce()) -> f64 {
     let allocated_before = ALLOCATOR.allocated();
     operation();
     ALLOCATOR.allocated().saturating_sub(allocated_before) as f64 / node_count as f64
 }
 
 fn tidings_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
-    let mut group = DirectNodeGroup::pair_with_joining_node(&PrebuiltCluster::new(node_count, keys_per_node));
+    let mut group =
+        DirectlyLinkedNodes::pair_with_joining_node(&PrebuiltCluster::new(node_count, keys_per_node));
     let knows_all =
-        |group: &DirectNodeGroup| group.has_converged() && group.nodes[&1].node_ids().len() >= node_count;
+        |group: &DirectlyLinkedNodes| group.has_converged() && group.nodes[&1].node_ids().len() >= node_count;
     group.run_until(4_000, knows_all).expect("the new node receives the whole state");
     group.run_exchanges(3_600);
     let allocated_before = ALLOCATOR.allocated();
@@ -81,7 +82,7 @@ fn chitchat_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
     let target_node_count = pair.known_node_count(1);
     let target_version_sum = pair.sum_of_max_versions(1);
     let mut exchanges = 0;
-    let state_bytes = allocated_per_node(node_count, || {
+    let state_bytes = allocated_bytes_per_node(node_count, || {
         while pair.known_node_count(0) < target_node_count || pair.sum_of_max_versions(0) < target_version_sum
         {
             pair.run_exchange();
@@ -91,7 +92,7 @@ fn chitchat_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
     });
     // chitchat's failure detector allocates its window of intervals only at a member's second heartbeat.
     pair.learn_members_by_gossip(node_count, keys_per_node, 5);
-    let detector_bytes = allocated_per_node(node_count, || {
+    let detector_bytes = allocated_bytes_per_node(node_count, || {
         pair.run_exchange();
     });
     state_bytes + detector_bytes
@@ -100,7 +101,7 @@ fn chitchat_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
 fn foca_bytes_per_node(node_count: usize) -> f64 {
     let (mut foca, _received_updates) = new_foca_node(0, node_count, None, 1);
     let mut runtime = AccumulatingRuntime::new();
-    allocated_per_node(node_count, || {
+    allocated_bytes_per_node(node_count, || {
         let members = (1..=node_count).map(|number| Member::alive(FocaId::new(number)));
         foca.apply_many(members, false, &mut runtime).expect("foca accepts the members");
         while runtime.to_notify().is_some() {}

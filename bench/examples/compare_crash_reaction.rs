@@ -3,7 +3,7 @@
 //! about four minutes.
 //!
 //!     cargo build --manifest-path bench/Cargo.toml --examples
-//!     cargo run --manifest-path bench/Cargo.toml --example programs
+//!     cargo run --manifest-path bench/Cargo.toml --example compare_crash_reaction
 
 use std::collections::BTreeSet;
 use std::fs;

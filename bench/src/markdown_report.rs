@@ -12,8 +12,8 @@ use crate::result_row::Row;
 use crate::terminal_table::format_number;
 use crate::workload::{self, Workload};
 
-/// One section of the page: a heading, a paragraph and a table.
-struct Section {
+/// One section of the Markdown report: a heading, a paragraph and a table of benchmark results.
+struct ReportSection {
     title: &'static str,
     /// The paragraph above the table. It says what is measured and, where a peer library beats Tidings,
     /// explains why.
@@ -21,7 +21,8 @@ struct Section {
     table_rows: &'static [TableRowSpec],
 }
 
-/// The specification of one table row: its label, and the measure and parameters that select its results.
+/// The specification of one row of a report table: its label, and the metric name (such as `crash/median`)
+/// and workload parameters that select the results to show.
 struct TableRowSpec {
     label: &'static str,
     measure: &'static str,
@@ -36,12 +37,12 @@ const fn table_row(
     TableRowSpec { label, measure, params }
 }
 
-/// Renders the page as Markdown. `image_markdown`, if given, is inserted after the section on false
-/// positives.
-pub(crate) fn render_page(results: &[(Workload, Vec<Row>)], image_markdown: Option<&str>) -> String {
+/// Renders the benchmark report as Markdown. `image_markdown`, if given, embeds the false-positives chart,
+/// and is inserted after the section on false positives.
+pub(crate) fn render_report(results: &[(Workload, Vec<Row>)], image_markdown: Option<&str>) -> String {
     let rows: Vec<_> = results.iter().flat_map(|(_, rows)| rows).collect();
     let mut page = PAGE_INTRO.to_owned();
-    page.push_str(&render_peer_wins(&rows));
+    page.push_str(&render_cases_where_tidings_loses(&rows));
     for section in SECTIONS {
         page.push_str(&render_section(section, &rows));
         if let Some(image_markdown) = image_markdown
@@ -53,8 +54,8 @@ pub(crate) fn render_page(results: &[(Workload, Vec<Row>)], image_markdown: Opti
     page
 }
 
-/// Renders the table of all measurements in which a peer is better than Tidings.
-fn render_peer_wins(rows: &[&Row]) -> String {
+/// Renders the table of all measurements in which another library beats Tidings.
+fn render_cases_where_tidings_loses(rows: &[&Row]) -> String {
     let mut text = PEER_WINS_HEADER.to_owned();
     for row in rows.iter().filter(|row| row.ratio.is_some_and(|ratio| ratio > 1.0)) {
         // The wire format is part of the peer's label, and the number of repetitions is of no interest here.
@@ -64,7 +65,7 @@ fn render_peer_wins(rows: &[&Row]) -> String {
         let cells = [
             row.work.clone(),
             shown_row.format_params(),
-            peer_label(row),
+            peer_library_label(row),
             format_measurement(row.theirs, row),
             format_measurement(row.ours, row),
             row.ratio.map_or_else(String::new, format_number),
@@ -75,7 +76,7 @@ fn render_peer_wins(rows: &[&Row]) -> String {
 }
 
 /// Renders `section`, or returns an empty string if none of its measures is in `rows`.
-fn render_section(section: &Section, rows: &[&Row]) -> String {
+fn render_section(section: &ReportSection, rows: &[&Row]) -> String {
     let matches_spec = |spec: &TableRowSpec, row: &Row| {
         let has_param = |(name, value): &(&str, &str)| {
             row.params.get(*name).is_some_and(|actual| format_param(actual) == *value)
@@ -93,8 +94,8 @@ fn render_section(section: &Section, rows: &[&Row]) -> String {
     }
     let mut peers = Vec::new();
     for row in matched.iter().flat_map(|(_, rows)| rows).filter(|row| row.peer.is_some()) {
-        if !peers.contains(&peer_label(row)) {
-            peers.push(peer_label(row));
+        if !peers.contains(&peer_library_label(row)) {
+            peers.push(peer_library_label(row));
         }
     }
     let mut headings = vec!["Measurement".to_owned(), "Tidings".to_owned()];
@@ -104,7 +105,7 @@ fn render_section(section: &Section, rows: &[&Row]) -> String {
     for (spec, rows) in matched {
         let mut cells = vec![spec.label.to_owned(), format_measurement(rows[0].ours, rows[0])];
         let row_of_peer =
-            |name: &String| rows.iter().find(|row| row.peer.is_some() && peer_label(row) == *name);
+            |name: &String| rows.iter().find(|row| row.peer.is_some() && peer_library_label(row) == *name);
         cells.extend(peers.iter().map(|name| {
             row_of_peer(name).map_or_else(String::new, |row| format_measurement(row.theirs, row))
         }));
@@ -113,9 +114,9 @@ fn render_section(section: &Section, rows: &[&Row]) -> String {
     page
 }
 
-/// Returns the name of the peer in `row` without its version, followed by the wire format if the peer has
-/// several.
-fn peer_label(row: &Row) -> String {
+/// Returns the name of the library that `row` compares Tidings with, without its version. The wire format
+/// follows if that library has several.
+fn peer_library_label(row: &Row) -> String {
     let name = row.peer.as_deref().and_then(|peer| peer.split(' ').next()).unwrap_or_default();
     row.params.get("wire").map_or_else(|| name.to_owned(), |wire| format!("{name} {}", format_param(wire)))
 }
@@ -158,8 +159,8 @@ This table lists every measurement in which another library beats Tidings. The s
 |---|---|---|--:|--:|--:|
 ";
 
-const SECTIONS: &[Section] = &[
-    Section {
+const SECTIONS: &[ReportSection] = &[
+    ReportSection {
         title: "Cost of one gossip exchange",
         description: "Two nodes that each know 1,000 nodes, with ten keys per node, compare their state. In the first case, \
                 they already agree. In the second case, 100 keys on 100 different nodes have changed, and only one of the \
@@ -172,14 +173,14 @@ const SECTIONS: &[Section] = &[
             table_row("100 keys changed, CPU time", "changed-exchange/cpu", &[("owners", "100")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Largest cluster",
         description: "This is the largest cluster in which two nodes can still complete a gossip exchange. The search stops at \
                 50,000 nodes. chitchat is limited because its digest, which has an entry for every node, must fit in one \
                 datagram.",
         table_rows: &[table_row("maximum number of nodes", "largest", &[])],
     },
-    Section {
+    ReportSection {
         title: "Idle cluster",
         description: "The table shows the bytes and CPU time that each node uses per second when there are no writes or \
                 failures. Every second, a Tidings node compares its state with one peer, and a chitchat node with three \
@@ -191,7 +192,7 @@ const SECTIONS: &[Section] = &[
             table_row("1,000 nodes, CPU time", "idle-cluster/cpu", &[("nodes", "1000")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Spreading one write",
         description: "One node writes a 64-byte value. The table shows the time until all other nodes have received the value, \
                 and the traffic per node. foca sends fewer bytes because it only broadcasts the value, whereas Tidings \
@@ -218,7 +219,7 @@ const SECTIONS: &[Section] = &[
             table_row("1,000 nodes, median time", "update/all", &[("nodes", "1000"), ("loss", "0.0")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Continuous writes",
         description: "Each of 128 nodes writes a 64-byte value every ten seconds. The table shows how long a write takes to \
                 reach a node, and the bytes and CPU time that each node uses per second. foca uses less CPU time because \
@@ -231,7 +232,7 @@ const SECTIONS: &[Section] = &[
             table_row("CPU time", "load/cpu", &[]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Crash detection",
         description: "One of 128 nodes crashes. The table shows the time until all other nodes have marked it as unreachable, \
                 as the median over the crashes that every node detected. Each library runs with its default failure \
@@ -269,7 +270,7 @@ const SECTIONS: &[Section] = &[
             ),
         ],
     },
-    Section {
+    ReportSection {
         title: "False positives",
         description: "The table shows how often a running node is wrongly marked as unreachable, per node and hour, in a \
                 cluster of 64 nodes. In the cases with pauses, one node per second stops for 1.5 s. The timeout is the \
@@ -299,7 +300,7 @@ const SECTIONS: &[Section] = &[
             table_row("2 s timeout, pauses", "false-convictions", &[("stalls", "true"), ("patience", "2 s")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Forming a cluster",
         description: "All nodes start at once, with the first node as their only seed. The table shows the seconds until every \
                 node knows all other nodes, and the bytes that each node has sent by then. Tidings sends more than foca, \
@@ -314,7 +315,7 @@ const SECTIONS: &[Section] = &[
             table_row("1,000 nodes, bytes", "join/bytes", &[("nodes", "1000")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Joining a large cluster",
         description: "A new node fetches the state of 1,000 nodes, each of which has ten keys of 32 bytes. Traffic is shown as \
                 a multiple of the size of that state. chitchat V1 sends less than Tidings because it compresses its \
@@ -325,7 +326,7 @@ const SECTIONS: &[Section] = &[
             table_row("CPU time of both nodes", "cold-join/cpu", &[]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Memory",
         description: "The table shows the memory that a node needs for each member of a 500-node cluster. Tidings is measured \
                 after half an hour of running. foca needs much less because it stores only an 8-byte address and a number \
@@ -335,7 +336,7 @@ const SECTIONS: &[Section] = &[
             table_row("without keys", "memory", &[("keys", "0")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Consistent hashing",
         description: "This workload assigns keys to 1,000 nodes, with an average of 1,000 keys per node, and compares Tidings \
                 with the crates hrw-hash and hashring. The table shows how evenly the keys are spread, and the time to \
@@ -350,7 +351,7 @@ const SECTIONS: &[Section] = &[
             table_row("CPU time per lookup", "ring/cpu", &[("nodes", "1000")]),
         ],
     },
-    Section {
+    ReportSection {
         title: "Encryption",
         description: "The table shows the CPU time per second of an idle agent, including system calls. It is measured with \
                 real agents on loopback, in clusters of eight.",
@@ -381,7 +382,7 @@ mod tests {
             row_with_peer("memory", "B/known node", "foca 2.0.0", 549.0, 12.0),
             row_with_peer("of no section", "B", "foca 2.0.0", 9.0, 3.0),
         ];
-        let page = render_page(&[(workload::ALL_WORKLOADS[0], rows)], None);
+        let page = render_report(&[(workload::ALL_WORKLOADS[0], rows)], None);
         for expected in [
             "| Measurement | Tidings | chitchat V0 | chitchat V1 |\n|---|--:|--:|--:|\n| CPU time of both nodes | 5.00 ms | 45.0 ms | 4.00 ms |\n",
             "| with ten keys of 32 bytes | 549 B | 12.0 B |\n",

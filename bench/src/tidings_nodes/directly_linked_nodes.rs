@@ -18,13 +18,13 @@ use crate::tidings_nodes::prebuilt_cluster::{self, PrebuiltCluster};
 
 /// A few nodes on a shared virtual clock, with counters of the traffic between them.
 #[derive(Debug)]
-pub(crate) struct DirectNodeGroup {
+pub(crate) struct DirectlyLinkedNodes {
     /// The running nodes, by node number.
     pub(crate) nodes: BTreeMap<usize, Gossiper>,
     now: Time,
     codec: MessageCodec,
-    /// The state with which two nodes impersonate a whole cluster. `None` if each node speaks only for
-    /// itself.
+    /// Lets two real nodes simulate a large cluster by sending messages under the other members' ids. `None`
+    /// if each node uses only its own id.
     impersonation: Option<MemberImpersonation>,
     /// Maps each end of an open stream to the opposite end. An end is a pair of a node number and that node's
     /// id for the stream.
@@ -35,7 +35,7 @@ pub(crate) struct DirectNodeGroup {
     pub(crate) total_bytes: u64,
 }
 
-impl DirectNodeGroup {
+impl DirectlyLinkedNodes {
     /// Creates a group from numbered `nodes`, with the clock at [`prebuilt_cluster::measurement_start_time`].
     pub(crate) fn new(nodes: impl IntoIterator<Item = (usize, Gossiper)>) -> Self {
         let nodes = nodes.into_iter().collect();
@@ -55,7 +55,7 @@ impl DirectNodeGroup {
 
     /// Creates a group of nodes 0 and 1 of an idle `cluster`. The two nodes send messages to each other under
     /// the ids of all the other members, so that every member's heartbeat advances.
-    pub(crate) fn impersonating_pair(cluster: &PrebuiltCluster) -> Self {
+    pub(crate) fn pair_simulating_cluster(cluster: &PrebuiltCluster) -> Self {
         let impersonation = Some(MemberImpersonation::new(cluster.node_count));
         Self {
             impersonation,
@@ -63,10 +63,10 @@ impl DirectNodeGroup {
         }
     }
 
-    /// Creates a group like [`Self::impersonating_pair`], but in which node 1 knows no members and has node 0
-    /// as its seed.
+    /// Creates a group like [`Self::pair_simulating_cluster`], but in which node 1 knows no members and
+    /// has node 0 as its seed.
     pub(crate) fn pair_with_joining_node(cluster: &PrebuiltCluster) -> Self {
-        let mut group = Self::impersonating_pair(cluster);
+        let mut group = Self::pair_simulating_cluster(cluster);
         let mut new_node = cluster.isolated_node(1);
         new_node.handle_seeds(group.now, vec![synthetic_data::node_address(0)]);
         group.nodes.insert(1, new_node);
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn converged_pair_stays_converged_with_no_unreachable_members() {
         let cluster = PrebuiltCluster::new(50, 10);
-        let mut group = DirectNodeGroup::new([
+        let mut group = DirectlyLinkedNodes::new([
             (0, cluster.node_gossiping_only_with(0, 1)),
             (1, cluster.node_gossiping_only_with(1, 0)),
         ]);
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn pair_emulating_a_large_cluster_stays_converged_with_small_exchanges() {
-        let mut pair = DirectNodeGroup::impersonating_pair(&PrebuiltCluster::new(50, 10));
+        let mut pair = DirectlyLinkedNodes::pair_simulating_cluster(&PrebuiltCluster::new(50, 10));
         pair.run_exchanges(400);
         assert!(pair.has_converged() && !pair.has_unreachable_member());
         let bytes_before = pair.total_bytes;
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn new_node_learns_the_whole_cluster_state() {
         let cluster = PrebuiltCluster::new(50, 10);
-        let mut group = DirectNodeGroup::new([
+        let mut group = DirectlyLinkedNodes::new([
             (0, cluster.node_gossiping_only_with(0, 50)),
             (50, cluster.isolated_node(50)),
         ]);

@@ -44,7 +44,8 @@ struct InFlightMessage {
     initiator: u32,
     /// The node that the initiator contacted.
     responder: u32,
-    /// Whether the initiator knew the value when it sent the SYN. Ignored in other kinds of message.
+    /// Whether the initiator knew the value being spread when it sent the SYN. Ignored in other kinds of
+    /// message.
     initiator_is_informed: bool,
 }
 
@@ -70,7 +71,7 @@ struct EpidemicRun<'a> {
     informed_at: Vec<u64>,
     in_flight_by_kind: [VecDeque<InFlightMessage>; 4],
     uninformed_count: usize,
-    sum_of_informed_times: f64,
+    sum_of_value_arrival_ticks: f64,
     last_informed_at: u64,
     copies_sent: u64,
     exchanges_with_one_informed_node: u64,
@@ -115,7 +116,7 @@ impl AsyncEpidemic {
             informed_at,
             in_flight_by_kind: Default::default(),
             uninformed_count: self.nodes - 1,
-            sum_of_informed_times: 0.0,
+            sum_of_value_arrival_ticks: 0.0,
             last_informed_at: 0,
             copies_sent: 0,
             exchanges_with_one_informed_node: 0,
@@ -136,9 +137,9 @@ impl AsyncEpidemic {
         let nodes = self.nodes as f64;
         EpidemicOutcome {
             time_to_last_node: run.last_informed_at as f64 / TICKS_PER_INTERVAL as f64,
-            mean_arrival_time: run.sum_of_informed_times / TICKS_PER_INTERVAL as f64 / (nodes - 1.0),
+            mean_arrival_time: run.sum_of_value_arrival_ticks / TICKS_PER_INTERVAL as f64 / (nodes - 1.0),
             copies_per_node: run.copies_sent as f64 / nodes,
-            differing_exchanges_per_node: run.exchanges_with_one_informed_node as f64 / nodes,
+            informed_uninformed_exchanges_per_node: run.exchanges_with_one_informed_node as f64 / nodes,
         }
     }
 }
@@ -207,7 +208,7 @@ impl EpidemicRun<'_> {
         if *informed_at == NEVER {
             *informed_at = now;
             self.uninformed_count -= 1;
-            self.sum_of_informed_times += now as f64;
+            self.sum_of_value_arrival_ticks += now as f64;
             self.last_informed_at = now;
         }
     }
@@ -277,6 +278,6 @@ mod tests {
             loss_probability: no_loss,
         };
         let outcome = model.run(&mut LabRng::new(1, "law", 0));
-        assert_eq!(outcome.copies_per_node, outcome.differing_exchanges_per_node);
+        assert_eq!(outcome.copies_per_node, outcome.informed_uninformed_exchanges_per_node);
     }
 }

@@ -18,7 +18,7 @@ use crate::statistics::Sample;
 
 const NODE_COUNT: usize = 25;
 const BROADCASTS_PER_SECOND: usize = 100;
-/// The payload size of a broadcast. It is small because the challenge broadcasts only a number.
+/// The payload size of a broadcast. It is small because fly.io's broadcast challenge sends only a number.
 const MESSAGE_BYTES: usize = 5;
 const LINK_LATENCY: Duration = Duration::from_millis(100);
 
@@ -71,8 +71,9 @@ impl FlyChallengePart {
         }
     }
 
-    /// Returns the challenge's limits as `(messages per operation, median latency, maximum latency)`. A
-    /// latency is the time in milliseconds until all nodes have a broadcast.
+    /// Returns the limits for this part of fly.io's broadcast challenge as
+    /// `(messages per operation, median latency, maximum latency)`. A latency is the time in milliseconds
+    /// until all nodes have a broadcast.
     fn message_and_latency_limits(self) -> (f64, f64, f64) {
         match self {
             Self::FewMessages => (20.0, 1_000.0, 2_000.0),
@@ -121,8 +122,9 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Broadcast, rows, figures: vec![figure] }
 }
 
-/// Runs one part of the challenge for twice `half_duration`. Returns rows that compare the results with the
-/// challenge's limits, and the time in milliseconds that each broadcast took to reach all nodes.
+/// Runs one part of fly.io's broadcast challenge for twice `half_duration`. Returns rows that compare the
+/// results with the challenge's limits, and the time in milliseconds that each broadcast took to reach all
+/// nodes.
 fn measure_challenge_part(
     lab: &Lab<'_>,
     part: FlyChallengePart,

@@ -18,9 +18,9 @@ use tidings_core::Mode;
 
 /// Runs the `digest` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let mut rows = measure_with_write_versions(lab);
-    rows.extend(measure_with_versioned_heartbeats(lab));
-    let (sketch_rows, figure) = measure_sketch_overhead(lab);
+    let mut rows = measure_differences_from_writes(lab);
+    rows.extend(measure_differences_from_heartbeats(lab));
+    let (sketch_rows, figure) = measure_iblt_symbol_overhead(lab);
     rows.extend(sketch_rows);
     Findings { experiment: Experiment::Digest, rows, figures: vec![figure] }
 }
@@ -29,7 +29,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
 ///
 /// U is the number of owners that change per interval, f is the fan-out, and c is the number of copies of
 /// each change that a node is sent. The formula holds at any cluster size.
-fn measure_with_write_versions(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_differences_from_writes(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in [1_000, 10_000, 100_000] {
         let runs = (4_000_000 / node_count).clamp(40, 2_000);
@@ -45,7 +45,7 @@ fn measure_with_write_versions(lab: &Lab<'_>) -> Vec<Row> {
                 Row::new(Experiment::Digest, params, measured).with_param("metric", metric)
             };
             let mean = |metric: fn(&EpidemicOutcome) -> f64| Sample::new(outcomes.iter().map(metric)).mean();
-            let differing_exchanges = mean(|outcome| outcome.differing_exchanges_per_node);
+            let differing_exchanges = mean(|outcome| outcome.informed_uninformed_exchanges_per_node);
             let copies = mean(|outcome| outcome.copies_per_node);
             rows.push(row("f_d_per_u", differing_exchanges).with_relative_tolerance(expected, 0.03));
             rows.push(
@@ -92,7 +92,7 @@ fn measure_with_write_versions(lab: &Lab<'_>) -> Vec<Row> {
 ///
 /// Every owner then changes in every interval, so two nodes differ in most entries. This is why Tidings keeps
 /// liveness information out of its versions.
-fn measure_with_versioned_heartbeats(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_differences_from_heartbeats(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (fanout, expected, low, high) in [(1, 0.65, 0.60, 0.70), (3, 0.32, 0.29, 0.35)] {
         for node_count in [100, 300, 1_000] {
@@ -150,7 +150,7 @@ fn differing_owner_fraction(node_count: usize, fanout: usize, rng: &mut LabRng) 
 
 /// Measures how many symbols a rateless sketch needs to decode a set difference, per element of the
 /// difference.
-fn measure_sketch_overhead(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
+fn measure_iblt_symbol_overhead(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
     let expected_overheads =
         [(1, 1.0), (4, 1.78), (16, 1.65), (64, 1.49), (256, 1.40), (1_024, 1.38), (16_384, 1.35)];
     let mut rows = Vec::new();
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn sketch_overhead_matches_the_published_values() {
-        let (rows, _) = measure_sketch_overhead(&Lab { runs: Some(60), ..Lab::default() });
+        let (rows, _) = measure_iblt_symbol_overhead(&Lab { runs: Some(60), ..Lab::default() });
         for row in rows.iter().filter(|row| row.numeric_param("elements") >= 64.0) {
             let expected = row.expected.expect("a figure");
             assert!((row.measured / expected - 1.0).abs() < 0.06, "{row:?}");

@@ -120,8 +120,8 @@ fn tabulated_rounds_with_loss(mode: Mode, node_count: usize, loss: f64) -> Optio
     Some(values[index])
 }
 
-/// Returns the expected mean round in which a node learns the value, with no loss and a fan-out of one.
-/// Returns `None` for pull, and for sizes that are not tabulated.
+/// Returns the expected mean round in which a node learns a gossiped value, with no loss and a fan-out of
+/// one. Returns `None` for pull, and for sizes that are not tabulated.
 pub(crate) fn expected_mean_infection_round(mode: Mode, node_count: usize) -> Option<ExpectedValue> {
     let values = match mode {
         Mode::Push => [6.8, 10.1, 13.4, 16.7, 20.0],

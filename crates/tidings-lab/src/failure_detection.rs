@@ -3,7 +3,7 @@
 //!
 //! To "convict" a node is to mark it as unreachable. This module measures crashes, paused nodes and bad
 //! network conditions on a simulated LAN, for several values of the `patience` setting. It also includes the
-//! rows of `membership_incidents` and `swim_comparison`.
+//! rows of `failure_detection_incidents` and `swim_comparison`.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use crate::rng::LabRng;
 use crate::runner::Lab;
 use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
-use crate::{membership_incidents, swim_comparison};
+use crate::{failure_detection_incidents, swim_comparison};
 use tidings_world::{LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, Simulation};
 
 /// Runs the `detection` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let mut rows = measure_crashes(lab);
-    rows.extend(measure_stalls(lab));
+    let mut rows = measure_crash_detection_times(lab);
+    rows.extend(measure_paused_node_convictions(lab));
     rows.extend(measure_false_positives(lab));
-    rows.extend(membership_incidents::measure_incidents(lab));
+    rows.extend(failure_detection_incidents::measure_incidents(lab));
     rows.extend(swim_comparison::compare_tidings_with_swim(lab));
     let figures = vec![plot_false_positive_tradeoff(&rows)];
     Findings { experiment: Experiment::Detection, rows, figures }
@@ -68,9 +68,9 @@ pub(crate) fn result_row(
     Row::new(Experiment::Detection, all_params, measured)
 }
 
-/// The measurements of one crash. They give the times at which the first, the median and the last observer
-/// marked the node as unreachable, in gossip intervals after the crash. They also give the number of extra
-/// datagrams that each node sent meanwhile, beyond its regular rounds.
+/// The detection times and message cost of one crash. They give the times at which the first, the median and
+/// the last observer marked the node as unreachable, in gossip intervals after the crash. They also give the
+/// number of extra datagrams that each node sent meanwhile, beyond its regular rounds.
 struct CrashDetectionStats {
     first_observer_intervals: f64,
     median_observer_intervals: f64,
@@ -78,7 +78,7 @@ struct CrashDetectionStats {
     extra_messages_per_node: f64,
 }
 
-fn measure_crashes(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_crash_detection_times(lab: &Lab<'_>) -> Vec<Row> {
     let default_patience_cases = [5, 30, 128, 1_000]
         .into_iter()
         .flat_map(|node_count| [0, 100, 250].map(|loss| (node_count, loss, 2)));
@@ -204,14 +204,14 @@ pub(crate) fn count_convictions_by_observers(
 }
 
 /// Measures the fraction of temporary pauses of a node that end with the node being marked as unreachable.
-fn measure_stalls(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_paused_node_convictions(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (patience, stall_tenths, expected) in
         [(2, 19, 0.0), (2, 25, 0.28), (2, 40, 0.84), (5, 25, 0.0), (5, 40, 0.0)]
     {
         let label = format!("detection, stalls of {stall_tenths} tenths, patience {patience}");
         let convicted_fractions = lab.collect_parallel_runs(&label, 8, |rng| {
-            simulate_stalls(patience, GOSSIP_INTERVAL * stall_tenths / 10, rng)
+            simulate_node_pauses(patience, GOSSIP_INTERVAL * stall_tenths / 10, rng)
         });
         let params = vec![
             ("nodes", 64.into()),
@@ -225,7 +225,7 @@ fn measure_stalls(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-fn simulate_stalls(patience: u32, stall_duration: Duration, rng: &mut LabRng) -> f64 {
+fn simulate_node_pauses(patience: u32, stall_duration: Duration, rng: &mut LabRng) -> f64 {
     const STALLS_PER_RUN: usize = 20;
     let config = Config { patience, ..Config::new("lab") };
     let (mut sim, nodes) = start_lan_cluster(64, &config, PerMille(10), rng);
@@ -320,8 +320,8 @@ impl NetworkConditions {
 /// The results of one run in which no node crashed: how often nodes were nevertheless marked as unreachable,
 /// and the network traffic.
 struct FalsePositiveStats {
-    healthy_convictions_per_node_hour: f64,
-    faulty_convictions_per_node_hour: f64,
+    healthy_node_convictions_per_node_hour: f64,
+    faulty_node_convictions_per_node_hour: f64,
     probes_per_node_second: f64,
     bytes_per_node_second: f64,
 }
@@ -352,8 +352,10 @@ fn measure_false_positives(lab: &Lab<'_>) -> Vec<Row> {
                 ];
                 result_row(conditions.name(), params, metric, measured)
             };
-            let healthy_row =
-                row("false_convictions_per_node_hour", mean(|stats| stats.healthy_convictions_per_node_hour));
+            let healthy_row = row(
+                "false_convictions_per_node_hour",
+                mean(|stats| stats.healthy_node_convictions_per_node_hour),
+            );
             rows.push(match conditions {
                 NetworkConditions::Loss(0 | 100) if patience == 2 => {
                     healthy_row.with_expected(0.0).at_most(0.0)
@@ -368,7 +370,7 @@ fn measure_false_positives(lab: &Lab<'_>) -> Vec<Row> {
             if matches!(conditions, NetworkConditions::LossyNode | NetworkConditions::StalledObservers) {
                 rows.push(row(
                     "convictions_of_the_ill_per_node_hour",
-                    mean(|stats| stats.faulty_convictions_per_node_hour),
+                    mean(|stats| stats.faulty_node_convictions_per_node_hour),
                 ));
             }
             rows.push(row("probes_per_node_second", mean(|stats| stats.probes_per_node_second)));
@@ -410,8 +412,8 @@ fn simulate_without_crashes(
         count_convictions(&sim, since, |node| conditions.is_faulty_node(node) == is_faulty) as f64
     };
     FalsePositiveStats {
-        healthy_convictions_per_node_hour: conviction_count(false) * 3_600.0 / node_seconds,
-        faulty_convictions_per_node_hour: conviction_count(true) * 3_600.0 / node_seconds,
+        healthy_node_convictions_per_node_hour: conviction_count(false) * 3_600.0 / node_seconds,
+        faulty_node_convictions_per_node_hour: conviction_count(true) * 3_600.0 / node_seconds,
         probes_per_node_second: (counts.syns + counts.help) as f64 / node_seconds,
         bytes_per_node_second: counts.bytes as f64 / node_seconds,
     }
@@ -475,7 +477,7 @@ mod tests {
     fn lossless_run_has_traffic_but_no_false_positives() {
         let stats = simulate_without_crashes(NetworkConditions::Loss(0), 2, &mut LabRng::new(1, "calm", 0));
         assert!(
-            stats.healthy_convictions_per_node_hour == 0.0
+            stats.healthy_node_convictions_per_node_hour == 0.0
                 && stats.probes_per_node_second > 0.9
                 && stats.bytes_per_node_second > 100.0
         );

@@ -146,7 +146,7 @@ fn simulate_tidings(fault: FaultPattern, rng: &mut LabRng) -> MembershipObservat
             Some(_) | None => {}
         }
         sim.run(SAMPLE_EVERY_INTERVALS * GOSSIP_INTERVAL);
-        mean_cluster_sizes.push(sample_live_counts(&sim, healthy_nodes, &mut cluster_sizes));
+        mean_cluster_sizes.push(sample_live_member_counts(&sim, healthy_nodes, &mut cluster_sizes));
     }
     let false_convictions = count_convictions_by_observers(
         &sim,
@@ -162,7 +162,7 @@ fn simulate_tidings(fault: FaultPattern, rng: &mut LabRng) -> MembershipObservat
 }
 
 /// Returns the mean live member count of `healthy_nodes`, and adds each node's count to `cluster_sizes`.
-fn sample_live_counts(
+fn sample_live_member_counts(
     sim: &Simulation,
     healthy_nodes: &[NodeIndex],
     cluster_sizes: &mut BTreeSet<usize>,
@@ -273,7 +273,7 @@ fn measure_mass_join(lab: &Lab<'_>) -> Vec<Row> {
         let start_node = |index| sim.start(&format!("node-{index}"), Config::new("lab"), &[NodeIndex(0)]);
         let nodes: Vec<_> = (0..LARGE_CLUSTER_SIZE).map(start_node).collect();
         let mut cluster_sizes = BTreeSet::new();
-        while sample_live_counts(&sim, &nodes, &mut cluster_sizes) < LARGE_CLUSTER_SIZE as f64 {
+        while sample_live_member_counts(&sim, &nodes, &mut cluster_sizes) < LARGE_CLUSTER_SIZE as f64 {
             assert!(sim.now() < 120 * GOSSIP_INTERVAL, "all know all within 120 intervals");
             sim.run(Duration::from_millis(50));
         }

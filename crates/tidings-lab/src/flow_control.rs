@@ -75,8 +75,8 @@ struct Setup {
     nodes: usize,
     /// The approximate number of writes that fit in one datagram.
     deltas: usize,
-    /// The first node's desired write rate, as a multiple of its fair share of the total. If this is above 1,
-    /// each other node wants only a quarter of its fair share.
+    /// The first node's desired write rate, as a multiple of an equal share of the cluster's total write
+    /// load. If this is above 1, each other node wants only a quarter of its fair share.
     greed: f64,
     flow_control: bool,
     /// Whether nodes can open streams for large transfers. If `false`, the network refuses them.
@@ -135,7 +135,7 @@ impl Setup {
             row("fairness", &|stats| jain_fairness_index(&stats.write_rate_by_node)),
             row("staleness_peak_intervals", &|stats| stats.peak_staleness()),
             row("staleness_settled_intervals", &|stats| {
-                stats.mean_staleness_after(WARMUP_AND_MEASURED_INTERVALS.0)
+                stats.mean_staleness_after_warmup(WARMUP_AND_MEASURED_INTERVALS.0)
             }),
             row("bytes_per_node_interval", &|stats| stats.bytes_per_node_interval),
         ]
@@ -181,7 +181,7 @@ impl FlowRunStats {
     }
 
     /// Returns the mean of the per-interval staleness values, ignoring the first `warmup_intervals`.
-    fn mean_staleness_after(&self, warmup_intervals: usize) -> f64 {
+    fn mean_staleness_after_warmup(&self, warmup_intervals: usize) -> f64 {
         Sample::new(self.staleness_by_interval[warmup_intervals..].iter().copied()).mean()
     }
 }
@@ -317,7 +317,8 @@ mod tests {
             "{:?}",
             throttled.write_rate_by_node
         );
-        let mean_staleness = [throttled.mean_staleness_after(50), unthrottled.mean_staleness_after(50)];
+        let mean_staleness =
+            [throttled.mean_staleness_after_warmup(50), unthrottled.mean_staleness_after_warmup(50)];
         assert!(mean_staleness[0] < mean_staleness[1], "{mean_staleness:?}");
     }
 

@@ -39,10 +39,10 @@ mod write_overload;
 mod digest_differences;
 mod rateless_iblt;
 
-mod detector_models;
 mod failure_detection;
+mod failure_detection_incidents;
+mod failure_detector_models;
 mod faulty_links;
-mod membership_incidents;
 mod phi_accrual;
 mod swim_cluster;
 mod swim_comparison;

@@ -31,7 +31,7 @@ pub fn render_markdown_page(all_findings: &[Findings], seed: u64, figures_dir: &
     for section in PAGE_SECTIONS {
         write_section(&mut page, section, all_findings, figures_dir);
     }
-    write_range_check_summary(&mut page, all_findings);
+    write_accepted_results_summary(&mut page, all_findings);
     page
 }
 
@@ -174,7 +174,7 @@ fn group_thousands(digits: &str) -> String {
 
 /// Appends a summary table with one line per experiment. It counts the experiment's results, the results that
 /// have an accepted range, and the results that lie within their range.
-fn write_range_check_summary(page: &mut String, all_findings: &[Findings]) {
+fn write_accepted_results_summary(page: &mut String, all_findings: &[Findings]) {
     let _ = write!(
         page,
         "\n## Which results are checked?\n\n\

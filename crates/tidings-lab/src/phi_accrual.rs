@@ -57,7 +57,7 @@ const LOSS_BURST_PROBABILITY: (usize, usize) = (2_000, 28_700_000);
 
 /// Generates a trace of `heartbeat_count` heartbeats, and returns the detector's quality on that trace for
 /// each of [`PHI_THRESHOLDS`].
-pub(crate) fn evaluate_thresholds(heartbeat_count: usize, rng: &mut LabRng) -> Vec<DetectorQuality> {
+pub(crate) fn evaluate_phi_thresholds(heartbeat_count: usize, rng: &mut LabRng) -> Vec<DetectorQuality> {
     let mut window = ArrivalWindow::default();
     let mut mistake_counts = [0_u32; PHI_THRESHOLDS.len()];
     let mut timeout_sums = [0.0; PHI_THRESHOLDS.len()];
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn higher_phi_threshold_gives_fewer_false_suspicions_but_slower_detection() {
-        let qualities = evaluate_thresholds(300_000, &mut LabRng::new(1, "accrual", 0));
+        let qualities = evaluate_phi_thresholds(300_000, &mut LabRng::new(1, "accrual", 0));
         for pair in qualities.windows(2) {
             assert!(
                 pair[0].false_suspicions_per_second >= pair[1].false_suspicions_per_second

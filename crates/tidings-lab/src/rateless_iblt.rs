@@ -52,7 +52,8 @@ pub(crate) fn symbols_needed_to_decode(element_count: usize, rng: &mut LabRng) -
     max_symbols
 }
 
-/// One cell of the sketch: the number of elements that map to it, and their XOR.
+/// One cell of a rateless invertible Bloom lookup table (IBLT): the number of elements that map to it, and
+/// their XOR.
 #[derive(Debug, Clone, Default)]
 struct CodedSymbol {
     element_count: u32,

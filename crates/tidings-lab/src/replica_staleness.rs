@@ -23,9 +23,10 @@ pub(crate) const NODE_COUNT: usize = 128;
 /// message size.
 const MAX_UPDATES_PER_MESSAGE: usize = 100;
 
-/// The staleness measured during one run of the overload scenario.
-pub(crate) struct OverloadStats {
-    /// The number of stale copies at a node, at the end of each second.
+/// The staleness measured during one run of the Scuttlebutt paper's overload scenario, in which nodes write
+/// faster than gossip messages can carry the updates.
+pub(crate) struct OverloadStaleness {
+    /// The number of keys of which a node holds an outdated copy, at the end of each second.
     pub(crate) stale_copies_by_second: Vec<f64>,
     /// The peak age of the stalest copy at one observer before the overload, in seconds.
     pub(crate) baseline_staleness_secs: f64,
@@ -36,7 +37,7 @@ pub(crate) struct OverloadStats {
     pub(crate) converged_after_secs: f64,
 }
 
-impl OverloadStats {
+impl OverloadStaleness {
     pub(crate) fn new() -> Self {
         Self {
             stale_copies_by_second: Vec::new(),
@@ -61,7 +62,7 @@ impl OverloadStats {
     }
 
     /// Pads the per-second series with zeros, so that all runs have the same length and can be averaged.
-    pub(crate) fn pad_to_full_length(mut self) -> Self {
+    pub(crate) fn pad_series_to_run_length(mut self) -> Self {
         self.stale_copies_by_second.resize(160, 0.0);
         self
     }
@@ -98,7 +99,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
             .map(|(second, &stale_copies)| (second as f64 + 1.0, stale_copies));
         series.push(Series::new(ordering.name(), colour, SeriesStyle::Line, points.collect()));
     }
-    rows.extend(ordering_rank_rows(&stale_copies_by_ordering));
+    rows.extend(update_ordering_ranking_rows(&stale_copies_by_ordering));
     rows.extend(write_overload::measure_tidings_overload(lab));
     rows.extend(measure_flow_control(lab));
     let figure = Figure {
@@ -112,10 +113,10 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
 
 /// Runs the Scuttlebutt paper's overload scenario with the given update ordering. The message size is limited
 /// from 15 s on.
-fn simulate_overload(ordering: UpdateOrdering, rng: &mut LabRng) -> OverloadStats {
+fn simulate_overload(ordering: UpdateOrdering, rng: &mut LabRng) -> OverloadStaleness {
     let mut model = ScuttlebuttModel::new(NODE_COUNT, ordering, rng);
     let phases = model.random_gossip_phases();
-    let mut stats = OverloadStats::new();
+    let mut stats = OverloadStaleness::new();
     for second in 0..160 {
         if second == 15 {
             model.max_updates_per_message = MAX_UPDATES_PER_MESSAGE;
@@ -126,10 +127,14 @@ fn simulate_overload(ordering: UpdateOrdering, rng: &mut LabRng) -> OverloadStat
             break;
         }
     }
-    stats.pad_to_full_length()
+    stats.pad_series_to_run_length()
 }
 
-fn compare_with_paper(ordering: UpdateOrdering, stale_at_75_secs: f64, runs: &[OverloadStats]) -> Vec<Row> {
+fn compare_with_paper(
+    ordering: UpdateOrdering,
+    stale_at_75_secs: f64,
+    runs: &[OverloadStaleness],
+) -> Vec<Row> {
     let row = |metric: &str, measured| {
         let params = vec![
             ("ordering", ordering.name().into()),
@@ -167,7 +172,7 @@ fn compare_with_paper(ordering: UpdateOrdering, stale_at_75_secs: f64, runs: &[O
 ///
 /// From most to fewest, the order is precise-oldest, scuttle-breadth, scuttle-depth and precise-newest.
 /// Precise-newest has the fewest stale copies, but those copies stay stale for a long time.
-fn ordering_rank_rows(stale_copies_by_ordering: &[f64]) -> Vec<Row> {
+fn update_ordering_ranking_rows(stale_copies_by_ordering: &[f64]) -> Vec<Row> {
     let stale_copies_with = |ordering| {
         UpdateOrdering::ALL
             .iter()

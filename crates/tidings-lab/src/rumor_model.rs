@@ -16,7 +16,8 @@ use crate::runner::Lab;
 /// The number of sites (nodes) in the simulations of Demers et al.
 const SITE_COUNT: usize = 1_000;
 
-/// The number of runs for each row of a table. Measuring a residue of four in a million needs this many.
+/// The number of runs for each row of a table in Demers et al. 1987. This many are needed to measure a
+/// residue (the fraction of sites that a rumor misses) of four in a million.
 const RUN_COUNT: usize = 20_000;
 
 /// A table of Demers et al. 1987. Each table covers one variant of rumor mongering.
@@ -71,8 +72,9 @@ impl DemersTable {
     /// Returns the expected values for this table.
     ///
     /// All values are from Demers et al. 1987, except the residue and traffic of table 1. Those two were
-    /// computed independently, to more digits than the paper prints, using the two extra rules that the
-    /// module documentation describes.
+    /// computed independently, to more digits than the paper prints, using two rules that the paper does not
+    /// state: a contact is unnecessary if the other site knew the rumor at the start of the cycle, and a
+    /// useful contact resets the count of unnecessary ones.
     fn published_rows(self) -> Vec<DemersTableRow> {
         let new_row = |k, residue, traffic, mean_delay, last_delay| DemersTableRow {
             loss_of_interest_k: k,

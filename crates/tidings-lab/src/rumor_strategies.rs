@@ -91,9 +91,9 @@ struct RumorScenario {
 #[derive(Debug, Clone, Copy)]
 struct RumorSpreadStats {
     /// The time until half of the nodes had the write, in milliseconds.
-    time_to_half_ms: f64,
+    time_to_half_of_nodes_ms: f64,
     /// The time until all nodes had the write, in milliseconds.
-    time_to_all_ms: f64,
+    time_to_all_nodes_ms: f64,
     /// The number of copies of the write that were sent, per node.
     copies_per_node: f64,
     /// The number of bytes sent per node and write, beyond the traffic of idle gossip rounds.
@@ -122,12 +122,12 @@ fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
         ];
         Row::new(Experiment::Mongering, params, measured).with_param("metric", metric)
     };
-    let time_to_all = sample(|stats| stats.time_to_all_ms);
+    let time_to_all = sample(|stats| stats.time_to_all_nodes_ms);
     let copies = sample(|stats| stats.copies_per_node);
     let late_fraction =
         runs.iter().filter(|stats| stats.needed_anti_entropy).count() as f64 / runs.len() as f64;
     let rows = [
-        row("half_ms", sample(|stats| stats.time_to_half_ms).median()),
+        row("half_ms", sample(|stats| stats.time_to_half_of_nodes_ms).median()),
         row("last_ms", time_to_all.median()),
         row("last_p99_ms", time_to_all.percentile(99)),
         row("copies", copies.mean()),
@@ -194,13 +194,13 @@ fn simulate_write_spread(scenario: RumorScenario, rng: &mut LabRng) -> RumorSpre
     let gossip_round_bytes = idle_exchange_bytes * traffic.syns as f64;
     let node_writes = nodes.len() as f64 * f64::from(write_count);
     let to_millis = |time: Duration| time.as_secs_f64() * 1_000.0;
-    let time_to_all_ms = to_millis(times[times.len() - 1]);
+    let time_to_all_nodes_ms = to_millis(times[times.len() - 1]);
     RumorSpreadStats {
-        time_to_half_ms: to_millis(times[times.len() / 2]),
-        time_to_all_ms,
+        time_to_half_of_nodes_ms: to_millis(times[times.len() / 2]),
+        time_to_all_nodes_ms,
         copies_per_node: traffic.entries as f64 / node_writes,
         extra_bytes_per_node: (traffic.bytes as f64 - gossip_round_bytes).max(0.0) / node_writes,
-        needed_anti_entropy: time_to_all_ms > RUMOR_LIFETIME_MS,
+        needed_anti_entropy: time_to_all_nodes_ms > RUMOR_LIFETIME_MS,
     }
 }
 
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn ring_strategy_spreads_faster_than_random_rumors_or_no_rumors() {
         let lab = Lab { runs: Some(10), ..Lab::default() };
-        let time_to_all_ms = |strategy| {
+        let time_to_all_nodes_ms = |strategy| {
             let rows = measure_scenario(
                 &lab,
                 RumorScenario { strategy, node_count: 64, loss_rate: 0.0, disturbance: Disturbance::None },
@@ -282,8 +282,8 @@ mod tests {
                 .expect("it is measured")
                 .measured
         };
-        assert!(time_to_all_ms("ring") < 60.0);
-        assert!(time_to_all_ms("blind-counter-4") > 200.0);
-        assert!(time_to_all_ms("off") > 2_000.0);
+        assert!(time_to_all_nodes_ms("ring") < 60.0);
+        assert!(time_to_all_nodes_ms("blind-counter-4") > 200.0);
+        assert!(time_to_all_nodes_ms("off") > 2_000.0);
     }
 }

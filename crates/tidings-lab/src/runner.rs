@@ -11,9 +11,9 @@ use crate::experiment::Experiment;
 use crate::findings::Findings;
 use crate::rng::LabRng;
 use crate::{
-    broadcast_challenge, detector_models, digest_differences, failure_detection, faulty_links, flow_control,
-    join_time, load_balancing, partition_recovery, replica_staleness, rumor_model, rumor_strategies,
-    spread_at_scale, topic_delivery, write_spread,
+    broadcast_challenge, digest_differences, failure_detection, failure_detector_models, faulty_links,
+    flow_control, join_time, load_balancing, partition_recovery, replica_staleness, rumor_model,
+    rumor_strategies, spread_at_scale, topic_delivery, write_spread,
 };
 
 /// The settings for running experiments. Call [`Lab::run`] to run one.
@@ -71,7 +71,7 @@ impl Lab<'_> {
             Experiment::Staleness => replica_staleness::run(self),
             Experiment::Flow => flow_control::run(self),
             Experiment::Digest => digest_differences::run(self),
-            Experiment::Detect => detector_models::run(self),
+            Experiment::Detect => failure_detector_models::run(self),
             Experiment::Detection => failure_detection::run(self),
             Experiment::Heal => partition_recovery::run(self),
             Experiment::SickLinks => faulty_links::run(self),

@@ -15,7 +15,7 @@ use tidings_world::{NodeIndex, PerMille, Simulation};
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns a configuration with rumors disabled, so that updates spread only through gossip rounds, as in the
-/// models.
+/// lab's simplified epidemic models.
 pub(crate) fn config_without_rumors() -> Config {
     Config { mongering: RumorSpread::Off, ..Config::new("lab") }
 }
@@ -62,6 +62,6 @@ pub(crate) fn simulate_write_spread(
         time_to_last_node: arrival_secs.clone().fold(0.0, f64::max),
         mean_arrival_time: arrival_secs.sum::<f64>() / (node_count - 1) as f64,
         copies_per_node: (sim.counts().entries - entries_before) as f64 / node_count as f64,
-        differing_exchanges_per_node: f64::NAN,
+        informed_uninformed_exchanges_per_node: f64::NAN,
     }
 }

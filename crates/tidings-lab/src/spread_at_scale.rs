@@ -37,7 +37,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
             rows.extend(setting.compare_tidings_with_models(lab, node_count));
         }
     }
-    rows.extend(measure_with_rumors(lab));
+    rows.extend(measure_spread_with_rumors(lab));
     let figures = vec![build_figure(&rows)];
     Findings { experiment: Experiment::Scale, rows, figures }
 }
@@ -167,7 +167,7 @@ impl Setting {
         (prediction, rows)
     }
 
-    /// Measures writes in several clusters that run the full protocol. Within a cluster, each write reaches
+    /// Measures writes in several clusters of simulated Tidings nodes. Within a cluster, each write reaches
     /// all nodes before the next one is made.
     fn measure_tidings(self, lab: &Lab<'_>, node_count: usize) -> Vec<WriteSpreadStats> {
         let label = format!("scale, {node_count} nodes, the full protocol, {self:?}");
@@ -197,8 +197,8 @@ impl Setting {
     }
 }
 
-/// A model's results for spreading one write: the time until the last node has it (mean and 99th percentile),
-/// the mean time until a node has it, and the copies sent per node.
+/// A simplified epidemic model's results for spreading one write: the time until the last node has it (mean
+/// and 99th percentile), the mean time until a node has it, and the copies sent per node.
 struct ModelPrediction {
     intervals_to_last_node: f64,
     p99_intervals_to_last_node: f64,
@@ -257,7 +257,7 @@ fn simulate_write_spread(
 
 /// Measures writes among 1,000 nodes with the default rumor strategy in addition to gossip rounds. The
 /// one-way latency is a tenth of the interval.
-fn measure_with_rumors(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_spread_with_rumors(lab: &Lab<'_>) -> Vec<Row> {
     const NODE_COUNT: usize = 1_000;
     let setting = Setting { fanout: 3, loss: 0, latency: 10 };
     let config = Config { mongering: RumorSpread::default(), fanout: 3, ..config_without_rumors() };

@@ -29,7 +29,9 @@ pub(crate) fn compare_tidings_with_swim(lab: &Lab<'_>) -> Vec<Row> {
     [2, 10]
         .into_iter()
         .flat_map(|patience| {
-            measure_delayed_nodes(lab, patience).into_iter().chain(measure_crash_detection(lab, patience))
+            measure_false_positives_with_delayed_nodes(lab, patience)
+                .into_iter()
+                .chain(measure_crash_detection(lab, patience))
         })
         .collect()
 }
@@ -58,7 +60,7 @@ type FalseConvictionCounts = [f64; 2];
 /// Counts false positives while some nodes alternate between normal operation and delayed messages, for
 /// random durations. The measurement is repeated for several numbers of faulty nodes. As in the Lifeguard
 /// paper, only the total over these repetitions is checked against a limit.
-fn measure_delayed_nodes(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
+fn measure_false_positives_with_delayed_nodes(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut totals = [[0.0; 2]; 2];
     for faulty_count in [1, 4, 16, 32] {
@@ -174,7 +176,7 @@ fn simulate_tidings_delays(
 
 /// The times at which the first and the last observer detected a crash, and the message rate of the idle
 /// cluster before the crash.
-struct CrashComparisonStats {
+struct DetectionTimesAndIdleTraffic {
     first_detection_secs: f64,
     last_detection_secs: f64,
     idle_messages_per_node_second: f64,
@@ -186,8 +188,8 @@ fn measure_crash_detection(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     let swim_runs = lab.collect_parallel_runs(&label("swim"), 100, |rng| simulate_swim_crash(patience, rng));
     let protocol_runs =
         lab.collect_parallel_runs(&label("protocol"), 40, |rng| simulate_tidings_crash(patience, rng));
-    let summarise = |runs: &[CrashComparisonStats]| {
-        let sample = |metric: fn(&CrashComparisonStats) -> f64| Sample::new(runs.iter().map(metric));
+    let summarise = |runs: &[DetectionTimesAndIdleTraffic]| {
+        let sample = |metric: fn(&DetectionTimesAndIdleTraffic) -> f64| Sample::new(runs.iter().map(metric));
         let first_detection = sample(|stats| stats.first_detection_secs);
         let last_detection = sample(|stats| stats.last_detection_secs);
         [
@@ -219,7 +221,7 @@ fn measure_crash_detection(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     rows
 }
 
-fn simulate_swim_crash(patience: u32, rng: &mut LabRng) -> CrashComparisonStats {
+fn simulate_swim_crash(patience: u32, rng: &mut LabRng) -> DetectionTimesAndIdleTraffic {
     let crashed_at = 30 * swim_cluster::MICROS_PER_SECOND + rng.next_u64() % swim_cluster::MICROS_PER_SECOND;
     let victim = rng.gen_below(NODE_COUNT);
     let mut swim = SwimCluster::new(NODE_COUNT, u64::from(patience) * swim_cluster::MICROS_PER_SECOND, rng);
@@ -236,14 +238,14 @@ fn simulate_swim_crash(patience: u32, rng: &mut LabRng) -> CrashComparisonStats 
         })
         .collect();
     assert!(times.len() >= NODE_COUNT - 1, "all see it within two minutes");
-    CrashComparisonStats {
+    DetectionTimesAndIdleTraffic {
         first_detection_secs: times[0],
         last_detection_secs: times[NODE_COUNT - 2],
         idle_messages_per_node_second: idle_message_rate,
     }
 }
 
-fn simulate_tidings_crash(patience: u32, rng: &mut LabRng) -> CrashComparisonStats {
+fn simulate_tidings_crash(patience: u32, rng: &mut LabRng) -> DetectionTimesAndIdleTraffic {
     let (mut sim, nodes) =
         start_lan_cluster(NODE_COUNT, &Config { patience, ..Config::new("lab") }, PerMille(0), rng);
     let counts_before = sim.counts();
@@ -256,7 +258,7 @@ fn simulate_tidings_crash(patience: u32, rng: &mut LabRng) -> CrashComparisonSta
     let has_convicted = |core: &Gossiper| core.member_state(victim_id) == Some(MemberState::Unreachable);
     let times = sim.run_until_each(&observers, 600 * GOSSIP_INTERVAL, has_convicted);
     assert_eq!(times.len(), observers.len(), "all see it");
-    CrashComparisonStats {
+    DetectionTimesAndIdleTraffic {
         first_detection_secs: times[0].as_secs_f64(),
         last_detection_secs: times[observers.len() - 1].as_secs_f64(),
         idle_messages_per_node_second: idle_message_rate,

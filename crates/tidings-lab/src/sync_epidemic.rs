@@ -19,7 +19,7 @@ pub(crate) struct SyncEpidemic {
     pub(crate) fanout: usize,
     /// The probability that a message is lost.
     pub(crate) loss_probability: Probability,
-    /// The number of nodes that know the value at the start.
+    /// The number of nodes that know the gossiped value at the start.
     pub(crate) initially_informed_count: usize,
 }
 
@@ -33,9 +33,9 @@ pub(crate) struct EpidemicOutcome {
     pub(crate) mean_arrival_time: f64,
     /// The number of copies of the value that were sent, divided by the number of nodes.
     pub(crate) copies_per_node: f64,
-    /// The number of exchanges in which exactly one of the two nodes knew the value, divided by the number of
-    /// nodes.
-    pub(crate) differing_exchanges_per_node: f64,
+    /// The number of exchanges in which exactly one of the two gossiping nodes knew the value being spread,
+    /// divided by the number of nodes.
+    pub(crate) informed_uninformed_exchanges_per_node: f64,
 }
 
 /// A set of node indices, stored as one bit per node.
@@ -79,7 +79,8 @@ impl SyncEpidemic {
             mean_arrival_time: sum_of_informed_rounds
                 / (self.nodes - self.initially_informed_count).max(1) as f64,
             copies_per_node: round.copies_sent as f64 / node_count,
-            differing_exchanges_per_node: round.exchanges_with_one_informed_node as f64 / node_count,
+            informed_uninformed_exchanges_per_node: round.exchanges_with_one_informed_node as f64
+                / node_count,
         }
     }
 
@@ -207,7 +208,7 @@ mod tests {
     #[test]
     fn lossless_exchange_between_informed_and_uninformed_nodes_sends_one_copy() {
         let outcome = lossless_epidemic(Mode::PushPull, 777).run(&mut LabRng::new(1, "law", 0));
-        assert_eq!(outcome.copies_per_node, outcome.differing_exchanges_per_node);
+        assert_eq!(outcome.copies_per_node, outcome.informed_uninformed_exchanges_per_node);
     }
 
     #[test]

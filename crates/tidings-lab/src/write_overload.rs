@@ -10,7 +10,7 @@ use tidings_core::Config;
 
 use crate::experiment::Experiment;
 use crate::findings::Row;
-use crate::replica_staleness::{NODE_COUNT, OverloadStats, writes_in_second};
+use crate::replica_staleness::{NODE_COUNT, OverloadStaleness, writes_in_second};
 use crate::rng::LabRng;
 use crate::runner::Lab;
 use crate::scuttlebutt::KEYS_PER_NODE;
@@ -28,7 +28,7 @@ const RUN_COUNT: usize = 1;
 pub(crate) fn measure_tidings_overload(lab: &Lab<'_>) -> Vec<Row> {
     let runs =
         lab.collect_parallel_runs("staleness, the full protocol, overload", RUN_COUNT, simulate_overload);
-    let mean = |metric: fn(&OverloadStats) -> f64| Sample::new(runs.iter().map(metric)).mean();
+    let mean = |metric: fn(&OverloadStaleness) -> f64| Sample::new(runs.iter().map(metric)).mean();
     let row = |metric: &str, measured| {
         let params =
             vec![("ordering", "protocol".into()), ("nodes", NODE_COUNT.into()), ("room", 100.into())];
@@ -50,7 +50,7 @@ struct UnseenWrites {
     write_count: u64,
 }
 
-fn simulate_overload(rng: &mut LabRng) -> OverloadStats {
+fn simulate_overload(rng: &mut LabRng) -> OverloadStaleness {
     let mut sim = Simulation::new(rng.next_u64());
     sim.network.latency = (GOSSIP_INTERVAL / 2_000, GOSSIP_INTERVAL * 3 / 2_000);
     let nodes = sim.start_with_known_members(
@@ -63,7 +63,7 @@ fn simulate_overload(rng: &mut LabRng) -> OverloadStats {
         writes_by_key: vec![VecDeque::new(); NODE_COUNT * KEYS_PER_NODE],
         write_count: 0,
     };
-    let mut stats = OverloadStats::new();
+    let mut stats = OverloadStaleness::new();
     for second in 0..160 {
         let mut scheduled_writes: Vec<_> = (0..NODE_COUNT)
             .flat_map(|owner| vec![owner; writes_in_second(second)])
@@ -86,7 +86,7 @@ fn simulate_overload(rng: &mut LabRng) -> OverloadStats {
             break;
         }
     }
-    stats.pad_to_full_length()
+    stats.pad_series_to_run_length()
 }
 
 impl UnseenWrites {

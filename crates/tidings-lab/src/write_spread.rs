@@ -37,16 +37,16 @@ const MAX_NODES_FOR_ASYNC_MODEL: usize = 100_000;
 /// models.
 const MAX_TIDINGS_SIM_NODES: usize = 300;
 
-/// The smallest cluster whose results get an accepted range. The theory is asymptotic, so it does not predict
-/// smaller ones.
-const MIN_NODES_FOR_RANGE_CHECK: usize = 10;
+/// The smallest cluster whose results are checked against epidemic theory. That theory is asymptotic, so it
+/// does not predict smaller ones.
+const MIN_NODES_TO_COMPARE_WITH_THEORY: usize = 10;
 
 /// The highest loss rate that is also measured with simulated Tidings nodes. At higher rates, nodes send a
 /// lot of traffic that is unrelated to the write.
 const MAX_TIDINGS_SIM_LOSS: f64 = 0.25;
 
 impl Default for SpreadSettings {
-    /// Returns settings for all three modes, 100 to 1,000,000 nodes, a fan-out of one and no loss.
+    /// Returns settings for push, pull and push-pull, 100 to 1,000,000 nodes, a fan-out of one and no loss.
     fn default() -> Self {
         Self {
             modes: vec![Mode::Push, Mode::Pull, Mode::PushPull],
@@ -58,7 +58,7 @@ impl Default for SpreadSettings {
 }
 
 /// The measurements of the `spread` experiment for one gossip mode and one cluster size.
-struct SpreadCase<'a> {
+struct SpreadMeasurement<'a> {
     lab: &'a Lab<'a>,
     settings: &'a SpreadSettings,
     mode: Mode,
@@ -71,21 +71,21 @@ pub(crate) fn run(lab: &Lab<'_>, settings: &SpreadSettings) -> Findings {
     for &mode in &settings.modes {
         let first_row_of_mode = rows.len();
         for &node_count in &settings.nodes {
-            let case = SpreadCase { lab, settings, mode, nodes: node_count };
+            let case = SpreadMeasurement { lab, settings, mode, nodes: node_count };
             rows.extend(case.measure_sync_model());
         }
-        rows.extend(regression_slope_row(settings, mode, &rows[first_row_of_mode..]));
+        rows.extend(rounds_vs_log_nodes_slope_row(settings, mode, &rows[first_row_of_mode..]));
         if mode == Mode::PushPull {
             for &node_count in
                 settings.nodes.iter().filter(|&&node_count| node_count <= MAX_NODES_FOR_ASYNC_MODEL)
             {
-                let case = SpreadCase { lab, settings, mode, nodes: node_count };
-                rows.extend(case.measure_async_and_tidings());
+                let case = SpreadMeasurement { lab, settings, mode, nodes: node_count };
+                rows.extend(case.measure_async_model_and_tidings());
             }
         }
     }
     for row in &mut rows {
-        if lab.runs.is_some_and(|runs| runs < min_runs_for_range_check(row)) {
+        if lab.runs.is_some_and(|runs| runs < min_runs_to_compare_with_theory(row)) {
             row.low = None;
             row.high = None;
         }
@@ -96,17 +96,18 @@ pub(crate) fn run(lab: &Lab<'_>, settings: &SpreadSettings) -> Findings {
 
 /// Returns the number of runs needed to check `row` against its accepted range. With fewer runs, sampling
 /// noise alone often puts the result outside the range.
-fn min_runs_for_range_check(row: &Row) -> usize {
+fn min_runs_to_compare_with_theory(row: &Row) -> usize {
     let is_tail_or_fit = ["p99", "slope", "residual"].iter().any(|metric| row.param_equals("metric", metric));
     if is_tail_or_fit { 1_000 } else { 100 }
 }
 
-impl SpreadCase<'_> {
+impl SpreadMeasurement<'_> {
     fn result_row(&self, timing: &str, metric: &str, measured: f64) -> Row {
         result_row(self.settings, self.mode, self.nodes, timing, metric, measured)
     }
 
-    /// Measures the model with synchronous rounds, and compares it with the theory.
+    /// Measures how a write spreads in the [`SyncEpidemic`] model (synchronous rounds), and compares the
+    /// results with epidemic theory.
     fn measure_sync_model(&self) -> Vec<Row> {
         let Self { lab, settings: &SpreadSettings { fanout, loss, .. }, mode, nodes: node_count } = *self;
         let epidemic = SyncEpidemic {
@@ -124,9 +125,9 @@ impl SpreadCase<'_> {
         let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
         let is_lossless_single_fanout = fanout == 1 && loss == 0.0;
         let row = |metric, measured| self.result_row("sync", metric, measured);
-        let expected = (node_count >= MIN_NODES_FOR_RANGE_CHECK)
+        let expected = (node_count >= MIN_NODES_TO_COMPARE_WITH_THEORY)
             .then(|| epidemic_theory::expected_rounds(mode, node_count, fanout, loss));
-        let mut rows = vec![apply_expectation(row("rounds", time_to_last_node.mean()), expected)];
+        let mut rows = vec![with_expected_value_and_range(row("rounds", time_to_last_node.mean()), expected)];
         if mode == Mode::PushPull {
             // The formula log3 n + log2 ln n should leave only a small residual at any cluster size.
             if is_lossless_single_fanout && node_count >= 100 {
@@ -144,22 +145,22 @@ impl SpreadCase<'_> {
         }
         let expected = epidemic_theory::expected_mean_infection_round(mode, node_count)
             .filter(|_| is_lossless_single_fanout);
-        rows.push(apply_expectation(
+        rows.push(with_expected_value_and_range(
             row("t_ave", mean_over_outcomes(&outcomes, |outcome| outcome.mean_arrival_time)),
             expected,
         ));
         let expected =
             epidemic_theory::expected_copies_per_node(mode, node_count).filter(|_| is_lossless_single_fanout);
-        rows.push(apply_expectation(
+        rows.push(with_expected_value_and_range(
             row("copies", mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node)),
             expected,
         ));
         rows
     }
 
-    /// Measures the model with unsynchronised timers. If the cluster is small enough and the loss low enough,
-    /// also compares the full protocol with that model.
-    fn measure_async_and_tidings(&self) -> Vec<Row> {
+    /// Measures how a write spreads in the [`AsyncEpidemic`] model (unsynchronised timers). If the cluster is
+    /// small enough and the loss low enough, also compares simulated Tidings nodes with that model.
+    fn measure_async_model_and_tidings(&self) -> Vec<Row> {
         let SpreadSettings { fanout, loss, .. } = *self.settings;
         let mut rows = Vec::new();
         let mut measure_timing = |timing: &str, latency_percent, exchange_timing| {
@@ -173,7 +174,7 @@ impl SpreadCase<'_> {
                 latency_percent,
                 is_burst,
             );
-            rows.push(apply_expectation(
+            rows.push(with_expected_value_and_range(
                 self.result_row(timing, "intervals", time_to_last_node.mean()),
                 expected,
             ));
@@ -219,8 +220,8 @@ impl SpreadCase<'_> {
         self.lab.collect_parallel_runs(&label, runs, |rng| model.run(rng))
     }
 
-    /// Measures the full protocol, and checks that it is about as fast and sends about as many copies as the
-    /// model with the same latency.
+    /// Measures how a write spreads among simulated Tidings nodes, and checks that they are about as fast and
+    /// send about as many copies as the [`AsyncEpidemic`] model with the same latency.
     ///
     /// Under loss, the protocol retries unanswered messages and the model does not. The protocol may then
     /// take any time between that of the model with loss and that of the model without, and may send more
@@ -250,7 +251,7 @@ impl SpreadCase<'_> {
         let intervals_row = row("intervals", time_to_last_node.mean()).with_expected(model_intervals);
         let copies_row = row("copies", mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node))
             .with_expected(model_copies);
-        let has_accepted_range = self.nodes >= MIN_NODES_FOR_RANGE_CHECK;
+        let has_accepted_range = self.nodes >= MIN_NODES_TO_COMPARE_WITH_THEORY;
         vec![
             if has_accepted_range {
                 intervals_row.within(fastest_model_intervals * 0.85, model_intervals * 1.1)
@@ -287,7 +288,7 @@ fn result_row(
     Row::new(Experiment::Spread, params, measured)
 }
 
-fn apply_expectation(row: Row, expected: Option<ExpectedValue>) -> Row {
+fn with_expected_value_and_range(row: Row, expected: Option<ExpectedValue>) -> Row {
     match expected {
         Some(ExpectedValue { value, min_accepted, max_accepted }) => {
             row.with_expected(value).within(min_accepted, max_accepted)
@@ -305,7 +306,7 @@ fn mean_over_outcomes(outcomes: &[EpidemicOutcome], metric: impl Fn(&EpidemicOut
 ///
 /// Returns `None` unless the measurement is lossless push-pull with a fan-out of one, at three or more sizes
 /// of at least 100 nodes.
-fn regression_slope_row(settings: &SpreadSettings, mode: Mode, rows: &[Row]) -> Option<Row> {
+fn rounds_vs_log_nodes_slope_row(settings: &SpreadSettings, mode: Mode, rows: &[Row]) -> Option<Row> {
     let points: Vec<(f64, f64)> = rows
         .iter()
         .filter(|row| row.param_equals("metric", "rounds") && row.numeric_param("nodes") >= 100.0)

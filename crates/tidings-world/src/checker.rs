@@ -131,7 +131,8 @@ pub(crate) struct Checker {
     ids_by_name: BTreeMap<NodeName, NodeId>,
     node_observations: Vec<NodeObservations>,
     assumptions: FaultAssumptions,
-    /// The parameters for checking L4 (no starvation), or `None` while no node writes heavily.
+    /// The parameters for checking that a heavy writer does not starve other writers (promise L4), or `None`
+    /// while no node writes heavily.
     starvation_check: Option<StarvationCheck>,
     propagation_deadlines: BTreeMap<(NodeId, Version), convergence::PropagationDeadline>,
     /// The longest pause of any node so far. A message for a paused node may be delayed by this much.
@@ -174,7 +175,7 @@ struct NodeObservations {
     last_stalled_at: Option<Moment>,
     send_rates: resource_bounds::SendRateCounters,
     generation_claims: heartbeat_and_generation::PeerClaimsAboutNode,
-    name_takeover: name_conflicts::NameTakeover,
+    name_takeover: name_conflicts::NameTakeoverRecord,
     issued_change_requests: change_requests::IssuedChangeRequests,
     join_attempt: join_completion::JoinAttempt,
     /// The highest generation that the node has sent in a message. Tracked only for nodes with a disk.
@@ -240,7 +241,7 @@ impl Checker {
         );
         self.check_own_state(now, node.local_monotonic_time(now), node_index, core);
         self.record_own_update_time(now, node_index, previous_revision);
-        self.check_announcement_delay(now, node_index);
+        self.check_disk_bypassing_write_delay(now, node_index);
         self.check_replacement_keeps_name(now, node_index, core);
         self.refresh_death_certificate_expiries(now, node_index, node, core);
         let dirty_replicas = std::mem::take(&mut self.node_observations_mut(node_index).replicas_to_recheck);

@@ -344,9 +344,9 @@ impl Simulation {
         if copies == 0 {
             return;
         }
-        let arrival_at = self.sample_arrival_time(effects);
+        let arrival_at = self.sample_datagram_arrival_time(effects);
         for _ in 1..copies {
-            let duplicate_arrival_at = self.sample_arrival_time(effects);
+            let duplicate_arrival_at = self.sample_datagram_arrival_time(effects);
             self.schedule_event(
                 duplicate_arrival_at,
                 to,
@@ -357,7 +357,7 @@ impl Simulation {
     }
 
     /// Draws a random arrival time for a datagram that is sent now.
-    fn sample_arrival_time(&mut self, effects: DatagramFaultEffects) -> Moment {
+    fn sample_datagram_arrival_time(&mut self, effects: DatagramFaultEffects) -> Moment {
         self.now + effects.extra_delay + self.network.sample_latency(&mut self.rng)
     }
 

@@ -39,7 +39,7 @@ pub struct Network {
     /// The maximum extra delay of a datagram that is held back. The `held` field sets the fraction of such
     /// datagrams.
     pub hold: Duration,
-    /// The fault that applies to all streams, unless a rule overrides it.
+    /// The fault that applies to all streams, unless a [`Rule`] overrides it for some links.
     pub streams: StreamFault,
     /// The bandwidth of each link in each direction, in bytes per second, or `None` for no limit. Each stream
     /// gets the full rate, and all datagrams on a link share that rate.

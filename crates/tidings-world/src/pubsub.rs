@@ -118,7 +118,8 @@ impl Simulation {
         self.read_from_all_publishers(SubscriberId(subscriber_index));
     }
 
-    /// Returns the messages and gaps delivered to a subscriber so far, each with its time.
+    /// Returns the messages and gaps (notices of missed messages) delivered to a subscriber so far, each with
+    /// its time.
     #[must_use]
     pub fn deliveries(&self, SubscriberId(subscriber_index): SubscriberId) -> &[(Moment, Delivery)] {
         &self.subscriptions[subscriber_index].deliveries

@@ -107,7 +107,8 @@ pub struct Scenario {
     /// The minimum and maximum one-way latency of a datagram.
     #[serde(default = "defaults::latency", with = "serde_duration_range")]
     pub latency: (Duration, Duration),
-    /// The mean of an additional, exponentially distributed network delay during the fault phase.
+    /// The mean of an additional, exponentially distributed network delay. It applies during the fault phase,
+    /// whose length is `chaos`.
     #[serde(default, with = "serde_duration", skip_serializing_if = "is_default")]
     pub tail: Duration,
     /// The duration of the fault phase, the first part of a run, in which the steps may inject faults.
@@ -140,8 +141,8 @@ pub enum Topology {
 /// An error that makes a scenario invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScenarioError {
-    /// The text is not a valid scenario in TOML, or the node configuration is invalid. The message describes
-    /// the problem.
+    /// The text is not a valid scenario in TOML, or the node configuration is invalid. Holds the parse or
+    /// validation error.
     #[error("{0}")]
     Syntax(String),
     /// A setting of the scenario is outside its allowed range.

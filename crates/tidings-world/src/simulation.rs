@@ -339,7 +339,7 @@ impl Simulation {
             return true;
         }
         let Some(event) = self.queue_for_processor(node_index, event) else { return true };
-        if let Some(retry_at) = self.defer_if_busy(node_index, &event) {
+        if let Some(retry_at) = self.defer_event_if_node_busy(node_index, &event) {
             self.schedule_event(retry_at, node_index, event);
             return true;
         }
@@ -366,7 +366,7 @@ impl Simulation {
 
     /// Returns the time to which `event` must be deferred because its node is busy or paused, or `None` if it
     /// can be handled now. Handling a message marks a slow node as busy.
-    fn defer_if_busy(&mut self, node_index: NodeIndex, event: &SimEvent) -> Option<Moment> {
+    fn defer_event_if_node_busy(&mut self, node_index: NodeIndex, event: &SimEvent) -> Option<Moment> {
         let node = &mut self.nodes[node_index.0];
         // Streams are reliable, so their events are never dropped during a pause.
         if node.pause.is_some() && matches!(event, SimEvent::StreamEvent { .. }) {
@@ -388,7 +388,7 @@ impl Simulation {
             node.busy_until = self.now + node.processing_delay;
         }
         if let Some(checker) = &mut self.checker {
-            checker.on_stall(self.now, node_index);
+            checker.on_node_paused_or_slowed(self.now, node_index);
         }
         None
     }

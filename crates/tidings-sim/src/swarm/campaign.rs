@@ -59,7 +59,8 @@ pub struct Report {
 pub struct FailingSeed {
     /// The random seed from which [`generate_scenario`] produces the failing scenario.
     pub seed: u64,
-    /// The invariant that the original scenario violated, with the time and details of the violation.
+    /// The invariant that the seed's scenario violated before it was minimised, with the time and details of
+    /// the violation.
     pub broken: Violation,
     /// A scenario that violates the same invariant as this seed's scenario. For the first three failures of a
     /// campaign it is a minimised version. For later failures it is the original scenario.

@@ -48,7 +48,7 @@ pub fn generate_scenario(seed: u64) -> Scenario {
         generator.add_change_requests();
     }
     if generator.chance_one_in(3) {
-        generator.add_long_absences();
+        generator.add_long_node_absences();
     }
     cluster_fault.add_steps(&mut ScenarioGenerator { rng: &mut cluster_fault_rng, scenario: &mut scenario });
     // Topic steps use their own generator, so that adding them does not shift the scenario's other random
@@ -396,7 +396,7 @@ impl<'a> ScenarioGenerator<'a> {
     ///
     /// A node is forgotten when another node removes it, or when `forget_after` elapses. That timeout elapses
     /// in the scenario's final convergence phase at the latest. Some of the nodes come back afterwards.
-    fn add_long_absences(&mut self) {
+    fn add_long_node_absences(&mut self) {
         self.scenario.forget_after = self.random_duration_in_intervals(60, 90);
         if self.chance_one_in(4) {
             // The partition lasts long enough for each side to forget the other.
@@ -462,7 +462,7 @@ impl<'a> ScenarioGenerator<'a> {
         let mut fault_generators: [FaultGenerator<'a>; 14] = [
             Self::add_packet_loss,
             Self::add_reordering_and_duplicates,
-            Self::add_corruption,
+            Self::add_datagram_corruption,
             Self::add_stream_faults,
             Self::add_partition,
             Self::add_flapping_partition,
@@ -507,7 +507,7 @@ impl<'a> ScenarioGenerator<'a> {
         self.add_temporary_fault(Action::Duplicates { share: probability });
     }
 
-    fn add_corruption(&mut self) {
+    fn add_datagram_corruption(&mut self) {
         let probability = self.random_probability(1, 5);
         self.add_temporary_fault(Action::Damage { share: probability });
         if self.chance_one_in(2) {

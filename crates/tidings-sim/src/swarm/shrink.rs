@@ -33,8 +33,8 @@ struct Shrinker<'a> {
 }
 
 impl Shrinker<'_> {
-    /// Applies `change` to a copy of the smallest scenario, and keeps the copy if it still fails. Returns
-    /// whether the copy was kept.
+    /// Applies `change` to a copy of the smallest failing scenario found so far, and keeps the copy if it
+    /// still fails. Returns whether the copy was kept.
     fn try_simplification(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
         let mut candidate = self.smallest_failing_scenario.clone();
         change(&mut candidate);

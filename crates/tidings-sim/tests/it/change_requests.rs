@@ -56,7 +56,7 @@ fn is_last_request_applied(sim: &Simulation, requester: NodeIndex) -> bool {
 }
 
 /// Returns how many events `viewer` emitted that set `owner`'s `config/color` to `color`.
-fn color_event_count(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, color: &str) -> usize {
+fn count_color_set_events(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, color: &str) -> usize {
     let sets_color = |kind: &EventKind| {
         let EventKind::Set { key, value, .. } = kind else { return false };
         key.as_str() == "config/color" && value.as_str() == Some(color)
@@ -151,7 +151,7 @@ fn each_request_is_applied_once_despite_loss_and_duplication() {
         );
     }
     for turn in 0..200 {
-        assert_eq!(color_event_count(&sim, owner, owner, &format!("{turn}")), 1, "{turn}");
+        assert_eq!(count_color_set_events(&sim, owner, owner, &format!("{turn}")), 1, "{turn}");
     }
     sim.network.loss = PerMille(0);
     assert_cluster_settles(&mut sim, requester);
@@ -176,7 +176,7 @@ fn request_is_not_repeated_when_the_requester_restarts() {
         sim.run(30 * SECOND);
         assert_cluster_settles(&mut sim, requester);
         let was_saved = crash_after_micros > 2_000;
-        let applied_count = color_event_count(&sim, owner, owner, "green");
+        let applied_count = count_color_set_events(&sim, owner, owner, "green");
         assert_eq!(applied_count, usize::from(was_saved), "a crash after {crash_after_micros} us");
     }
 }
@@ -207,7 +207,7 @@ fn change_request_is_applied_once_despite_owner_restarts() {
         .unwrap();
         assert_cluster_settles(&mut sim, requester);
         assert_eq!(value_text(&sim, owner, owner, "config/color").as_deref(), Some("black"));
-        assert_eq!(color_event_count(&sim, relay, owner, "green"), 1, "step {step}");
+        assert_eq!(count_color_set_events(&sim, relay, owner, "green"), 1, "step {step}");
     }
 }
 
@@ -379,7 +379,7 @@ fn change_request_is_not_sent_after_a_failed_save() {
     run_until_answered(&mut sim, requester, 2);
     assert!(is_last_request_applied(&sim, requester));
     assert_cluster_settles(&mut sim, requester);
-    assert_eq!(color_event_count(&sim, owner, owner, "green"), 0);
+    assert_eq!(count_color_set_events(&sim, owner, owner, "green"), 0);
 }
 
 /// An owner that cannot save its response sends it once its disk works again.
@@ -394,7 +394,7 @@ fn owner_responds_after_recovering_from_a_disk_failure() {
     run_until_answered(&mut sim, requester, 1);
     assert!(is_last_request_applied(&sim, requester));
     assert_cluster_settles(&mut sim, requester);
-    assert_eq!(color_event_count(&sim, owner, owner, "green"), 1);
+    assert_eq!(count_color_set_events(&sim, owner, owner, "green"), 1);
 }
 
 /// A requester that leaves stops waiting for responses, and its pending requests are never applied.
@@ -434,7 +434,7 @@ fn requester_disk_failure_causes_no_duplicate_response() {
     request_color_change(&mut sim, requester, owner, "blue");
     run_until_answered(&mut sim, requester, 2);
     assert_cluster_settles(&mut sim, requester);
-    assert_eq!(color_event_count(&sim, owner, owner, "green"), 1);
+    assert_eq!(count_color_set_events(&sim, owner, owner, "green"), 1);
 }
 
 /// A change request can give the value a TTL, which starts when the owner applies the request, however long
@@ -480,5 +480,5 @@ fn unsaved_change_request_is_not_sent_after_timing_out() {
     run_until_answered(&mut sim, requester, 1);
     assert_eq!(*last_request_outcome(&sim, requester), Err(UnansweredReason::Late));
     assert_cluster_settles(&mut sim, requester);
-    assert_eq!(color_event_count(&sim, owner, owner, "green"), 0);
+    assert_eq!(count_color_set_events(&sim, owner, owner, "green"), 0);
 }

@@ -46,16 +46,16 @@ fn all_nodes_detect_a_crash_and_the_restart() {
 fn second_crash_is_detected_as_quickly_as_the_first() {
     let mut sim = Simulation::new(12);
     let nodes = start_cluster(&mut sim, 5, &config());
-    let all_report_state = |sim: &Simulation, expected| {
+    let all_report_member_state = |sim: &Simulation, expected| {
         nodes[..4].iter().all(|&node| member_state(sim, node, nodes[4]) == Some(expected))
     };
     for _ in 0..2 {
         sim.run(15 * SECOND);
         sim.crash(nodes[4]);
-        let elapsed = sim.run_until(2 * MINUTE, |sim| all_report_state(sim, MemberState::Unreachable));
+        let elapsed = sim.run_until(2 * MINUTE, |sim| all_report_member_state(sim, MemberState::Unreachable));
         assert!(elapsed.is_some_and(|elapsed| elapsed < 10 * SECOND), "{elapsed:?}");
         sim.restart(nodes[4], DiskAfterCrash::Kept);
-        sim.run_until(MINUTE, |sim| all_report_state(sim, MemberState::Live))
+        sim.run_until(MINUTE, |sim| all_report_member_state(sim, MemberState::Live))
             .expect("all nodes see the restart");
     }
 }

@@ -111,8 +111,8 @@ fn single_delta_batch(delta: Delta) -> DeltaBatch {
     DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }
 }
 
-/// Asserts that all nodes become live and converge, that new writes of every node arrive (including the
-/// victim's), and that no forged key remains.
+/// Asserts that all nodes become live and converge, that new writes of every node arrive (including the node
+/// whose state was forged), and that no forged key remains.
 fn assert_cluster_recovers(sim: &mut Simulation, nodes: &[NodeIndex]) {
     for (index, &node) in nodes.iter().enumerate() {
         sim.set(node, "after", &index.to_string());
@@ -137,7 +137,7 @@ fn assert_cluster_recovers(sim: &mut Simulation, nodes: &[NodeIndex]) {
 
 /// Starts five nodes, and sends each of them forged counters for the third node.
 ///
-/// `forge_counters` derives the forged generation, heartbeat and version from the victim's real ones.
+/// `forge_counters` derives the forged generation, heartbeat and version from the third node's real ones.
 fn cluster_with_forged_counters(
     seed: u64,
     forge_counters: impl Fn(HeartbeatState, Version) -> (u64, u64, u64),

@@ -10,7 +10,7 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulatio
 
 use crate::{MINUTE, SECOND, config, start_cluster};
 
-/// Returns the nodes whose instances `viewer` lists as live.
+/// Returns the nodes whose service instances `viewer` lists as live.
 fn nodes_with_live_instances(sim: &Simulation, viewer: NodeIndex) -> BTreeSet<NodeName> {
     let core = sim.core(viewer);
     let now = sim.moment();

@@ -8,7 +8,8 @@ use tidings_sim::{NodeIndex, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, config, live_member_count, member_state, start_cluster};
 
-/// Returns a cluster of six nodes that has run for a minute, in which the last node has a healthy instance.
+/// Returns a cluster of six nodes that has run for a minute, in which the last node has a healthy service
+/// instance.
 fn settled_cluster(seed: u64) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     let nodes = start_cluster(&mut sim, 6, &config());

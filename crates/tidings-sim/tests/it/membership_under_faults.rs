@@ -55,7 +55,7 @@ fn state_change_counts(
         .collect()
 }
 
-fn all_report_state(
+fn all_report_member_state(
     sim: &Simulation,
     viewers: &[NodeIndex],
     subjects: &[NodeIndex],
@@ -101,7 +101,7 @@ fn simultaneous_leaves_reach_all_remaining_nodes() {
             leave_and_stop(&mut sim, &nodes[..leaver_count]);
             let remaining = &nodes[leaver_count..];
             let all_detected = |sim: &Simulation| {
-                all_report_state(sim, remaining, &nodes[..leaver_count], MemberState::Departed)
+                all_report_member_state(sim, remaining, &nodes[..leaver_count], MemberState::Departed)
             };
             poll_until(&mut sim, 20 * SECOND, all_detected)
                 .unwrap_or_else(|| panic!("{leaver_count} of {node_count}, loss {loss}, seed {seed}"));
@@ -139,7 +139,10 @@ fn leave_completes_after_a_pause() {
         assert!(sim.core(nodes[4]).is_departure_confirmed(), "seed {seed}");
         sim.crash(nodes[4]);
         sim.run(5 * SECOND);
-        assert!(all_report_state(&sim, &nodes[..4], &nodes[4..], MemberState::Departed), "seed {seed}");
+        assert!(
+            all_report_member_state(&sim, &nodes[..4], &nodes[4..], MemberState::Departed),
+            "seed {seed}"
+        );
     }
 }
 
@@ -155,7 +158,12 @@ fn survivors_detect_a_mass_crash_quickly() {
                 sim.crash(node);
             }
             let all_detected = |sim: &Simulation| {
-                all_report_state(sim, &nodes[crash_count..], &nodes[..crash_count], MemberState::Unreachable)
+                all_report_member_state(
+                    sim,
+                    &nodes[crash_count..],
+                    &nodes[..crash_count],
+                    MemberState::Unreachable,
+                )
             };
             let elapsed =
                 poll_until(&mut sim, 40 * SECOND, all_detected).expect("the survivors detect every crash");
@@ -187,11 +195,11 @@ fn partitioned_pairs_mark_each_other_unreachable_within_twelve_intervals() {
         sim.network.partition(&nodes[..2], &nodes[2..]);
         sim.run(12 * SECOND);
         let (left, right) = nodes.split_at(2);
-        assert!(all_report_state(&sim, left, right, MemberState::Unreachable), "seed {seed}");
-        assert!(all_report_state(&sim, right, left, MemberState::Unreachable), "seed {seed}");
+        assert!(all_report_member_state(&sim, left, right, MemberState::Unreachable), "seed {seed}");
+        assert!(all_report_member_state(&sim, right, left, MemberState::Unreachable), "seed {seed}");
         assert!(
-            all_report_state(&sim, left, left, MemberState::Live)
-                && all_report_state(&sim, right, right, MemberState::Live)
+            all_report_member_state(&sim, left, left, MemberState::Live)
+                && all_report_member_state(&sim, right, right, MemberState::Live)
         );
     }
 }
@@ -228,7 +236,10 @@ fn node_reports_isolation_before_marking_peers_unreachable() {
         assert!(sim.core(nodes[0]).unresponsive_nodes(sim.moment()).nodes.is_empty());
         sim.network.partition(isolated, others);
         sim.run(12 * SECOND);
-        assert!(all_report_state(&sim, isolated, others, MemberState::Unreachable), "{node_count} nodes");
+        assert!(
+            all_report_member_state(&sim, isolated, others, MemberState::Unreachable),
+            "{node_count} nodes"
+        );
     }
 }
 
@@ -362,8 +373,10 @@ fn healing_a_partition_causes_no_false_positives() {
         sim.network.partition(minority, majority);
         sim.run(seconds * SECOND);
         sim.network.heal();
-        poll_until(&mut sim, 10 * SECOND, |sim| all_report_state(sim, &nodes, &nodes, MemberState::Live))
-            .unwrap_or_else(|| panic!("not all are live ten seconds after a cut of {seconds} s"));
+        poll_until(&mut sim, 10 * SECOND, |sim| {
+            all_report_member_state(sim, &nodes, &nodes, MemberState::Live)
+        })
+        .unwrap_or_else(|| panic!("not all are live ten seconds after a cut of {seconds} s"));
         sim.run(50 * SECOND);
         assert_eq!(
             state_change_counts(&sim, majority, majority, started_at).into_iter().max(),
@@ -375,7 +388,7 @@ fn healing_a_partition_causes_no_false_positives() {
             Some(0),
             "{seconds} s"
         );
-        assert!(all_report_state(&sim, &nodes, &nodes, MemberState::Live), "{seconds} s");
+        assert!(all_report_member_state(&sim, &nodes, &nodes, MemberState::Live), "{seconds} s");
     }
 }
 
@@ -387,7 +400,7 @@ fn healed_partition_leaves_no_one_way_link_warnings() {
     sim.network.partition(left, right);
     sim.run(60 * SECOND);
     sim.network.heal();
-    sim.run_until(60 * SECOND, |sim| all_report_state(sim, &nodes, &nodes, MemberState::Live))
+    sim.run_until(60 * SECOND, |sim| all_report_member_state(sim, &nodes, &nodes, MemberState::Live))
         .expect("all are back");
     for _ in 0..60 {
         let one_way_counts =
@@ -438,7 +451,7 @@ fn probe_timeout_adapts_to_high_latency() {
         sim.crash(nodes[0]);
         sim.run(12 * interval);
         assert!(
-            all_report_state(&sim, &nodes[1..], &nodes[..1], MemberState::Unreachable),
+            all_report_member_state(&sim, &nodes[1..], &nodes[..1], MemberState::Unreachable),
             "{latency_millis} ms one way"
         );
     }
@@ -458,7 +471,7 @@ fn member_state_flapping_is_damped() {
             sim.network.heal();
             sim.run(phase_secs.1 * SECOND);
             assert!(
-                all_report_state(&sim, others, flapping, MemberState::Live),
+                all_report_member_state(&sim, others, flapping, MemberState::Live),
                 "{phase_secs:?}: it is back"
             );
         }
@@ -476,8 +489,9 @@ fn short_interval_detects_a_crash_within_half_a_second() {
         for seed in 0..15 {
             let (mut sim, nodes) = lan_cluster(seed, node_count, &Config { interval, ..config() });
             sim.crash(nodes[0]);
-            let all_detected =
-                |sim: &Simulation| all_report_state(sim, &nodes[1..], &nodes[..1], MemberState::Unreachable);
+            let all_detected = |sim: &Simulation| {
+                all_report_member_state(sim, &nodes[1..], &nodes[..1], MemberState::Unreachable)
+            };
             detection_times.push(poll_until(&mut sim, 5 * SECOND, all_detected).expect("it is seen"));
         }
         detection_times.sort_unstable();

@@ -277,7 +277,8 @@ fn sample_delta(generation: u64, after_version: Option<u64>, through: u64, gc_ve
     }
 }
 
-/// Proves that the model checker works: it finds each planted fault, and names the violated invariant.
+/// Proves that the model checker works: it finds each planted fault (a deliberate bug), and names the
+/// violated invariant.
 mod planted {
     use tidings_core::{PlantedFault, plant};
 

@@ -2,12 +2,12 @@
 
 use tidings_sim::scenario::Scenario;
 
-fn with_toml(extra_toml: &str) -> String {
+fn scenario_with_extra_toml(extra_toml: &str) -> String {
     format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n")
 }
 
-fn with_step(step_toml: &str) -> String {
-    with_toml(&format!("[[step]]\nat = \"1s\"\n{step_toml}"))
+fn scenario_with_step(step_toml: &str) -> String {
+    scenario_with_extra_toml(&format!("[[step]]\nat = \"1s\"\n{step_toml}"))
 }
 
 fn assert_rejected(cases: &[(String, &str)]) {
@@ -20,90 +20,105 @@ fn assert_rejected(cases: &[(String, &str)]) {
 #[test]
 fn invalid_setting_is_rejected_with_a_reason() {
     assert_rejected(&[
-        (with_toml("fanuot = 2"), "unknown field `fanuot`"),
-        (with_toml("seeds = 4"), "`seeds` is 4: it must be from 1 to the number of nodes"),
-        (with_toml("mode = \"shove\""), "invalid mode `shove`: expected push-pull, push or pull"),
+        (scenario_with_extra_toml("fanuot = 2"), "unknown field `fanuot`"),
+        (scenario_with_extra_toml("seeds = 4"), "`seeds` is 4: it must be from 1 to the number of nodes"),
         (
-            with_toml("interval = \"1\""),
+            scenario_with_extra_toml("mode = \"shove\""),
+            "invalid mode `shove`: expected push-pull, push or pull",
+        ),
+        (
+            scenario_with_extra_toml("interval = \"1\""),
             "invalid duration `1`: expected a number with a unit, such as 500ms, 1s or 2m",
         ),
-        (with_toml("fanout = 99"), "the gossip fanout is 99, but must be between 1 and 32"),
+        (scenario_with_extra_toml("fanout = 99"), "the gossip fanout is 99, but must be between 1 and 32"),
     ]);
 }
 
 #[test]
 fn invalid_step_is_rejected_with_a_reason() {
     assert_rejected(&[
-        (with_step("do = \"crush\"\nnode = 1"), "unknown variant `crush`"),
-        (with_step("do = \"crash\"\nnode = 1\nstay = true"), "unknown field `stay`"),
-        (with_step("do = \"crash\""), "missing field `node`"),
+        (scenario_with_step("do = \"crush\"\nnode = 1"), "unknown variant `crush`"),
+        (scenario_with_step("do = \"crash\"\nnode = 1\nstay = true"), "unknown field `stay`"),
+        (scenario_with_step("do = \"crash\""), "missing field `node`"),
         (
-            with_toml("[[step]]\nat = \"20s\"\ndo = \"crash\"\nnode = 1"),
+            scenario_with_extra_toml("[[step]]\nat = \"20s\"\ndo = \"crash\"\nnode = 1"),
             "step 1 (at 20s): `at` is 20s: only writes are allowed after the fault phase",
         ),
         (
-            with_toml("[[step]]\nat = \"10s\"\ndo = \"delete\"\nnode = 1\nkey = \"k\""),
+            scenario_with_extra_toml("[[step]]\nat = \"10s\"\ndo = \"delete\"\nnode = 1\nkey = \"k\""),
             "step 1 (at 10s): `at` is 10s: the fault phase (`chaos`) and the load phase",
         ),
         (
-            with_step("do = \"loss\"\nshare = 1.5"),
+            scenario_with_step("do = \"loss\"\nshare = 1.5"),
             "step 1 (at 1s): `share` is 1.5: it must be a fraction from 0 to 1",
         ),
-        (with_step("do = \"loss\"\nshare = nan"), "`share` is NaN: it must be a fraction from 0 to 1"),
         (
-            with_step("do = \"bursts\"\nbegins = 0.1\nends = -1.0\nloss = 1.0"),
+            scenario_with_step("do = \"loss\"\nshare = nan"),
+            "`share` is NaN: it must be a fraction from 0 to 1",
+        ),
+        (
+            scenario_with_step("do = \"bursts\"\nbegins = 0.1\nends = -1.0\nloss = 1.0"),
             "`ends` is -1: it must be a fraction",
         ),
         (
-            with_step("do = \"hold\"\nshare = 0.1\nmost = \"25h\""),
+            scenario_with_step("do = \"hold\"\nshare = 0.1\nmost = \"25h\""),
             "`most` is 1day 1h: it must be at most one day",
         ),
         (
-            with_step("for = \"2days\"\ndo = \"pause\"\nnode = 1\nlossy = true"),
+            scenario_with_step("for = \"2days\"\ndo = \"pause\"\nnode = 1\nlossy = true"),
             "`for` is 2days: it must be at most one day",
         ),
-        (with_step("for = \"2s\"\ndo = \"crash\"\nnode = 1"), "`for` is 2s: this action is instantaneous"),
         (
-            with_step("every = \"1s\"\nfor = \"2s\"\ndo = \"pause\"\nnode = 1\nlossy = true"),
+            scenario_with_step("for = \"2s\"\ndo = \"crash\"\nnode = 1"),
+            "`for` is 2s: this action is instantaneous",
+        ),
+        (
+            scenario_with_step("every = \"1s\"\nfor = \"2s\"\ndo = \"pause\"\nnode = 1\nlossy = true"),
             "`every` is 1s: it must be at least as long as `for` (2s)",
         ),
-        (with_step("every = \"0s\"\ndo = \"join\""), "`every` is 0s: it must be at least 1ms"),
+        (scenario_with_step("every = \"0s\"\ndo = \"join\""), "`every` is 0s: it must be at least 1ms"),
         (
-            with_step("every = \"1s\"\ndo = \"pause\"\nnode = 1\nlossy = true"),
+            scenario_with_step("every = \"1s\"\ndo = \"pause\"\nnode = 1\nlossy = true"),
             "`every` is 1s: a repeated fault also needs `for`",
         ),
         (
-            with_step("do = \"loss-at\"\nnodes = [1]\nshare = 2"),
+            scenario_with_step("do = \"loss-at\"\nnodes = [1]\nshare = 2"),
             "`share` is 2: it must be a fraction from 0 to 1",
         ),
         (
-            with_step("do = \"loss-at\"\nnodes = [9]\nshare = 0.5"),
+            scenario_with_step("do = \"loss-at\"\nnodes = [9]\nshare = 0.5"),
             "`node` is 9: the scenario has only 3 nodes",
         ),
-        (with_step("do = \"crash\"\nnode = 3"), "`node` is 3: the scenario has only 3 nodes"),
-        (with_step("do = \"split\"\nsides = [[0], [1, 7]]"), "`node` is 7: the scenario has only 3 nodes"),
-        (with_step("do = \"clock\"\nnode = 1\nby = 9000000000000"), "must be at most 100 years"),
+        (scenario_with_step("do = \"crash\"\nnode = 3"), "`node` is 3: the scenario has only 3 nodes"),
         (
-            with_step("do = \"set\"\nnode = 1\nkey = \"k\"\nbytes = 9000000000000"),
+            scenario_with_step("do = \"split\"\nsides = [[0], [1, 7]]"),
+            "`node` is 7: the scenario has only 3 nodes",
+        ),
+        (scenario_with_step("do = \"clock\"\nnode = 1\nby = 9000000000000"), "must be at most 100 years"),
+        (
+            scenario_with_step("do = \"set\"\nnode = 1\nkey = \"k\"\nbytes = 9000000000000"),
             "`bytes` is 9000000000000: it must be",
         ),
         (
-            with_step("do = \"set\"\nnode = 1\nkey = \"k\"\nvalue = \"v\"\nbytes = 3"),
+            scenario_with_step("do = \"set\"\nnode = 1\nkey = \"k\"\nvalue = \"v\"\nbytes = 3"),
             "cannot have both `value` and `bytes`",
         ),
-        (with_step("do = \"set\"\nnode = 1\nkey = \"\""), "`key` is \"\": "),
-        (with_step("do = \"set\"\nnode = 1\nkey = \"tidings/x\""), "reserved for the protocol"),
-        (with_step("do = \"publish\"\nnode = 1\ntopic = \"\""), "`topic` is \"\": the topic name is empty"),
+        (scenario_with_step("do = \"set\"\nnode = 1\nkey = \"\""), "`key` is \"\": "),
+        (scenario_with_step("do = \"set\"\nnode = 1\nkey = \"tidings/x\""), "reserved for the protocol"),
         (
-            with_step("do = \"move-subscribers\"\nnode = 1\nto = 3"),
+            scenario_with_step("do = \"publish\"\nnode = 1\ntopic = \"\""),
+            "`topic` is \"\": the topic name is empty",
+        ),
+        (
+            scenario_with_step("do = \"move-subscribers\"\nnode = 1\nto = 3"),
             "`node` is 3: the scenario has only 3 nodes",
         ),
         (
-            with_step("do = \"set-many\"\nnode = 1\nkeys = []"),
+            scenario_with_step("do = \"set-many\"\nnode = 1\nkeys = []"),
             "`keys` is empty: the list must contain at least one key",
         ),
         (
-            with_step("do = \"set-many\"\nnode = 1\nkeys = [\"a\", \"a\"]"),
+            scenario_with_step("do = \"set-many\"\nnode = 1\nkeys = [\"a\", \"a\"]"),
             "`key` is a: this key is listed twice",
         ),
     ]);

@@ -38,7 +38,7 @@ fn actual_arrival_times(
     arrival_times
 }
 
-fn reported_arrivals(sim: &mut Simulation, node: NodeIndex) -> BTreeMap<NodeName, TraceArrival> {
+fn reported_write_arrivals(sim: &mut Simulation, node: NodeIndex) -> BTreeMap<NodeName, TraceArrival> {
     let arrivals = sim.replies(node).into_iter().filter_map(|reply| {
         let QueryReply::Arrival(arrival) = reply else { return None };
         Some((arrival.node.clone(), arrival))
@@ -59,7 +59,7 @@ fn write_trace_reports_accurate_arrival_times() {
         sim.set_traced(nodes[7], "traced", &"v".repeat(value_len), 10 * SECOND);
         sim.run(11 * SECOND);
         let actual_times = actual_arrival_times(&sim, &nodes, "traced", written_at);
-        let arrivals = reported_arrivals(&mut sim, nodes[7]);
+        let arrivals = reported_write_arrivals(&mut sim, nodes[7]);
         assert_eq!(arrivals.len(), nodes.len());
         for (node, arrival) in &arrivals {
             let deviation = arrival.after.abs_diff(actual_times[node]);

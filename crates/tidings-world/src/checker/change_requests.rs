@@ -15,19 +15,20 @@ use super::ground_truth::OwnerHistory;
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, RequestAnswer};
 
-/// The prefix of the reserved keys under which an owner publishes the outcomes of requests.
+/// The prefix of the reserved keys under which an owner publishes the outcomes of other nodes' requests to
+/// change its keys.
 pub(super) const ACK_KEY_PREFIX: &str = "tidings/ack/";
 
 /// How often one particular change was requested from an owner, and how often the owner applied it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct RequestedChange {
+pub(super) struct RequestedChangeCounts {
     /// The number of requests for this change.
     times_requested: u32,
     /// The number of times that the owner has applied this change since it last lost its saved state.
     times_applied: u32,
 }
 
-impl RequestedChange {
+impl RequestedChangeCounts {
     /// Resets the applied count, because the owner has lost its saved state and may apply the change again.
     pub(super) fn reset_applied_count(&mut self) {
         self.times_applied = 0;

@@ -16,7 +16,8 @@ use crate::host_cpu_scheduler::HostId;
 use crate::sim_node::NodeIndex;
 use crate::simulation::Simulation;
 
-/// The parameters for checking L4 (no starvation) while one node writes heavily.
+/// The parameters for checking that a node that writes heavily does not delay the writes of other nodes for
+/// too long (promise L4, no starvation).
 #[derive(Debug)]
 pub(crate) struct StarvationCheck {
     /// The time within which every write of a node in `light_writers` must reach all `receivers`.
@@ -43,8 +44,8 @@ const STABLE_MEMBERSHIP_INTERVALS: u32 = 60;
 /// unreachable or forgetting each other.
 const MAX_STABILITY_WAIT_INTERVALS: u32 = 10 * STABLE_MEMBERSHIP_INTERVALS;
 /// The extra convergence time allowed if streams were used. A stream that was opened during a fault may stall
-/// for ten seconds before it is closed. A fetch that brought nothing is then not retried for another ten
-/// seconds.
+/// for ten seconds before it is closed. A state fetch that received no data is then not retried for another
+/// ten seconds.
 const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
 /// The extra convergence time allowed if peers told a node that it has a later generation than it really has.
 /// After refuting that twice, a node may wait this long before it refutes it again.
@@ -93,13 +94,14 @@ fn whole_intervals(duration: Duration, interval: Duration) -> u32 {
 }
 
 impl Checker {
-    /// Starts checking L4 (no starvation) with the parameters in `load`, or stops if `load` is `None`.
+    /// Starts checking that a heavy writer does not starve other writers (promise L4), with the parameters in
+    /// `load`. Stops checking if `load` is `None`.
     pub(crate) fn set_starvation_check(&mut self, load: Option<StarvationCheck>) {
         self.starvation_check = load;
     }
 
     /// Sets the deadline by which a new write must reach all receivers, to check that a heavy writer does not
-    /// starve `owner` (promise L4). Does nothing unless `owner` is one of the light writers.
+    /// starve `owner` (promise L4). Does nothing unless `owner` is in [`StarvationCheck::light_writers`].
     pub(super) fn set_propagation_deadline(&mut self, now: Moment, owner: NodeId, version: Version) {
         if let Some(load) = self.starvation_check.as_ref().filter(|load| load.light_writers.contains(&owner))
         {
@@ -112,7 +114,7 @@ impl Checker {
     }
 
     /// Records that the node at `node_index` holds all writes of `owner` up to `version`.
-    pub(super) fn record_propagation(&mut self, node_index: NodeIndex, owner: NodeId, version: Version) {
+    pub(super) fn record_writes_received(&mut self, node_index: NodeIndex, owner: NodeId, version: Version) {
         if !self.propagation_deadlines.is_empty() {
             for (_, pending_write) in
                 self.propagation_deadlines.range_mut((owner, Version(0))..=(owner, version))
@@ -123,7 +125,7 @@ impl Checker {
     }
 
     /// Exempts the node at `node_index` from all propagation deadlines, because it has stopped.
-    pub(super) fn stop_awaiting_receiver(&mut self, node_index: NodeIndex) {
+    pub(super) fn exempt_from_propagation_deadlines(&mut self, node_index: NodeIndex) {
         if let Some(load) = &mut self.starvation_check {
             load.receivers.remove(&node_index);
         }
@@ -223,8 +225,8 @@ impl Simulation {
         u32::try_from(max_live_count.unwrap_or(0).div_ceil(running.len())).unwrap_or(u32::MAX).max(1)
     }
 
-    /// Checks L6 (overload ends) for the nodes on `host`, whose only fault was an overload that has just
-    /// ended.
+    /// Checks that the nodes on `host` recover from a CPU overload (promise L6). The overload was their only
+    /// fault, and has just ended.
     ///
     /// After ten intervals, they must use at most twice `idle_cpu_cores`, and all nodes must consider each
     /// other live.
@@ -262,7 +264,10 @@ impl Simulation {
     /// gossip, where no probe can fail and only missing heartbeats reveal a crash.
     fn run_until_crashes_detected(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
         for _ in 0..MAX_INTERVALS_TO_DETECT_WITHOUT_PROBES {
-            if !self.running_nodes().iter().any(|&node_index| self.considers_any_live(node_index, down_nodes))
+            if !self
+                .running_nodes()
+                .iter()
+                .any(|&node_index| self.considers_any_down_node_live(node_index, down_nodes))
             {
                 return;
             }
@@ -313,12 +318,13 @@ impl Simulation {
         self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)).collect()
     }
 
-    /// Runs the simulation for one interval of the convergence phase. Afterwards it stops the nodes that have
-    /// exited, because a node that was leaving when the phase began may have finished by now.
+    /// Runs the simulation for one interval of the convergence phase, the fault-free end of a scenario.
+    /// Afterwards it stops the nodes that have exited, because a node that was leaving when the phase began
+    /// may have finished by now.
     fn run_fault_free_interval(&mut self, interval: Duration) {
         self.run(interval);
         self.stop_exited_nodes();
-        self.check_detection_time();
+        self.check_crash_detection_time();
         self.with_observer(|observer, sim| observer.traffic_meter.on_fault_free_interval(sim));
     }
 
@@ -479,7 +485,7 @@ impl Simulation {
             .is_some_and(|changed_at| changed_at + duration > self.now)
     }
 
-    fn considers_any_live(&self, node_index: NodeIndex, down_nodes: &BTreeSet<NodeId>) -> bool {
+    fn considers_any_down_node_live(&self, node_index: NodeIndex, down_nodes: &BTreeSet<NodeId>) -> bool {
         down_nodes.iter().any(|&id| self.core(node_index).member_state(id) == Some(MemberState::Live))
     }
 

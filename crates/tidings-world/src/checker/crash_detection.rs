@@ -91,8 +91,8 @@ impl Checker {
 impl Simulation {
     /// Checks that every running node has detected each crash within the documented detection time (promise
     /// F1).
-    pub(crate) fn check_detection_time(&mut self) {
-        let Some((node_index, id)) = self.find_overdue_detection() else { return };
+    pub(crate) fn check_crash_detection_time(&mut self) {
+        let Some((node_index, id)) = self.find_overdue_crash_detection() else { return };
         let now = self.now;
         if let Some(checker) = &mut self.checker {
             let name = checker.display_name(id);
@@ -102,7 +102,7 @@ impl Simulation {
     }
 
     /// Finds a running node, and a crashed node that it should have marked as unreachable by now.
-    fn find_overdue_detection(&self) -> Option<(NodeIndex, NodeId)> {
+    fn find_overdue_crash_detection(&self) -> Option<(NodeIndex, NodeId)> {
         let checker = self.checker.as_ref()?;
         let undisturbed_since = checker.fault_free_since()?;
         let down_nodes =

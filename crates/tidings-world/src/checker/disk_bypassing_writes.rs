@@ -14,7 +14,7 @@ use crate::sim_node::NodeIndex;
 
 /// The longest time that may pass before an announcement (a write that does not wait for a slow disk) becomes
 /// visible. It is the time after which the disk counts as slow, plus a margin for clock drift.
-const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(300);
+const MAX_DISK_BYPASSING_WRITE_DELAY: Duration = Duration::from_millis(300);
 
 impl IncarnationHistory {
     /// Returns whether a write may become visible before it is saved.
@@ -47,8 +47,8 @@ impl IncarnationHistory {
 
 impl Checker {
     /// Checks S13: a write that does not have to wait for the disk becomes visible within
-    /// [`MAX_ANNOUNCEMENT_DELAY`].
-    pub(super) fn check_announcement_delay(&mut self, now: Moment, node_index: NodeIndex) {
+    /// [`MAX_DISK_BYPASSING_WRITE_DELAY`].
+    pub(super) fn check_disk_bypassing_write_delay(&mut self, now: Moment, node_index: NodeIndex) {
         let record = self.node_observations_mut(node_index);
         let (Some(own_id), Some(own_heartbeat), last_stalled_at) =
             (record.node_id, record.last_checked_heartbeat, record.last_stalled_at)
@@ -62,8 +62,9 @@ impl Checker {
             return;
         };
         let is_late = |accepted_at: Moment| {
-            now.since(accepted_at) > MAX_ANNOUNCEMENT_DELAY
-                && last_stalled_at.is_none_or(|stalled_at| now.since(stalled_at) > MAX_ANNOUNCEMENT_DELAY)
+            now.since(accepted_at) > MAX_DISK_BYPASSING_WRITE_DELAY
+                && last_stalled_at
+                    .is_none_or(|stalled_at| now.since(stalled_at) > MAX_DISK_BYPASSING_WRITE_DELAY)
         };
         let overdue_write = incarnation
             .staged_writes

@@ -34,8 +34,7 @@ impl StateFromEvents {
         Self { generation: Some(generation), member_state: Some(MemberState::Live), entries }
     }
 
-    /// Updates the member's generation from `event`. Returns a description of the problem if the event is out
-    /// of order.
+    /// Updates the member's generation from `event`. Returns an error message if the event is out of order.
     ///
     /// Each incarnation must be reported once and after its predecessor, and all other events must refer to
     /// the incarnation reported last. There is one exception, for events about the observing node itself

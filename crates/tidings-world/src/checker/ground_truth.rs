@@ -14,7 +14,7 @@ use tidings_core::{
     Value, Version,
 };
 
-use super::change_requests::{ACK_KEY_PREFIX, RequestedChange};
+use super::change_requests::{ACK_KEY_PREFIX, RequestedChangeCounts};
 use super::heartbeat_and_generation::PeerClaimsAboutNode;
 use super::{Checker, NodeObservations, Promise, WriteBatch};
 use crate::sim_node::{NodeIndex, SimNode};
@@ -29,7 +29,7 @@ pub(super) struct OwnerHistory {
     /// on its disk.
     accepted_writes: BTreeSet<(Version, Key, Option<Value>)>,
     /// The changes to this owner's keys that other nodes have requested.
-    pub requested_changes: BTreeMap<(Key, Option<Value>), RequestedChange>,
+    pub requested_changes: BTreeMap<(Key, Option<Value>), RequestedChangeCounts>,
     /// The simulated nodes that currently run under this name.
     pub running_processes: BTreeSet<NodeIndex>,
     /// The highest number of processes that have run under this name at the same time.
@@ -49,8 +49,8 @@ pub(super) struct IncarnationHistory {
     /// The newest write of each key.
     pub latest_writes: BTreeMap<Key, (Version, Option<Value>)>,
     pub max_version: Version,
-    /// The version up to which the checker has scanned the owner's state for writes that the simulator did
-    /// not report.
+    /// The version up to which the checker has scanned the owner's state for writes that bypassed
+    /// [`Checker::on_write`], such as those that other nodes requested.
     scanned_up_to_version: Version,
     /// The highest heartbeat that this incarnation reached.
     pub max_heartbeat: Heartbeat,
@@ -161,7 +161,7 @@ impl IncarnationHistory {
 
     /// Returns whether an up-to-date replica may have no entry for `key`, because the key's tombstone may
     /// have been garbage collected. Tombstones were collected up to `gc_version`.
-    pub(super) fn may_be_tombstone_collected(&self, now: Moment, key: &Key, gc_version: Version) -> bool {
+    pub(super) fn may_have_collected_tombstone(&self, now: Moment, key: &Key, gc_version: Version) -> bool {
         self.latest_writes.get(key).is_none_or(|(version, value)| {
             *version <= gc_version && (value.is_none() || self.may_have_expired(now, *version, key))
         })
@@ -203,7 +203,8 @@ impl IncarnationHistory {
     }
 
     /// Returns the version of the newest durable write that was acknowledged to the application. Reserved
-    /// keys are ignored, because some of them, such as the departure, are never saved.
+    /// keys are ignored, because some of them, such as the key that announces a graceful leave, are never
+    /// saved.
     fn last_acknowledged_version(&self) -> Option<Version> {
         let durable_user_writes = self.latest_writes.iter().filter(|(key, (version, _))| {
             let is_durable =
@@ -461,7 +462,7 @@ impl Checker {
     }
 
     pub(crate) fn on_crash(&mut self, now: Moment, node_index: NodeIndex) {
-        self.stop_awaiting_receiver(node_index);
+        self.exempt_from_propagation_deadlines(node_index);
         let own_id = self.node_observations_mut(node_index).node_id;
         if let Some(history) = own_id.and_then(|own_id| self.owner_histories.get_mut(&own_id)) {
             history.running_processes.remove(&node_index);
@@ -476,7 +477,7 @@ impl Checker {
 
     pub(crate) fn on_pause(&mut self, now: Moment, node_index: NodeIndex) {
         self.node_observations_mut(node_index).paused_at.get_or_insert(now);
-        self.on_stall(now, node_index);
+        self.on_node_paused_or_slowed(now, node_index);
     }
 
     pub(crate) fn on_resume(&mut self, now: Moment, node_index: NodeIndex) {
@@ -492,11 +493,11 @@ impl Checker {
             // The margin allows for a clock that is 1% fast.
             record.pause_grace_until = Some(now + 2 * record.gossip_interval * 98 / 100);
         }
-        self.on_stall(now, node_index);
+        self.on_node_paused_or_slowed(now, node_index);
     }
 
     /// Records that a node is paused or slowed down, so that peers may legitimately mark it as unreachable.
-    pub(crate) fn on_stall(&mut self, now: Moment, node_index: NodeIndex) {
+    pub(crate) fn on_node_paused_or_slowed(&mut self, now: Moment, node_index: NodeIndex) {
         let record = self.node_observations_mut(node_index);
         record.last_stalled_at = Some(now);
         let own_id = record.node_id;
@@ -724,7 +725,7 @@ fn find_own_state_violation(
     let is_key_missing = incarnation
         .latest_writes
         .keys()
-        .any(|key| !is_held(key) && !incarnation.may_be_tombstone_collected(now, key, gc_version));
+        .any(|key| !is_held(key) && !incarnation.may_have_collected_tombstone(now, key, gc_version));
     let is_reused = mismatch.as_ref().is_some_and(|(_, version)| incarnation.is_version_used(*version));
     let expected_version = incarnation.max_version;
     if is_reused && let Some((key, version)) = mismatch {

@@ -190,8 +190,8 @@ fn for_each_mention_of_node(
 }
 
 /// Calls `visit` with the generation, heartbeat and version that a digest entry attributes to its node. For a
-/// death certificate, the heartbeat is one higher than the recorded one, because the forgotten node must
-/// exceed that heartbeat to return.
+/// death certificate, the heartbeat is one higher than the recorded one, because a forgotten node must exceed
+/// the recorded heartbeat to return.
 fn visit_digest_entry_counters(
     digest_entry: &DigestEntry,
     visit: &mut dyn FnMut(Generation, Heartbeat, Version),

@@ -30,9 +30,9 @@ pub(super) struct JoinAttempt {
     /// version per owner. Keyed by the peer's index and boot count.
     peer_revisions_at_reply: BTreeMap<(NodeIndex, u32), OwnerRevisions>,
     /// The ids of the gossip exchanges that this node started and that an already joined peer replied to.
-    exchanges_acked_by_members: Vec<u32>,
+    exchanges_acked_by_joined_peers: Vec<u32>,
     /// When an ACK from a joined node last arrived, or `None` if none has arrived.
-    last_member_ack_at: Option<Moment>,
+    last_joined_peer_ack_at: Option<Moment>,
 }
 
 impl Checker {
@@ -53,7 +53,7 @@ impl Checker {
             && let Some(&joining_node) = self.joining_nodes_by_exchange.get(&message.exchange)
         {
             let attempt = &mut self.node_observations_mut(joining_node).join_attempt;
-            attempt.exchanges_acked_by_members.push(message.exchange);
+            attempt.exchanges_acked_by_joined_peers.push(message.exchange);
             attempt
                 .peer_revisions_at_reply
                 .entry((node_index, node.boot_count))
@@ -68,13 +68,15 @@ impl Checker {
         if is_ack_reliable
             && !attempt.has_joined
             && matches!(message.body, Body::Ack(_))
-            && attempt.exchanges_acked_by_members.contains(&message.exchange)
+            && attempt.exchanges_acked_by_joined_peers.contains(&message.exchange)
         {
-            attempt.last_member_ack_at = Some(now);
+            attempt.last_joined_peer_ack_at = Some(now);
         }
     }
 
-    /// Checks that a node is entitled to report that it has joined, in the step in which it first does so.
+    /// Checks that a node does not report too early that it has joined: unless it bootstrapped the cluster,
+    /// it must hold the state that a joined peer held when that peer replied. Runs in the step of the first
+    /// report.
     pub(super) fn check_join_not_premature(
         &mut self,
         now: Moment,
@@ -88,14 +90,14 @@ impl Checker {
         if attempt.has_joined || !core.has_joined() {
             return;
         }
-        let JoinAttempt { peer_revisions_at_reply: offered_digests, last_member_ack_at, .. } =
+        let JoinAttempt { peer_revisions_at_reply: offered_digests, last_joined_peer_ack_at, .. } =
             std::mem::replace(attempt, JoinAttempt { has_joined: true, ..JoinAttempt::default() });
         let has_no_seeds =
             node.neighbours.as_ref().unwrap_or(&node.seeds).iter().all(|seed| *seed == node_index)
                 || core.seed_count() == 0;
         // The 10% margin allows for clock drift.
         let is_cold_start = now.since(started_at) >= MIN_BOOTSTRAP_WAIT * 9 / 10
-            && last_member_ack_at.is_none_or(|acked_at| {
+            && last_joined_peer_ack_at.is_none_or(|acked_at| {
                 now.since(acked_at) >= node.config.interval * BOOTSTRAP_DELAY_INTERVALS * 9 / 10
             });
         let has_fetched_state = offered_digests

@@ -323,7 +323,7 @@ impl Checker {
         } else if was_live
             && assumptions.is_close
             && self.is_running_generation(id, event.generation)
-            && self.was_pair_fault_free(now, node_index, id, STARTUP_GRACE_INTERVALS * interval)
+            && self.was_node_pair_fault_free(now, node_index, id, STARTUP_GRACE_INTERVALS * interval)
         {
             let description = format_args!(
                 "the node marked {name} as unreachable, although neither of them had a fault: {kind:?}"

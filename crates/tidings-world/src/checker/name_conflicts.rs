@@ -12,7 +12,7 @@ use crate::sim_node::NodeIndex;
 /// What peers told a starting process about the previous process with the same node name, and whether the
 /// starting process kept the name.
 #[derive(Debug, Default)]
-pub(super) struct NameTakeover {
+pub(super) struct NameTakeoverRecord {
     predecessor_reported_live: bool,
     predecessor_reported_gone: bool,
     /// Whether the process has finished checking that its node name is free, and has started to gossip.
@@ -20,8 +20,8 @@ pub(super) struct NameTakeover {
     has_lost_name_conflict: bool,
 }
 
-impl NameTakeover {
-    fn is_replacement(&self) -> bool {
+impl NameTakeoverRecord {
+    fn replaces_gone_predecessor(&self) -> bool {
         self.predecessor_reported_gone && !self.predecessor_reported_live
     }
 }
@@ -49,7 +49,7 @@ impl Checker {
         let record = self.node_observations_mut(node_index);
         if core.has_started() && !record.name_takeover.has_finished_name_check {
             record.name_takeover.has_finished_name_check = true;
-            if record.name_takeover.is_replacement() {
+            if record.name_takeover.replaces_gone_predecessor() {
                 self.increment_coverage_counter("replacements");
             }
         }
@@ -58,7 +58,7 @@ impl Checker {
             && !record.name_takeover.has_lost_name_conflict;
         let Some(id) = record.node_id.filter(|_| has_just_yielded) else { return };
         record.name_takeover.has_lost_name_conflict = true;
-        let is_replacement = record.name_takeover.is_replacement();
+        let replaces_gone_predecessor = record.name_takeover.replaces_gone_predecessor();
         let own_generation = core.generation();
         let process_generation = |process: &NodeIndex| {
             self.node_observations
@@ -69,7 +69,7 @@ impl Checker {
         let processes = self.owner_history(id).into_iter().flat_map(|history| &history.running_processes);
         let latest_rival_generation: Option<Generation> =
             processes.filter(|process| **process != node_index).filter_map(process_generation).max();
-        if is_replacement
+        if replaces_gone_predecessor
             && latest_rival_generation
                 .is_some_and(|latest_rival_generation| latest_rival_generation < own_generation)
         {

@@ -145,7 +145,7 @@ impl Checker {
             );
             self.record_violation(Promise::B1, now, node_index, description);
         }
-        self.record_propagation(node_index, id, revision.1);
+        self.record_writes_received(node_index, id, revision.1);
         let previous_revision = self
             .node_observations_mut(node_index)
             .observed_members
@@ -402,7 +402,7 @@ fn find_replica_violation(
             std::iter::from_fn(|| entries.next_if(|(entry_key, _)| *entry_key <= key));
         let entry = entries_up_to_key.find(|(entry_key, _)| *entry_key == key).map(|(_, entry)| entry);
         let is_collected =
-            entry.is_none() && incarnation.may_be_tombstone_collected(now, key, replica.gc_version());
+            entry.is_none() && incarnation.may_have_collected_tombstone(now, key, replica.gc_version());
         let is_exact = entry.is_some_and(|entry| entry.version == *version);
         if is_exact || is_collected {
             continue;

@@ -20,7 +20,7 @@ pub(super) struct SendRateCounters {
     /// The number of exchanges started since the cluster converged and its membership last changed.
     pub exchanges_since_convergence: u32,
     /// When the node's memory and queue bounds were last checked.
-    bounds_checked_at: Moment,
+    memory_bounds_checked_at: Moment,
     /// Counts the RUMOR messages sent in the current second, except those flagged as topic (pub/sub) traffic.
     rumors_sent: WindowedCounter,
     /// Counts the RUMOR messages sent in the current second that are flagged as topic (pub/sub) traffic.
@@ -44,8 +44,8 @@ pub(super) struct SendRateCounters {
 const MAX_TOPIC_RUMORS_ON_GENERAL_BUDGET: u32 = 8;
 
 impl SendRateCounters {
-    /// Counts a RUMOR that carried only topic messages but used the general rate limit. Returns whether the
-    /// node has now sent too many of those.
+    /// Counts a RUMOR that carried only topic messages but counted against the rate limit for ordinary
+    /// updates instead of the one for topics. Returns whether the node has now sent too many of those.
     fn record_topic_rumor_on_general_budget(&mut self) -> bool {
         self.topic_rumors_on_general_budget += 1;
         self.topic_rumors_on_general_budget > MAX_TOPIC_RUMORS_ON_GENERAL_BUDGET
@@ -324,8 +324,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a node's tables (B1) and queues (B5) are within their limits. Runs at most twice per
-    /// interval for each node.
+    /// Checks that a node's member list, replicas and other tables (promise B1) and its queues (promise B5)
+    /// are within their size limits. Runs at most twice per interval for each node.
     pub(super) fn check_memory_bounds(
         &mut self,
         now: Moment,
@@ -335,10 +335,10 @@ impl Checker {
     ) {
         let record = self.node_observations_mut(node_index);
         let interval = record.gossip_interval;
-        if now.since(record.send_rates.bounds_checked_at) < interval / 2 {
+        if now.since(record.send_rates.memory_bounds_checked_at) < interval / 2 {
             return;
         }
-        record.send_rates.bounds_checked_at = now;
+        record.send_rates.memory_bounds_checked_at = now;
         self.check_propagation_deadlines(now);
         let record = self.node_observations_mut(node_index);
         let max_exchange_age = 12 * interval.max(Duration::from_millis(100));
@@ -407,8 +407,8 @@ impl Checker {
         }
     }
 
-    /// Checks B3 (rate) in an idle cluster: the node has started at most `max_exchanges` exchanges since
-    /// convergence.
+    /// Checks that a node has started at most `max_exchanges` gossip exchanges since the cluster converged
+    /// and became idle (promise B3).
     pub(super) fn check_idle_exchange_rate(
         &mut self,
         now: Moment,

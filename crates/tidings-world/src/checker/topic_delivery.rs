@@ -116,15 +116,20 @@ impl TopicOracle {
     /// `incarnation` is that of the message at `end_index`, or the publisher's current one. `is_remote` means
     /// that the subscriber is not at the publisher's node. A remote subscriber may silently skip messages
     /// from a lower generation than it has already read, because they look like stale copies.
-    fn find_gap_violation(
+    fn find_gap_report_violation(
         &self,
         subscriber: &SubscriberRecord,
         (id, is_remote): (NodeId, bool),
         end_index: usize,
         incarnation: PublisherIncarnation,
     ) -> Option<String> {
-        let violation =
-            self.find_gap_violation_from_generation(Generation(0), subscriber, id, end_index, incarnation)?;
+        let violation = self.find_gap_report_violation_from_generation(
+            Generation(0),
+            subscriber,
+            id,
+            end_index,
+            incarnation,
+        )?;
         let progress = subscriber.progress_by_publisher.get(&id).copied().unwrap_or_default();
         let publications = self.publications.get(&(subscriber.topic.clone(), id))?;
         let read_publications = &publications[..progress.next_publication_index];
@@ -133,7 +138,13 @@ impl TopicOracle {
         if is_remote
             && let Some(min_generation) = highest_read_generation
             && self
-                .find_gap_violation_from_generation(min_generation, subscriber, id, end_index, incarnation)
+                .find_gap_report_violation_from_generation(
+                    min_generation,
+                    subscriber,
+                    id,
+                    end_index,
+                    incarnation,
+                )
                 .is_none()
         {
             return None;
@@ -141,9 +152,9 @@ impl TopicOracle {
         Some(violation)
     }
 
-    /// Checks the reported gaps like [`Self::find_gap_violation`], but ignores publications from generations
-    /// below `min_generation`.
-    fn find_gap_violation_from_generation(
+    /// Checks that a subscriber was told about the messages that it missed, like
+    /// [`Self::find_gap_report_violation`], but ignores publications from generations below `min_generation`.
+    fn find_gap_report_violation_from_generation(
         &self,
         min_generation: Generation,
         subscriber: &SubscriberRecord,
@@ -300,8 +311,8 @@ impl Checker {
         }
     }
 
-    /// Checks a message or gap that a subscriber receives from `publisher`, and advances the subscriber's
-    /// progress.
+    /// Checks a message or gap (a notice of missed messages) that a subscriber receives from `publisher`, and
+    /// advances the subscriber's progress.
     pub(crate) fn on_delivery(
         &mut self,
         now: Moment,
@@ -331,7 +342,7 @@ impl Checker {
                     Some(position) => {
                         let incarnation = publications
                             .map_or((Generation(0), 0), |publications| publications[position].incarnation);
-                        self.topic_oracle.find_gap_violation(
+                        self.topic_oracle.find_gap_report_violation(
                             subscriber,
                             (publisher, self.is_remote_publisher(node_index, publisher)),
                             position,
@@ -370,7 +381,7 @@ impl Checker {
         };
         self.topic_oracle.subscribers[subscriber_index].progress_by_publisher.insert(publisher, progress);
         if let Some(violation) = violation
-            && self.has_linear_history(publisher)
+            && self.has_no_name_conflict_or_disk_rollback(publisher)
         {
             let description = format!(
                 "for publisher {}, subscriber {subscriber_index} {violation}",
@@ -387,7 +398,7 @@ impl Checker {
     }
 
     /// Returns whether node `id` has only ever had one process at a time, and its disk was never rolled back.
-    fn has_linear_history(&self, id: NodeId) -> bool {
+    fn has_no_name_conflict_or_disk_rollback(&self, id: NodeId) -> bool {
         !self.topic_oracle.rolled_back_publishers.contains(&id)
             && self.owner_history(id).is_some_and(|history| history.max_concurrent_processes == 1)
     }
@@ -452,7 +463,7 @@ impl Checker {
                     });
                 let must_be_complete = is_running || has_left;
                 let publisher_and_remoteness = (*id, self.is_remote_publisher(Some(node_index), *id));
-                let problem = self.topic_oracle.find_gap_violation(
+                let problem = self.topic_oracle.find_gap_report_violation(
                     subscriber,
                     publisher_and_remoteness,
                     publications.len(),
@@ -460,7 +471,7 @@ impl Checker {
                 );
                 if let Some(problem) = problem
                     && must_be_complete
-                    && self.has_linear_history(*id)
+                    && self.has_no_name_conflict_or_disk_rollback(*id)
                 {
                     violation = Some((
                         node_index,

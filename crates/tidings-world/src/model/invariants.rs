@@ -75,7 +75,7 @@ fn check_entry_was_written(
         CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].can_expire_at(version) => Ok(()),
         CompactKeyEntry::Tombstone(_) => Err("a tombstone for a delete that never happened"),
         CompactKeyEntry::Value(version, tag) => {
-            let matches_history = tag.origin_generation == incarnation.origin_generation
+            let matches_history = tag.last_empty_start_generation == incarnation.last_empty_start_generation
                 && tag.version == version
                 && usize::from(tag.key_index) == key_index
                 && tag.can_expire == incarnation.keys[key_index].can_expire_at(version)
@@ -120,8 +120,8 @@ fn check_latest_write_visible(
     }
 }
 
-/// Checks that a write to both keys is applied atomically. If one key holds that write, the other key must
-/// hold it too, unless the other value has since been overwritten, deleted or has expired.
+/// Checks that a write to both of the model's two keys is applied atomically. If one key holds that write,
+/// the other key must hold it too, unless the other value has since been overwritten, deleted or has expired.
 fn check_write_atomicity(
     incarnation: &ModelIncarnation,
     replica: &CompactReplica,

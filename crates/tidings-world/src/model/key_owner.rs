@@ -17,7 +17,7 @@ pub(super) const MAX_INCARNATIONS: usize = 4;
 /// An action that the modelled owner can take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OwnerAction {
-    /// Changes one key or both under a new version.
+    /// Changes one or both of the model's two keys under a new version.
     Write([Option<KeyChange>; 2]),
     /// Expires all of the owner's values that can expire.
     ExpireValues,
@@ -45,7 +45,7 @@ pub(super) enum KeyChange {
 pub(super) struct WriteId {
     /// The most recent generation in which the owner started with an empty state. Version numbers start again
     /// from zero in such a generation.
-    pub origin_generation: u8,
+    pub last_empty_start_generation: u8,
     pub version: u8,
     pub key_index: u8,
     /// Whether the value can expire.
@@ -65,10 +65,10 @@ pub(super) struct ModelOwner {
 /// The write history of one incarnation, reduced to what the invariants need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct ModelIncarnation {
-    pub origin_generation: u8,
+    pub last_empty_start_generation: u8,
     pub max_version: u8,
     pub keys: [KeyHistory; 2],
-    /// A bit set of the versions that changed both keys.
+    /// A bit set of the versions that changed both of the model's two keys.
     two_key_write_mask: u16,
 }
 
@@ -85,14 +85,14 @@ pub(super) struct KeyHistory {
 
 impl WriteId {
     pub(super) fn to_value(self) -> Value {
-        Value::from([self.origin_generation, self.version, self.key_index, self.can_expire.into()])
+        Value::from([self.last_empty_start_generation, self.version, self.key_index, self.can_expire.into()])
     }
 
     pub(super) fn from_value(value: &Value) -> Self {
-        let [origin_generation, version, key_index, expiry_flag] = *value.as_bytes() else {
+        let [last_empty_start_generation, version, key_index, expiry_flag] = *value.as_bytes() else {
             panic!("the model wrote each value")
         };
-        Self { origin_generation, version, key_index, can_expire: expiry_flag == 1 }
+        Self { last_empty_start_generation, version, key_index, can_expire: expiry_flag == 1 }
     }
 }
 
@@ -100,7 +100,7 @@ impl ModelOwner {
     /// Creates an owner in its first incarnation, without any writes.
     pub(super) fn new(core: &mut MemoizedCore) -> Self {
         let incarnations = [
-            ModelIncarnation { origin_generation: 1, ..ModelIncarnation::default() },
+            ModelIncarnation { last_empty_start_generation: 1, ..ModelIncarnation::default() },
             ModelIncarnation::default(),
             ModelIncarnation::default(),
             ModelIncarnation::default(),
@@ -192,7 +192,7 @@ impl ModelOwner {
             history.delete_version_mask |= u16::from(change == KeyChange::Delete) << version;
             history.expiring_version_mask |= u16::from(change == KeyChange::PutExpiring) << version;
             let tag = WriteId {
-                origin_generation: incarnation.origin_generation,
+                last_empty_start_generation: incarnation.last_empty_start_generation,
                 version,
                 key_index,
                 can_expire: change == KeyChange::PutExpiring,
@@ -253,7 +253,7 @@ impl ModelOwner {
         let mut next = *self;
         next.generation += 1;
         *next.current_incarnation_mut() =
-            ModelIncarnation { origin_generation: next.generation, ..ModelIncarnation::default() };
+            ModelIncarnation { last_empty_start_generation: next.generation, ..ModelIncarnation::default() };
         next.replica = core.intern_replica(Replica::new(Generation(next.generation.into())));
         next
     }
@@ -270,7 +270,7 @@ impl ModelOwner {
 }
 
 impl ModelIncarnation {
-    /// Returns whether the write at `version` changed both keys.
+    /// Returns whether the write at `version` changed both of the model's two keys.
     pub(super) fn wrote_both_keys_at(&self, version: u8) -> bool {
         self.two_key_write_mask >> version & 1 == 1
     }

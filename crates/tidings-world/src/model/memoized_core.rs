@@ -73,7 +73,8 @@ pub(super) enum DeltaOutcome {
     Applied,
 }
 
-/// The interned replicas and deltas of a search, and the cached results of running the core on them.
+/// The interned replicas and deltas of a model checker run, and the cached results of running the real
+/// replication code on them.
 pub(super) struct MemoizedCore {
     bounds: Bounds,
     codec: MessageCodec,

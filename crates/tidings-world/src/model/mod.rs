@@ -29,7 +29,7 @@ pub use state_space_search::explore;
 /// The limits on the state space that [`explore`] searches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// The number of nodes besides the owner, from 1 to 3.
+    /// The number of nodes besides the owner (the model's only writer), from 1 to 3.
     pub others: usize,
     /// The number of versions that the owner may use across all its incarnations, at most 15. Each write uses
     /// one version, and so does each garbage collection of tombstones.
@@ -54,9 +54,10 @@ pub struct Bounds {
 /// The versions to which the modelled owner may raise its `gc_version` when it collects tombstones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GcRaisePolicy {
-    /// The owner raises `gc_version` only to its newest version.
+    /// The owner always collects all tombstones: it raises `gc_version` only to its newest version.
     ToNewest,
-    /// The owner raises `gc_version` to any version that it has used.
+    /// The owner may collect just the older tombstones: it raises `gc_version` to any version that it has
+    /// used.
     ToAny,
 }
 
@@ -83,7 +84,7 @@ pub struct SearchResult {
     pub states: usize,
     /// The number of transitions from the initial state to the most distant state.
     pub depth: usize,
-    /// Counters of the situations that the search encountered.
+    /// How often the search encountered each situation, such as a truncated delta or a restart.
     pub tally: SearchStats,
     /// A shortest counterexample for the first violated invariant, or `None` if all invariants hold.
     ///

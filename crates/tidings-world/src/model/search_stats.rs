@@ -43,9 +43,9 @@ pub struct SearchStats {
     pub outlived: u64,
     /// The number of transitions in which values expired.
     pub expiries: u64,
-    /// The number of transitions in which the owner raised its `gc_version`.
+    /// The number of transitions in which the owner collected tombstones, which raises its `gc_version`.
     pub raises: u64,
-    /// The number of writes that changed both keys in one version.
+    /// The number of writes that changed both of the model's two keys in one version.
     pub together: u64,
     /// The number of restarts in which the owner kept its state.
     pub lives: u64,

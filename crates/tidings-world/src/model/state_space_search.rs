@@ -41,7 +41,7 @@ pub fn explore(bounds: Bounds) -> SearchResult {
     SearchResult { states: search.states.len(), depth, tally: stats, broken: counterexample }
 }
 
-/// The maximum number of nodes besides the owner.
+/// The maximum number of nodes besides the owner, which is the model's only writer.
 pub(super) const MAX_NON_OWNER_NODES: usize = 3;
 
 /// The id of an interned owner state, including its write history.

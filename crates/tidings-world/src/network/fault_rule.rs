@@ -21,7 +21,7 @@ pub struct RuleId(pub(super) u64);
 pub struct Rule {
     /// The links that the fault affects.
     pub links: Links,
-    /// The fault to inject on those links.
+    /// The fault to inject on `links`.
     pub trouble: LinkFault,
 }
 
@@ -44,7 +44,8 @@ pub enum Links {
     /// Cutting these links creates overlapping partitions. If `reach` is at least a quarter of the ring, each
     /// node still reaches a majority, but no two nodes reach the same majority.
     BeyondRing {
-        /// The largest distance on the ring at which two nodes are unaffected.
+        /// The largest distance between two nodes, in positions on the ring, at which the fault spares their
+        /// link.
         reach: usize,
         /// The number of nodes on the ring. Nodes with higher indices are unaffected.
         nodes: usize,
@@ -61,11 +62,11 @@ pub enum LinkFault {
     /// Datagrams are lost in bursts, as in the Gilbert-Elliott model (Gilbert 1960, Elliott 1963). With each
     /// datagram, the link may switch between a good and a bad state, and only the bad state loses datagrams.
     Bursts {
-        /// The probability per datagram that a link in the good state switches to the bad state.
+        /// The probability per datagram that a loss burst begins (the link enters its bad state).
         begins: PerMille,
-        /// The probability per datagram that a link in the bad state switches to the good state.
+        /// The probability per datagram that a loss burst ends (the link returns to its good state).
         ends: PerMille,
-        /// The fraction of datagrams that are lost in the bad state.
+        /// The fraction of datagrams that are lost during a burst.
         loss: PerMille,
     },
     /// This fraction of datagrams is delivered twice.
@@ -132,12 +133,12 @@ impl Links {
 pub(super) struct ActiveRule {
     rule: Rule,
     /// Whether each link, keyed by sender and receiver, is currently in a loss burst.
-    in_burst_by_link: BTreeMap<(NodeIndex, NodeIndex), bool>,
+    in_loss_burst_by_link: BTreeMap<(NodeIndex, NodeIndex), bool>,
 }
 
 impl ActiveRule {
     pub(super) fn new(rule: Rule) -> Self {
-        Self { rule, in_burst_by_link: BTreeMap::new() }
+        Self { rule, in_loss_burst_by_link: BTreeMap::new() }
     }
 
     pub(super) fn affects_link(&self, from: NodeIndex, to: NodeIndex) -> bool {
@@ -163,7 +164,7 @@ impl ActiveRule {
             LinkFault::Cut => effects.is_lost = true,
             LinkFault::Loss(probability) => effects.is_lost |= sample_bernoulli(rng, probability),
             LinkFault::Bursts { begins, ends, loss } => {
-                let is_in_burst = self.in_burst_by_link.entry((from, to)).or_default();
+                let is_in_burst = self.in_loss_burst_by_link.entry((from, to)).or_default();
                 *is_in_burst ^= sample_bernoulli(rng, if *is_in_burst { ends } else { begins });
                 effects.is_lost |= *is_in_burst && sample_bernoulli(rng, loss);
             }

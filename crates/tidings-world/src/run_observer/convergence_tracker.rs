@@ -15,7 +15,7 @@ use crate::{NodeIndex, Simulation};
 #[derive(Debug, Default)]
 pub(super) struct ConvergenceTracker {
     last_disturbance: Disturbance,
-    disturbed_at: Duration,
+    last_disturbance_at: Duration,
     /// A node that has not converged yet. The cluster cannot converge until this node handles an event, so
     /// convergence need not be checked after the events of other nodes.
     unconverged_node: Option<NodeIndex>,
@@ -26,7 +26,7 @@ impl ConvergenceTracker {
     pub(super) fn on_disturbance(&mut self, sim: &Simulation, disturbance: Disturbance) {
         *self = Self {
             last_disturbance: disturbance,
-            disturbed_at: sim.now(),
+            last_disturbance_at: sim.now(),
             unconverged_node: None,
             result: None,
         };
@@ -54,8 +54,10 @@ impl ConvergenceTracker {
             .copied()
             .find(|&node_index| is_node_unconverged(sim, node_index, &running));
         if self.unconverged_node.is_none() && !running.is_empty() {
-            self.result =
-                Some(Convergence { after: self.last_disturbance, took: sim.now() - self.disturbed_at });
+            self.result = Some(Convergence {
+                after: self.last_disturbance,
+                took: sim.now() - self.last_disturbance_at,
+            });
         }
     }
 }

@@ -19,11 +19,11 @@ pub(crate) struct TrafficMeter {
     pull_message_count: u64,
     /// When each running node started.
     started_at: BTreeMap<NodeIndex, Duration>,
-    /// The rounds and uptime of the processes that have stopped.
-    stopped_process_totals: Traffic,
+    /// The summed gossip round counts and uptime of the node processes that have stopped.
+    stopped_process_rounds_and_uptime: Traffic,
     /// Samples of the cumulative traffic, one for each of the latest fault-free intervals at the end of the
     /// scenario, oldest first.
-    idle_samples: VecDeque<Traffic>,
+    idle_traffic_samples: VecDeque<Traffic>,
 }
 
 impl TrafficMeter {
@@ -37,21 +37,24 @@ impl TrafficMeter {
 
     pub(super) fn on_node_stop(&mut self, sim: &Simulation, node_index: NodeIndex) {
         if let Some(started_at) = self.started_at.remove(&node_index) {
-            add_rounds_and_uptime(&mut self.stopped_process_totals, sim, node_index, started_at);
+            add_rounds_and_uptime(&mut self.stopped_process_rounds_and_uptime, sim, node_index, started_at);
         }
     }
 
     pub(crate) fn on_fault_free_interval(&mut self, sim: &Simulation) {
-        self.idle_samples.push_back(self.total(sim));
-        if self.idle_samples.len() > IDLE_SAMPLE_INTERVALS + 1 {
-            self.idle_samples.pop_front();
+        self.idle_traffic_samples.push_back(self.total(sim));
+        if self.idle_traffic_samples.len() > IDLE_SAMPLE_INTERVALS + 1 {
+            self.idle_traffic_samples.pop_front();
         }
     }
 
     /// Returns the traffic since the start of the simulation.
     pub(super) fn total(&self, sim: &Simulation) -> Traffic {
-        let mut total =
-            Traffic { counts: sim.counts(), pulls: self.pull_message_count, ..self.stopped_process_totals };
+        let mut total = Traffic {
+            counts: sim.counts(),
+            pulls: self.pull_message_count,
+            ..self.stopped_process_rounds_and_uptime
+        };
         for (&node_index, &started_at) in &self.started_at {
             add_rounds_and_uptime(&mut total, sim, node_index, started_at);
         }
@@ -59,7 +62,7 @@ impl TrafficMeter {
     }
 
     pub(super) fn idle_traffic(&self) -> Option<Traffic> {
-        Some(self.idle_samples.get(IDLE_SAMPLE_INTERVALS)?.since(*self.idle_samples.front()?))
+        Some(self.idle_traffic_samples.get(IDLE_SAMPLE_INTERVALS)?.since(*self.idle_traffic_samples.front()?))
     }
 }
 

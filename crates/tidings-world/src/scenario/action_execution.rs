@@ -51,34 +51,34 @@ impl ScenarioRunner<'_> {
             Action::Request { .. } => self.request_change(step_index, action),
             Action::Publish { node, topic, bytes } => {
                 let text = unique_value(step_index, bytes.unwrap_or(8));
-                self.sim.try_publish(self.index_if_unpaused(*node)?, topic, &text).ok().map(drop)
+                self.sim.try_publish(self.node_index_if_unpaused(*node)?, topic, &text).ok().map(drop)
             }
             Action::Subscribe { node, topic, since } => self.subscribe(*node, topic, *since),
             Action::MoveSubscribers { node, to } => self.move_subscribers(*node, *to),
             Action::Leave { node } => self.leave(*node),
             Action::Crash { node, stays } => self.crash(*node, *stays),
             Action::Restart { node, disk } => {
-                let node_index = self.index_if_restartable(*node)?;
+                let node_index = self.node_index_if_restartable(*node)?;
                 self.permanently_down_nodes.remove(&node_index);
                 self.sim.restart(node_index, *disk);
                 Some(())
             }
             Action::MassRestart { disk, within } => self.restart_all(*disk, *within),
             Action::Pause { node, lossy } => {
-                let node_index = self.index_if_running(*node)?;
+                let node_index = self.node_index_if_running(*node)?;
                 self.sim
                     .pause(node_index, if *lossy { PausedDelivery::AreLost } else { PausedDelivery::Wait });
                 self.schedule_after(duration, ScheduledTask::ResumeNode(node_index))
             }
             Action::Slow { node, work } => {
-                let node_index = self.index_if_running(*node)?;
+                let node_index = self.node_index_if_running(*node)?;
                 self.sim.set_processing_delay(node_index, *work);
                 self.schedule_after(duration, ScheduledTask::EndSlowdown(node_index))
             }
             Action::Overload { left: cpu_share } => self.overload_host(*cpu_share, duration),
             Action::Clock { node, by } => self.jump_clock(*node, *by),
             Action::BreakDisk { node } => {
-                let node_index = self.index_if_running(*node)?;
+                let node_index = self.node_index_if_running(*node)?;
                 self.inject_disk_fault(step_index, node_index);
                 self.schedule_after(duration, ScheduledTask::RepairDisk(node_index))
             }
@@ -88,13 +88,13 @@ impl ScenarioRunner<'_> {
             Action::Wave { count, lifetime } => self.start_short_lived_nodes(*count, *lifetime),
             Action::Successor { node } => self.replace_node_reusing_address(*node),
             Action::Remove { node, by } => {
-                let node_index = self.index_if_unpaused(*by)?;
+                let node_index = self.node_index_if_unpaused(*by)?;
                 let subject = (*node < self.sim.nodes.len()).then_some(NodeIndex(*node))?;
                 self.sim.remove(node_index, subject).ok().map(drop)
             }
             Action::Namesake { node } => self.start_node_with_duplicate_name(*node),
             Action::Swap { one, other } => self.swap_addresses(*one, *other),
-            Action::Stranger { node } => self.replace_with_foreign_node(*node),
+            Action::Stranger { node } => self.replace_with_node_of_other_cluster(*node),
             Action::Loss { .. } | Action::LossAt { .. } | Action::Bursts { .. } => Some(()),
             Action::Duplicates { .. } | Action::Streams { .. } => Some(()),
             Action::Hold { .. } | Action::Damage { .. } | Action::Largest { .. } => Some(()),
@@ -119,19 +119,19 @@ impl ScenarioRunner<'_> {
     }
 
     /// Returns the index of `node` if it exists and is running.
-    fn index_if_running(&self, node: usize) -> Option<NodeIndex> {
+    fn node_index_if_running(&self, node: usize) -> Option<NodeIndex> {
         Some(NodeIndex(node)).filter(|&node_index| node < self.sim.nodes.len() && self.sim.is_up(node_index))
     }
 
     /// Returns the index of `node` if it is running and not paused, because a paused process accepts no
     /// commands.
-    fn index_if_unpaused(&self, node: usize) -> Option<NodeIndex> {
-        self.index_if_running(node).filter(|node_index| self.sim.nodes[node_index.0].pause.is_none())
+    fn node_index_if_unpaused(&self, node: usize) -> Option<NodeIndex> {
+        self.node_index_if_running(node).filter(|node_index| self.sim.nodes[node_index.0].pause.is_none())
     }
 
     /// Returns the index of `node` if it is down and may restart, which requires that no other node has taken
     /// its address.
-    fn index_if_restartable(&self, node: usize) -> Option<NodeIndex> {
+    fn node_index_if_restartable(&self, node: usize) -> Option<NodeIndex> {
         let node_index = NodeIndex(node);
         let is_address_taken =
             self.nodes_of_other_clusters.values().any(|&displaced| displaced == node_index)
@@ -144,7 +144,7 @@ impl ScenarioRunner<'_> {
     fn set_keys(&mut self, node: usize, keys: &[String], text: &str, lifetime: Lifetime) -> Option<()> {
         let to_pair = |key: &String| Some((Key::new(key).ok()?, Value::from(text)));
         let pairs = keys.iter().map(to_pair).collect::<Option<_>>()?;
-        let owner = self.index_if_unpaused(node)?;
+        let owner = self.node_index_if_unpaused(node)?;
         let version = self.sim.try_set_for(owner, pairs, lifetime).ok()?;
         if let Some(key) = keys.first() {
             self.sim.with_observer(|observer, sim| {
@@ -158,7 +158,7 @@ impl ScenarioRunner<'_> {
     }
 
     fn delete_key(&mut self, node: usize, key: &str) -> Option<()> {
-        let owner = self.index_if_unpaused(node)?;
+        let owner = self.node_index_if_unpaused(node)?;
         let version = self.sim.try_delete(owner, Key::new(key).ok()?).ok()?;
         self.sim.with_observer(|observer, sim| {
             observer.on_write(sim, AcceptedWrite { owner, key: key.to_owned(), value: None, version });
@@ -170,7 +170,7 @@ impl ScenarioRunner<'_> {
         let Action::Request { node, owner, key, delete, expected, ttl, ephemeral, wait } = action else {
             return None;
         };
-        let node_index = self.index_if_unpaused(*node)?;
+        let node_index = self.node_index_if_unpaused(*node)?;
         let owner = NodeIndex(*owner);
         let visible_revision = || {
             let (generation, versioned_value) = self.sim.core(node_index).value(self.sim.name(owner), key)?;
@@ -190,13 +190,13 @@ impl ScenarioRunner<'_> {
     }
 
     fn subscribe(&mut self, node: usize, topic: &str, lookback: Option<Duration>) -> Option<()> {
-        let node_index = self.index_if_unpaused(node)?;
+        let node_index = self.node_index_if_unpaused(node)?;
         self.sim.subscribe(node_index, topic, lookback.unwrap_or_default());
         Some(())
     }
 
     fn move_subscribers(&mut self, node: usize, destination: usize) -> Option<()> {
-        let destination = self.index_if_unpaused(destination)?;
+        let destination = self.node_index_if_unpaused(destination)?;
         let subscribers = self.sim.subscribers(NodeIndex(node));
         for &subscriber in &subscribers {
             self.sim.resubscribe(subscriber, destination);
@@ -205,14 +205,14 @@ impl ScenarioRunner<'_> {
     }
 
     fn leave(&mut self, node: usize) -> Option<()> {
-        let node_index = self.index_if_unpaused(node)?;
+        let node_index = self.node_index_if_unpaused(node)?;
         self.permanently_down_nodes.insert(node_index);
         self.sim.leave(node_index);
         Some(())
     }
 
     pub(super) fn crash(&mut self, node: usize, stays_down: bool) -> Option<()> {
-        let node_index = self.index_if_running(node)?;
+        let node_index = self.node_index_if_running(node)?;
         self.sim.crash(node_index);
         if stays_down {
             self.permanently_down_nodes.insert(node_index);
@@ -221,14 +221,14 @@ impl ScenarioRunner<'_> {
     }
 
     fn jump_clock(&mut self, node: usize, seconds: i64) -> Option<()> {
-        let node_index = self.index_if_running(node).or_else(|| self.index_if_restartable(node))?;
+        let node_index = self.node_index_if_running(node).or_else(|| self.node_index_if_restartable(node))?;
         let skew_ms = self.sim.nodes[node_index.0].clock_skew_ms;
         self.sim.set_clock_skew(node_index, skew_ms.saturating_add(seconds.saturating_mul(1_000)));
         Some(())
     }
 
     fn restart_all(&mut self, disk: DiskAfterCrash, restart_window: Duration) -> Option<()> {
-        let running_nodes = (0..self.sim.nodes.len()).filter_map(|node| self.index_if_running(node));
+        let running_nodes = (0..self.sim.nodes.len()).filter_map(|node| self.node_index_if_running(node));
         let mut running: Vec<_> = running_nodes
             .filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index))
             .collect();
@@ -265,7 +265,7 @@ impl ScenarioRunner<'_> {
 
     fn replace_node_reusing_address(&mut self, node: usize) -> Option<()> {
         let node_index = self
-            .index_if_running(node)
+            .node_index_if_running(node)
             .filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index))?;
         self.crash(node, true)?;
         self.replaced_nodes.insert(node_index);
@@ -282,7 +282,7 @@ impl ScenarioRunner<'_> {
     }
 
     fn start_node_with_duplicate_name(&mut self, node: usize) -> Option<()> {
-        let name = self.sim.name(self.index_if_running(node)?).to_string();
+        let name = self.sim.name(self.node_index_if_running(node)?).to_string();
         let config = self.node_config();
         let seeds = self.seed_nodes();
         let conflicting_node = self.sim.add_node(&name, config, &seeds);
@@ -297,16 +297,16 @@ impl ScenarioRunner<'_> {
         if first == second {
             return None;
         }
-        let first_node = self.index_if_running(first)?;
-        let second_node = self.index_if_running(second)?;
+        let first_node = self.node_index_if_running(first)?;
+        let second_node = self.node_index_if_running(second)?;
         self.sim.swap_addresses(first_node, second_node);
         Some(())
     }
 
     /// Crashes a node, and starts a node of another cluster at its address. The new node uses this cluster's
     /// nodes as its seeds.
-    fn replace_with_foreign_node(&mut self, node: usize) -> Option<()> {
-        let node_index = self.index_if_running(node)?;
+    fn replace_with_node_of_other_cluster(&mut self, node: usize) -> Option<()> {
+        let node_index = self.node_index_if_running(node)?;
         self.sim.crash(node_index);
         let config = Config { cluster: "another".to_owned(), ..self.node_config() };
         let seeds: Vec<_> = (0..self.scenario.nodes).map(NodeIndex).collect();

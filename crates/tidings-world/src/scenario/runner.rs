@@ -33,7 +33,7 @@ pub struct Outcome {
     pub idle: Vec<usize>,
     /// The total simulated time of the run.
     pub simulated: Duration,
-    /// The hash of the whole run. See [`Simulation::trace_hash`].
+    /// A hash of the run's datagrams, events and crashes, for comparing runs. See [`Simulation::trace_hash`].
     pub trace_hash: u64,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct ScenarioRunner<'a> {
     setup: Setup,
     pub(super) sim: Simulation,
     /// Whether some fault has no duration, and therefore lasts until the fault phase ends.
-    has_open_ended_fault: bool,
+    has_fault_without_duration: bool,
     /// The pending tasks, keyed by due time and by a sequence number that orders tasks with equal times.
     schedule: BTreeMap<(Duration, usize), ScheduledTask>,
     /// The host that all nodes share, or `None` if the scenario has no overload step.
@@ -139,7 +139,7 @@ impl<'a> ScenarioRunner<'a> {
             scenario,
             setup,
             sim,
-            has_open_ended_fault: !scenario.tail.is_zero(),
+            has_fault_without_duration: !scenario.tail.is_zero(),
             schedule: occurrences.collect(),
             shared_host: None,
             permanently_down_nodes: BTreeSet::new(),
@@ -242,7 +242,8 @@ impl<'a> ScenarioRunner<'a> {
             * f64::from(u32::try_from(self.scenario.nodes * self.scenario.fanout).unwrap_or(u32::MAX))
     }
 
-    /// Restores the full provisioned CPU share of the shared host, if there is one.
+    /// Ends a CPU overload by restoring the normal CPU capacity of the host that the nodes share, if there is
+    /// one.
     fn end_overload(&mut self) {
         if let Some(host) = self.shared_host {
             self.sim.set_cpu_share(host, self.provisioned_cpu_share());
@@ -294,7 +295,7 @@ impl<'a> ScenarioRunner<'a> {
                 next_due_at.saturating_sub(self.sim.now()).clamp(Duration::from_micros(1), interval);
             self.sim.run(advance_by);
             self.sim.stop_exited_nodes();
-            self.sim.check_detection_time();
+            self.sim.check_crash_detection_time();
             while let Some(entry) =
                 self.schedule.first_entry().filter(|entry| entry.key().0 <= self.sim.now())
             {
@@ -346,7 +347,7 @@ impl<'a> ScenarioRunner<'a> {
         } else if matches!(action, Action::Leave { .. } | Action::Remove { .. }) {
             self.sim.restart_convergence_timer(Disturbance::Departure);
         } else if action.can_have_duration() && step.lasts.is_none() {
-            self.has_open_ended_fault = true;
+            self.has_fault_without_duration = true;
         }
     }
 
@@ -395,7 +396,7 @@ impl<'a> ScenarioRunner<'a> {
     /// that are not meant to stay down.
     fn end_all_faults(&mut self) {
         let mut ends_fault =
-            self.has_open_ended_fault || self.schedule.values().any(ScheduledTask::ends_fault);
+            self.has_fault_without_duration || self.schedule.values().any(ScheduledTask::ends_fault);
         self.end_overload();
         self.sim.network.heal();
         self.record_link_fault_ended(None);
@@ -528,7 +529,8 @@ impl<'a> ScenarioRunner<'a> {
     }
 }
 
-/// The maximum number of bytes that a node may write during the load phase and still count as a light writer.
+/// The maximum number of bytes that a node may write during the load phase and still count as a light writer,
+/// whose writes must not be starved by heavier ones (promise L4).
 const MAX_LIGHT_WRITER_BYTES: usize = 1_000;
 
 /// Returns the only peers that node `index` may gossip with in the scenario's topology, or `None` if it may

@@ -13,7 +13,8 @@ use super::{Scenario, ScenarioError, serde_duration};
 pub struct ScenarioFile {
     /// The cluster's settings and the steps to execute.
     pub scenario: Scenario,
-    /// The additional settings, which [`Scenario`] has no fields for.
+    /// The file's settings that [`Scenario`] has no fields for: when nodes contact seeds, and when the first
+    /// node starts.
     pub setup: Setup,
 }
 

@@ -1,6 +1,6 @@
 //! Measures how long one write takes to reach all nodes through gossip rounds alone, with rumors disabled.
 //!
-//! Usage: `spread [NODES] [FANOUT] [RUNS]`, by default `100 1 200`.
+//! Usage: `write_spread_time [NODES] [FANOUT] [RUNS]`, by default `100 1 200`.
 //!
 //! The one-way latency is a tenth of the gossip interval. Prints the number of intervals (T) until the last
 //! node has the write, and the mean number of copies per node.

@@ -85,7 +85,7 @@ fn measure_swim_false_suspicions(lab: &Lab<'_>) -> Vec<Row> {
 
 fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
     let qualities_by_run = lab.collect_parallel_runs("detect, phi accrual", 40, |rng| {
-        phi_accrual::evaluate_thresholds(200_000, rng)
+        phi_accrual::evaluate_phi_thresholds(200_000, rng)
     });
     let mean = |threshold_index: usize, metric: fn(&phi_accrual::DetectorQuality) -> f64| {
         Sample::new(qualities_by_run.iter().map(|qualities| metric(&qualities[threshold_index]))).mean()
@@ -161,8 +161,8 @@ const EXPECTED_FIRST_CONVICTION_INTERVALS: f64 = 0.7 + 2.0 + 0.15 + 0.5;
 /// on its own failed probes, which takes slightly longer.
 const SMALL_CLUSTER_MAX_NODES: usize = 8;
 
-/// Measures crash detection in the full protocol, and compares it with the predictions of the protocol's
-/// design.
+/// Measures crash detection on simulated Tidings nodes, and compares it with the predictions of the
+/// protocol's design.
 ///
 /// The design assumed a `patience` (suspicion timeout) of two intervals and no latency. It predicts that the
 /// first node marks the crashed node as unreachable after 2.9 intervals (median) or 7.0 intervals (99th

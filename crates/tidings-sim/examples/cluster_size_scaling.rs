@@ -1,6 +1,6 @@
 //! Measures how idle cost, write latency and crash detection grow with the size of the cluster.
 //!
-//! Usage: `size [NODES]...`, by default `1000 2000 4000`. Prints one line per size.
+//! Usage: `cluster_size_scaling [NODES]...`, by default `1000 2000 4000`. Prints one line per size.
 //!
 //! The one-way latency is 0.1 to 1 ms. Nodes know each other from the start, and each has one key. CPU times
 //! cover the protocol in the simulator, without system calls.

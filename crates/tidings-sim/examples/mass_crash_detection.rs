@@ -1,7 +1,7 @@
 //! Measures how soon the survivors detect that a third of all nodes have crashed, on hosts with little spare
 //! CPU.
 //!
-//! Usage: `third [NODES]`, by default 2000.
+//! Usage: `mass_crash_detection [NODES]`, by default 2000.
 //!
 //! Each group of fifty nodes shares one processor, and gets four times the CPU time that it needs when idle.
 

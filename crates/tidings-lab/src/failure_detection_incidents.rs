@@ -14,17 +14,18 @@ use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 use tidings_world::{PausedDelivery, PerMille};
 
-/// Runs all incident scenarios, and returns their rows.
+/// Measures failure detection with pausing nodes, with CPU-starved nodes, and with a node that returns after
+/// a partition. Returns the result rows.
 pub(crate) fn measure_incidents(lab: &Lab<'_>) -> Vec<Row> {
-    let mut rows = measure_stalling_nodes(lab);
-    rows.extend([measure_cpu_starved_nodes(lab), measure_return_after_partition(lab)]);
+    let mut rows = measure_false_positives_with_pausing_nodes(lab);
+    rows.extend([measure_false_positives_with_cpu_starved_nodes(lab), measure_return_after_partition(lab)]);
     rows
 }
 
 /// Counts how often healthy nodes are marked as unreachable while some of 128 nodes alternate between pausing
 /// and running, for random durations. This follows the "interval" experiment of Dadgar, Phillips and Currey
 /// 2018 (Lifeguard).
-fn measure_stalling_nodes(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_false_positives_with_pausing_nodes(lab: &Lab<'_>) -> Vec<Row> {
     const NODE_COUNT: usize = 128;
     let mut rows = Vec::new();
     for faulty_count in [1, 4, 16, 32] {
@@ -63,7 +64,7 @@ fn measure_stalling_nodes(lab: &Lab<'_>) -> Vec<Row> {
 
 /// Counts how often healthy nodes are marked as unreachable while 4 of 100 nodes are starved of CPU for five
 /// minutes. A starved node runs for only 50 ms of each second.
-fn measure_cpu_starved_nodes(lab: &Lab<'_>) -> Row {
+fn measure_false_positives_with_cpu_starved_nodes(lab: &Lab<'_>) -> Row {
     let convictions_by_run = lab.collect_parallel_runs("detection, 4 of 100 starve", 4, |rng| {
         let (mut sim, nodes) = start_lan_cluster(100, &Config::new("lab"), PerMille(0), rng);
         let since = sim.moment();

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use chitchat::transport::UdpTransport;
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersion, spawn_chitchat};
 
-fn on_membership_change(live_addresses: Vec<SocketAddr>) {
+fn on_change(live_addresses: Vec<SocketAddr>) {
     println!("{live_addresses:?}");
 }
 
@@ -32,8 +32,6 @@ async fn main() -> anyhow::Result<()> {
     let mut live_nodes = node.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
     loop {
         live_nodes.changed().await?;
-        on_membership_change(
-            live_nodes.borrow_and_update().keys().map(|node| node.gossip_advertise_addr).collect(),
-        );
+        on_change(live_nodes.borrow_and_update().keys().map(|node| node.gossip_advertise_addr).collect());
     }
 }

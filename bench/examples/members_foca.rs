@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use foca::NoCustomBroadcast;
 
-fn on_membership_change(live_addresses: Vec<SocketAddr>) {
+fn on_change(live_addresses: Vec<SocketAddr>) {
     println!("{live_addresses:?}");
 }
 
@@ -17,7 +17,7 @@ async fn main() -> anyhow::Result<()> {
     let id = foca_node::NodeIdentity::new(args.next().unwrap_or_default().parse()?, None)?;
     foca_node::run(id, args, NoCustomBroadcast, |foca| {
         let other_addresses = foca.iter_members().map(|member| member.id().address);
-        on_membership_change(other_addresses.chain([foca.identity().address]).collect());
+        on_change(other_addresses.chain([foca.identity().address]).collect());
     })
     .await
 }

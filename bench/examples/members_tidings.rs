@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use tidings::Node;
 
-fn on_membership_change(live_addresses: Vec<SocketAddr>) {
+fn on_change(live_addresses: Vec<SocketAddr>) {
     println!("{live_addresses:?}");
 }
 
@@ -17,6 +17,6 @@ async fn main() -> anyhow::Result<()> {
     let node = Node::builder(name).listen(address).seeds(args).start().await?;
     let mut live_nodes = node.live_nodes().await?;
     loop {
-        on_membership_change(live_nodes.changed().await?.iter().map(|node| node.address).collect());
+        on_change(live_nodes.changed().await?.iter().map(|node| node.address).collect());
     }
 }

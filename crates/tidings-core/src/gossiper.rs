@@ -18,12 +18,12 @@ mod persistence;
 
 mod network_events;
 
-mod health_status;
+mod diagnostics;
 
 pub(crate) mod simulator_hooks;
 
 // The protocol.
-mod before_after_call;
+mod call_prologue_epilogue;
 mod connectivity_check;
 mod duplicate_name_check;
 mod exchange;
@@ -184,7 +184,7 @@ struct RoundSchedule {
     /// When the next gossip exchange starts.
     next_exchange_at: Moment,
     /// The index of the next exchange within the current round. A round has `fanout` exchanges.
-    fanout_slot: usize,
+    exchange_index_in_round: usize,
     /// The delay between this node's first contact with a peer and its first regular round, or `None` once
     /// the delay has been applied. The delay is random, so that nodes that start together do not gossip in
     /// lockstep.
@@ -211,7 +211,7 @@ impl RoundSchedule {
             now: now.moment,
             wall: now.wall,
             next_exchange_at: now.moment,
-            fanout_slot: 0,
+            exchange_index_in_round: 0,
             first_round_delay: Some(rng.random_fraction_of(config.interval)),
             last_caught_up_at: now.moment,
             new_node_counts: NewNodeCounts::default(),
@@ -242,7 +242,7 @@ impl Gossiper {
     fn start_round_if_alone(&mut self, now: Time) {
         if self.cluster.live_members().is_empty() {
             self.schedule.next_exchange_at = now.moment;
-            self.schedule.fanout_slot = 0;
+            self.schedule.exchange_index_in_round = 0;
             self.schedule.first_round_delay = Some(self.rng.random_fraction_of(self.config.interval));
         }
     }

@@ -152,7 +152,7 @@ impl Gossiper {
                     &DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id },
                     body,
                 );
-                self.name_checker().query_name_before_refuting(now, from);
+                self.name_checker().query_name_holder_before_refuting(now, from);
                 result
             }
             MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, message),

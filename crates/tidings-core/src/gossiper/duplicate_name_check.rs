@@ -59,15 +59,15 @@ impl NameChecker<'_> {
     /// due.
     pub(super) fn advance_name_check(&mut self, now: Time) {
         let had_acquired_name = self.name_check.has_acquired_name();
-        let queries = self.name_check.advance_startup_search(self.address_book, self.rng, now.moment);
-        self.start_round_if_check_finished(now, had_acquired_name);
+        let queries = self.name_check.advance_startup_name_check(self.address_book, self.rng, now.moment);
+        self.start_round_if_name_check_finished(now, had_acquired_name);
         for query in queries {
             self.send_name_query(query);
         }
     }
 
     /// Starts a gossip round immediately if the startup check for a duplicate node name has just finished.
-    fn start_round_if_check_finished(&mut self, now: Time, had_acquired_name: bool) {
+    fn start_round_if_name_check_finished(&mut self, now: Time, had_acquired_name: bool) {
         if !had_acquired_name && self.name_check.has_acquired_name() {
             *self.next_round_at = now.moment;
         }
@@ -91,7 +91,7 @@ impl NameChecker<'_> {
     /// Asks the peer at `address` who holds this node's name, if this node is about to refute a higher
     /// generation that peers report for the name. The query must come first: refuting starts a new
     /// incarnation, which would make this node look younger than another process with the same name.
-    pub(super) fn query_name_before_refuting(&mut self, now: Time, address: SocketAddr) {
+    pub(super) fn query_name_holder_before_refuting(&mut self, now: Time, address: SocketAddr) {
         if self
             .owner
             .should_refute_conflicting_generation(self.cluster.own_endpoint().generation(), now.moment)
@@ -126,7 +126,7 @@ impl NameChecker<'_> {
             let had_acquired_name = self.name_check.has_acquired_name();
             if let Some(queried_address) = self.name_check.on_own_query_echoed(exchange_id, now.moment) {
                 self.address_book.block_self_address(queried_address, now.moment + 30 * self.config.interval);
-                self.start_round_if_check_finished(now, had_acquired_name);
+                self.start_round_if_name_check_finished(now, had_acquired_name);
             }
             return Err(RejectedMessageError::Echo);
         } else {
@@ -185,7 +185,7 @@ impl NameChecker<'_> {
         if let Some(query) = follow_up_query {
             self.send_name_query(query);
         }
-        self.start_round_if_check_finished(now, had_acquired_name);
+        self.start_round_if_name_check_finished(now, had_acquired_name);
         Ok(())
     }
 }

@@ -50,7 +50,7 @@ impl Gossiper {
         if received.sender.id == self.cluster.local_id() {
             // The refusal may come from another process with this name. Its clock reading is still valid.
             if let Body::Refusal(refusal) = body {
-                return self.receive_refusal(received, refusal);
+                return self.receive_generation_refusal(received, refusal);
             }
             return Err(self.reject_own_name_message(received, &body));
         }
@@ -83,7 +83,7 @@ impl Gossiper {
             Body::Push(push) => self.receive_push(received, &push),
             Body::Rumor(rumor) => self.receive_rumor(received, &rumor),
             Body::Ask(digest_entries) => self.receive_rumor_pull(received, &digest_entries),
-            Body::Refusal(refusal) => self.receive_refusal(received, refusal)?,
+            Body::Refusal(refusal) => self.receive_generation_refusal(received, refusal)?,
             Body::Help(evidence) => self.receive_indirect_probe_request(received, evidence),
             Body::Report(evidence) => self.receive_probe_report(received, evidence),
             Body::FetchPieces(fetch) => self.receive_fetch_pieces(received, fetch)?,
@@ -157,7 +157,7 @@ impl Gossiper {
         self.check_own_digest_entry(now, &syn.lines);
         let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
         self.staleness_tracker().record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
-        self.on_reported_rejections(now, &syn.rejected);
+        self.on_reported_over_limit_updates(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
             self.maintain_sketch();
@@ -165,7 +165,7 @@ impl Gossiper {
         // A peer that relays heartbeats expects heartbeats in return.
         let is_idle = syn.summary == self.cluster.summary() && syn.heads.is_empty();
         let mut piggyback = if is_idle {
-            self.in_sync_piggyback(now, sender)
+            self.piggyback_for_in_sync_peer(now, sender)
         } else {
             self.liveness_piggyback(now, Some(sender))
         };
@@ -408,7 +408,7 @@ impl Gossiper {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         self.on_direct_contact(now, sender);
         let owner = batch.deltas.first().map(|delta| delta.owner);
-        let is_offered = owner.is_some_and(|id| self.rumors.is_awaited_with_token(id, exchange_id));
+        let is_offered = owner.is_some_and(|id| self.rumors.is_update_awaited_from_rumor(id, exchange_id));
         self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.has_caught_up);
         let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
@@ -438,8 +438,9 @@ impl Gossiper {
         self.path_mtus.on_deltas_sent(id, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
     }
 
-    /// Checks whether the digest entries and deltas in `ack` fully explain why the two nodes' summaries
-    /// (state hashes) differ. If they do not, the next SYN carries a deeper digest.
+    /// Checks whether the digest entries and deltas in `ack` fully explain why its sender's summary (digest
+    /// hash) differs from this node's. If they do not, the next SYN describes more of this node's digest than
+    /// the recent changes.
     ///
     /// The responder may be behind on owners that its ACK does not list. Returns the responder's digest
     /// entries for these owners, as far as they can be inferred.
@@ -463,7 +464,7 @@ impl Gossiper {
         unlisted_entries.unwrap_or_default()
     }
 
-    /// Sends the responder the deltas that it lacks, given its `digest_entries`.
+    /// Sends the peer that answered this node's SYN the deltas that it lacks, given its `digest_entries`.
     fn send_ack2(&mut self, received: &DatagramMetadata, digest_entries: &[DigestEntry]) {
         let &DatagramMetadata {
             now,
@@ -500,7 +501,7 @@ impl Gossiper {
         }
     }
 
-    fn receive_refusal(
+    fn receive_generation_refusal(
         &mut self,
         received: &DatagramMetadata,
         refusal: GenerationRefusal,

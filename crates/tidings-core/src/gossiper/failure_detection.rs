@@ -115,7 +115,7 @@ impl Gossiper {
     /// Sends an extra probe, outside the regular rounds, to each suspected node whose retry is due.
     pub(super) fn reprobe_suspects(&mut self, now: Time) {
         for id in self.detector.suspected().clone() {
-            if self.detection_handler(now).try_start_due_retry(id) {
+            if self.detection_handler(now).try_start_due_probe_retry(id) {
                 self.send_probe(now, id, self.config.datagram);
             }
         }

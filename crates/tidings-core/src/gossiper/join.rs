@@ -132,7 +132,7 @@ impl JoinTracker<'_> {
     /// Marks this node as joined once it has caught up with one of the peers that it is syncing from. Owners
     /// whose state exceeds this node's limits do not block the join.
     pub(super) fn join_if_caught_up(&mut self) {
-        self.join_progress.prune_reached_targets(|digest_entry| {
+        self.join_progress.prune_reached_sync_targets(|digest_entry| {
             self.cluster.compare_digest_entry(digest_entry).is_ge()
                 || self.rejected_owners.is_rejected_locally(digest_entry.id)
         });

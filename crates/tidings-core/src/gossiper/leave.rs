@@ -80,7 +80,8 @@ impl Gossiper {
             && self.owner.persistence.is_disk_slow()
     }
 
-    /// Discards the unsaved writes and announces the departure, if the final save has timed out.
+    /// Discards a leaving node's unsaved writes and announces its departure, if saving those writes has timed
+    /// out.
     pub(super) fn leave_if_save_timed_out(&mut self, now: Time) {
         let is_due = self.leave_state.as_ref().is_some_and(|leave| now.moment >= leave.deadline);
         if is_due && self.is_leave_blocked_on_disk() {

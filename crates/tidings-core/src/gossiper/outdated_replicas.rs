@@ -102,7 +102,8 @@ impl Gossiper {
     }
 }
 
-/// A read-only view of the updates that this node lacks because it rejects them or cannot request them.
+/// A read-only view of other nodes' updates that this node lacks, because they were rejected as over a size
+/// limit or because this node cannot request them.
 pub(super) struct MissingUpdates<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
@@ -129,8 +130,8 @@ impl MissingUpdates<'_> {
         })
     }
 
-    /// Returns the owner versions that this node lacks and should report in an ACK of at most `max_bytes`.
-    /// Also returns the number of bytes left.
+    /// Returns digest entries for updates that this node knows of but cannot fetch, to list in an ACK of at
+    /// most `max_bytes`. Also returns the number of bytes left for the rest of the ACK.
     ///
     /// An owner that can send but not receive gossips only with the nodes that it already knows, so only
     /// these nodes see its version. All other nodes, new ones in particular, get only its relayed heartbeats,
@@ -178,11 +179,14 @@ impl MissingUpdates<'_> {
         }
     }
 
-    /// Returns the rejected updates to report in a SYN of at most `max_bytes`, and the number of bytes left.
+    /// Returns digest entries for updates that this node lacks because it or its peers rejected them as over
+    /// their limits. The entries go into a SYN of at most `max_bytes`. Also returns the number of bytes left
+    /// for the rest of the SYN.
     ///
-    /// Nodes do not relay what they reject. Without these reports, a node would notice the problem only when
-    /// it happens to gossip with the owner, which takes minutes in a large cluster.
-    pub(super) fn rejections_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
+    /// Nodes do not relay updates that they reject. Without these entries, the SYN's receiver would learn
+    /// that its replica is out of date only when it happens to gossip with the node that wrote the updates,
+    /// which takes minutes in a large cluster.
+    pub(super) fn over_limit_updates_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
         let missing_entries = self
             .rejected_owners
             .active_rejections(self.cluster, self.detection_rules.now)
@@ -197,7 +201,7 @@ impl MissingUpdates<'_> {
     /// datagram, and the owners that exceeded this node's limits and whose delta was truncated.
     ///
     /// Such an owner may fit the limits again only once all its updates are applied together. See
-    /// [`DeltaBacklog`](crate::protocol::transfer::backlog::DeltaBacklog).
+    /// [`OverLimitDeltas`](crate::protocol::transfer::over_limit_deltas::OverLimitDeltas).
     pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
             delta.through < delta.max

@@ -23,7 +23,7 @@ pub(super) const MAX_REPORTED_OWNERS: usize = 4;
 const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
 
 impl Gossiper {
-    /// Returns the handler that records rejected updates.
+    /// Returns the handler that records which received updates this node rejected for exceeding its limits.
     pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
         RejectionTracker {
             config: &self.config,
@@ -35,7 +35,7 @@ impl Gossiper {
 
     /// Handles a peer's report of updates that exceed the peer's limits, by asking the owners of these
     /// updates directly. This node then either receives the updates or rejects them too.
-    pub(super) fn on_reported_rejections(&mut self, now: Time, reported: &[DigestEntry]) {
+    pub(super) fn on_reported_over_limit_updates(&mut self, now: Time, reported: &[DigestEntry]) {
         for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
             let is_live = self.cluster.member_state(digest_entry.id) == Some(MemberState::Live);
             if !is_live
@@ -76,9 +76,10 @@ pub(super) struct RejectionTracker<'a> {
 }
 
 impl RejectionTracker<'_> {
-    /// Records that `delta` was refused for `reason`. Returns whether that was because of this node's limits.
+    /// Records that this node refused to apply `delta` for `reason`. Returns whether that was because the
+    /// delta exceeds this node's limits.
     pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
-        self.join_progress.prune_reached_targets(|target| target.id == delta.owner);
+        self.join_progress.prune_reached_sync_targets(|target| target.id == delta.owner);
         let cause = match reason {
             "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
             "too_large" if self.key_count_after_delta(delta) > 2 * self.config.max_keys => {

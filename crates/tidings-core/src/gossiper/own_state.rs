@@ -244,20 +244,20 @@ impl<'a> OwnState<'a> {
         })
     }
 
-    /// Checks `write` against every limit except flow control. With `after_collection`, the check assumes
+    /// Checks `write` against every limit except flow control. With `after_tombstone_gc`, the check assumes
     /// that tombstones have been collected first.
     pub(super) fn check_write_limits(
         &self,
         now: Time,
         write: &WriteBatch,
         headroom: WriteLimitHeadroom,
-        after_collection: bool,
+        after_tombstone_gc: bool,
     ) -> Result<(), WriteError> {
         let usage = OwnStateUsage {
             replica: self.cluster.own_endpoint().replica(),
             topic_usage: self.topics.state_usage(self.config, now.moment),
         };
-        self.owner.validate_write(self.config, usage, write, headroom, after_collection, now.wall)
+        self.owner.validate_write(self.config, usage, write, headroom, after_tombstone_gc, now.wall)
     }
 
     /// Fails with [`WriteError::Conflict`] unless this node's `key` is at the `expected` revision.

@@ -21,7 +21,7 @@ use crate::wire::message::Sender;
 
 /// After a node has missed this many responses at its known address, the source address of its messages is
 /// tried too.
-const MISSES_BEFORE_FALLBACK: u8 = 2;
+const MISSES_BEFORE_TRYING_SOURCE_ADDRESS: u8 = 2;
 
 impl Gossiper {
     /// Returns the handler that updates the addresses of peers.
@@ -87,7 +87,11 @@ impl<'a> RouteTable<'a> {
         let hash =
             (self.cluster.round() << 8 | u64::from(missed_answers)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let address = match observed_address {
-            Some((observed, _)) if missed_answers >= MISSES_BEFORE_FALLBACK && hash >> 63 == 0 => observed,
+            Some((observed, _))
+                if missed_answers >= MISSES_BEFORE_TRYING_SOURCE_ADDRESS && hash >> 63 == 0 =>
+            {
+                observed
+            }
             _ => endpoint.address(),
         };
         self.address_book.is_routable(self.cluster, self.config.reach, id, address).then_some(address)
@@ -213,14 +217,14 @@ impl AddressTracker<'_> {
         let is_advertised = self.displaced_addresses.advertised_address(id) == Some(address);
         if is_advertised {
             self.displaced_addresses.remove(id);
-        } else if !is_current_address && missed_answers >= MISSES_BEFORE_FALLBACK {
+        } else if !is_current_address && missed_answers >= MISSES_BEFORE_TRYING_SOURCE_ADDRESS {
             self.displaced_addresses.insert(id, endpoint.address(), self.cluster.round());
         }
-        if is_advertised || !is_current_address && missed_answers >= MISSES_BEFORE_FALLBACK {
+        if is_advertised || !is_current_address && missed_answers >= MISSES_BEFORE_TRYING_SOURCE_ADDRESS {
             self.cluster.set_address(id, address);
             self.update_routability(id);
         }
-        if is_current_address || is_advertised || missed_answers >= MISSES_BEFORE_FALLBACK {
+        if is_current_address || is_advertised || missed_answers >= MISSES_BEFORE_TRYING_SOURCE_ADDRESS {
             self.address_book
                 .set_wrong_address_hints(id, WrongAddressHints { observed_address, missed_answers: 0 });
         }
@@ -320,7 +324,7 @@ mod tests {
 
     /// Records enough missed responses at `address` for ann to try bob's observed address too.
     fn miss_until_fallback(ann: &mut Gossiper, bob: NodeId, address: SocketAddr) {
-        for _ in 0..MISSES_BEFORE_FALLBACK {
+        for _ in 0..MISSES_BEFORE_TRYING_SOURCE_ADDRESS {
             ann.address_tracker().on_address_failed(bob, address);
         }
     }

@@ -83,8 +83,8 @@ impl Gossiper {
             Some(first_round_delay) => now.moment + first_round_delay,
             None => self.schedule.next_exchange_at + slot_duration,
         };
-        let slot = self.schedule.fanout_slot;
-        self.schedule.fanout_slot = (slot + 1) % self.config.fanout;
+        let slot = self.schedule.exchange_index_in_round;
+        self.schedule.exchange_index_in_round = (slot + 1) % self.config.fanout;
         if slot == 0 {
             let smoothed_rtt = self.rtt_estimator.smoothed_rtt().unwrap_or_default();
             self.detector.local_health.begin_round(lateness, smoothed_rtt, self.config.interval);
@@ -96,7 +96,7 @@ impl Gossiper {
                 .pick(&self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live))
                 .copied();
             if let Some(id) = random_partner {
-                let partner = self.partner_chooser().replace_if_suspected(id);
+                let partner = self.partner_chooser().replace_partner_if_suspected(id);
                 self.gossip_with(now, partner);
             }
         }
@@ -111,7 +111,7 @@ impl Gossiper {
     /// with an unreachable node and a seed.
     fn begin_round(&mut self, now: Time) {
         self.bump_heartbeat(now);
-        self.address_book.expire_blocks(now.moment);
+        self.address_book.expire_self_address_blocks(now.moment);
         self.cluster.begin_round();
         self.programs.topics.begin_round(self.cluster.round());
         self.forget_expired_nodes(now);
@@ -252,7 +252,8 @@ impl Gossiper {
         let digest_scope = self.choose_digest_scope(is_live);
         // A leaving node needs a full exchange, to learn whether the peer lacks its departure.
         let is_pull = self.config.mode != Mode::PushPull && self.leave_state.is_none();
-        let (rejected_entries, remaining_bytes) = self.missing_updates().rejections_to_report(max_bytes);
+        let (rejected_entries, remaining_bytes) =
+            self.missing_updates().over_limit_updates_to_report(max_bytes);
         let mut syn = digest::build_syn(
             &self.cluster,
             piggyback,
@@ -351,7 +352,7 @@ impl Gossiper {
 
     /// Returns the liveness data to piggyback on a response to a `requester` that is in sync with this node.
     /// Uses short (compactly encoded) heartbeats where possible.
-    pub(super) fn in_sync_piggyback(&mut self, now: Time, requester: Sender) -> LivenessPiggyback {
+    pub(super) fn piggyback_for_in_sync_peer(&mut self, now: Time, requester: Sender) -> LivenessPiggyback {
         if !self.heartbeat_relay().can_use_short_heartbeats() {
             return self.liveness_piggyback(now, Some(requester));
         }
@@ -464,16 +465,17 @@ impl HeartbeatRelay<'_> {
                 .filter_map(heartbeat_entry_of),
         );
         *self.heartbeat_cursor =
-            self.next_cursor(live_ids.len(), live_to_send, live_to_send.max(refuted_to_send));
+            self.next_heartbeat_cursor(live_ids.len(), live_to_send, live_to_send.max(refuted_to_send));
         heartbeats
     }
 
-    /// Returns the heartbeat cursor advanced by `step`, after `sent_count` of `live_count` live nodes were
-    /// relayed.
+    /// Returns the position in the list of live nodes at which the next message starts relaying heartbeats:
+    /// normally the current position plus `step`. The current message relayed the heartbeats of `sent_count`
+    /// of the `live_count` live nodes.
     ///
     /// About every fourth lap skips one extra position. Otherwise peers that gossip with this node in a fixed
     /// order, such as the leaves of a star, could get the same few heartbeats forever.
-    fn next_cursor(&mut self, live_count: usize, sent_count: usize, step: usize) -> usize {
+    fn next_heartbeat_cursor(&mut self, live_count: usize, sent_count: usize, step: usize) -> usize {
         let next_position = self.heartbeat_cursor.wrapping_add(step);
         if sent_count == live_count || *self.heartbeat_cursor % live_count + step < live_count {
             return next_position;
@@ -535,7 +537,7 @@ impl PartnerChooser<'_> {
                     last_heartbeat_at,
                 )
             });
-        let live_partner = drawn_live.copied().map(|id| self.replace_if_suspected(id));
+        let live_partner = drawn_live.copied().map(|id| self.replace_partner_if_suspected(id));
         self.round_targets.rounds += 1;
         self.round_targets.live += u64::from(partners.live.is_some());
         self.round_targets.unreachable += u64::from(partners.unreachable.is_some());
@@ -548,7 +550,7 @@ impl PartnerChooser<'_> {
     ///
     /// Suspected nodes are probed outside the regular rounds. If they took up rounds as well, the survivors
     /// of a mass crash would hardly ever gossip with each other.
-    fn replace_if_suspected(&mut self, drawn: NodeId) -> NodeId {
+    fn replace_partner_if_suspected(&mut self, drawn: NodeId) -> NodeId {
         let rules = self.detection_rules;
         if rules.is_unsuspected(drawn) {
             return drawn;

@@ -242,7 +242,7 @@ impl RumorHandler<'_> {
         }
         let base_version =
             if previous.generation == digest_entry.generation { previous.max } else { Version(0) };
-        let class = self.classify_update(previous, base_version);
+        let class = self.rumor_class_for_update(previous, base_version);
         let relay_delay = self.relay_delay();
         let delay = if is_own { self.config.hold } else { self.rng.random_fraction_of(relay_delay) };
         let send_at = (now.moment + delay).max(self.rumors.queue_mut(class).earliest_send_at(relay_delay));
@@ -266,7 +266,7 @@ impl RumorHandler<'_> {
     /// Returns the rumor budget that an owner's updates above `base_version` are charged to. Updates of only
     /// topic and query keys have a budget of their own. `previous` is the owner's digest entry before the
     /// updates.
-    fn classify_update(&self, previous: &DigestEntry, base_version: Version) -> RumorClass {
+    fn rumor_class_for_update(&self, previous: &DigestEntry, base_version: Version) -> RumorClass {
         let endpoint = self.cluster.endpoint(previous.id);
         let same_incarnation = endpoint.filter(|endpoint| endpoint.generation() == previous.generation);
         // An update without entries counts as topic traffic: a publisher reuses its slots, so what it wrote
@@ -327,9 +327,9 @@ impl RumorHandler<'_> {
             // Offering and pulling costs an extra round trip, so on slow links publications are pushed to
             // every target.
             RumorSpread::Ring { .. } if class == RumorClass::Topics && one_way_latency > MAX_RELAY_DELAY => {
-                self.offer_to_ring_targets(now, class, usize::MAX);
+                self.send_rumors_to_ring_targets(now, class, usize::MAX);
             }
-            RumorSpread::Ring { eager } => self.offer_to_ring_targets(now, class, eager),
+            RumorSpread::Ring { eager } => self.send_rumors_to_ring_targets(now, class, eager),
             RumorSpread::Random { partners, feedback, stop } => {
                 self.push_to_random_peers(now, class, partners, feedback, stop);
             }
@@ -359,7 +359,7 @@ impl RumorHandler<'_> {
             .collect()
     }
 
-    fn offer_to_ring_targets(&mut self, now: Time, class: RumorClass, eager_count: usize) {
+    fn send_rumors_to_ring_targets(&mut self, now: Time, class: RumorClass, eager_count: usize) {
         let digest_entries = self.queued_rumor_digest(class);
         for (index, target) in self.rumor_targets().into_iter().rev().enumerate() {
             let is_new_to_target = |digest_entry: &&DigestEntry| {
@@ -578,12 +578,12 @@ impl RumorHandler<'_> {
     /// Asks other nodes for the updates that a rumor advertised but that have not arrived. After too many
     /// attempts, an update is left to the gossip rounds.
     fn retry_pulls(&mut self, now: Time) {
-        if self.rumors.hot_and_awaited_counts().1 == 0 {
+        if self.rumors.rumor_and_awaited_update_counts().1 == 0 {
             return;
         }
         let timeout = self.pull_timeout();
         for ((offerer, class), owners) in
-            self.rumors.poll_due_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
+            self.rumors.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
         {
             self.send_rumor_pull(now, class, offerer, &owners);
         }

@@ -14,8 +14,8 @@ use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::transfer::delta_backlog::{AppendOutcome, DeltaBacklog};
 use crate::protocol::transfer::delta_pieces::{PieceRequest, ReassemblyOutcome};
+use crate::protocol::transfer::over_limit_deltas::{AppendOutcome, OverLimitDeltas};
 use crate::protocol::transfer::rejected_owners::{RejectedOwners, RejectionCause};
 use crate::protocol::transfer::tcp_streams::{FetchScope, OutboundStream, Streams};
 use crate::state::cluster::Cluster;
@@ -162,13 +162,14 @@ impl Gossiper {
             }
             self.streams.record_success(peer_address);
             self.transfer_handler().close_stream(stream);
-        } else if outbound.is_budget_exhausted(now.moment) {
+        } else if outbound.is_over_byte_or_time_limit(now.moment) {
             self.transfer_handler().close_stream(stream);
         }
     }
 
-    /// Applies a delta from `stream`, or holds it back to apply it together with the deltas that follow.
-    /// Returns `false` if the owner's state exceeds this node's limits whatever follows.
+    /// Applies a delta from `stream`. A delta that exceeds this node's size limits may be held back and
+    /// merged with the next ones, whose deletions can make it fit. Returns `false` if the owner's state
+    /// exceeds the limits whatever follows.
     fn apply_fetched_delta(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
         let limits = StateSize { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
         let backlog =
@@ -184,7 +185,7 @@ impl Gossiper {
             None => {
                 let summary = self.apply_deltas(now, from, ArrivalPath::Stream, std::slice::from_ref(delta));
                 (summary.has_rejected_delta && delta.through < delta.max)
-                    .then(|| DeltaBacklog::new(delta.clone()))
+                    .then(|| OverLimitDeltas::new(delta.clone()))
             }
         };
         if let Some(outbound) = self.streams.outbound.get_mut(&stream) {

@@ -154,8 +154,8 @@ pub(crate) struct QueryEntry {
 pub(crate) enum QueryPayload {
     /// An application's question to the subscribers of a topic.
     Topic(Topic, Value),
-    /// A request for each node to report which nodes it considers not live, and which of the requester's
-    /// updates it lacks. The baseline lists these updates.
+    /// A request for each node to report which nodes it considers not live, and which updates it lacks
+    /// compared with the requester. Holds the requester's digest entries to compare with.
     ClusterViews(ClusterViewBaseline),
     /// A request for each node to report how one write reached it. That write has the same version as this
     /// query.

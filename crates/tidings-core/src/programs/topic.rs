@@ -304,7 +304,7 @@ impl CleanShutdownHistory {
 
     /// Returns the generation at which the unbroken series of clean restarts up to the current `generation`
     /// began.
-    pub(crate) fn clean_streak_start(&self, generation: Generation) -> Generation {
+    pub(crate) fn first_generation_of_clean_restarts(&self, generation: Generation) -> Generation {
         self.0.last().copied().unwrap_or(generation)
     }
 

@@ -149,12 +149,13 @@ fn sketch_cells_within_limits(cluster: &Cluster, max_cells: usize, max_bytes: us
 /// describes the next range of node ids, so describing a thousand nodes takes at most 125 rounds.
 const PUSH_WINDOW_ENTRIES: usize = 8;
 
-/// Builds a PUSH of at most `max_bytes`, with the deltas of recent changes and a digest window that starts at
-/// `window_start`.
+/// Builds a PUSH, the only message of a push-mode gossip round, of at most `max_bytes`. It carries the deltas
+/// of recently changed nodes, and this node's digest for a range of node ids that starts at `window_start`.
 ///
-/// If the receiver has been replaced by a later incarnation with the same name, `superseded_receiver` is the
-/// receiver's digest entry for itself. The PUSH then carries only the later incarnation, including its
-/// address. The receiver may have no other way to learn that another process uses its name.
+/// `superseded_receiver` is normally `None`. If the PUSH goes to an old process whose node name now belongs
+/// to a later incarnation, pass the digest entry that the old process sent for itself. The PUSH then carries
+/// only the later incarnation's state and address, because the old process may have no other way to learn
+/// that another process uses its name.
 pub(crate) fn build_push(
     cluster: &Cluster,
     piggyback: LivenessPiggyback,
@@ -182,7 +183,7 @@ pub(crate) fn build_push(
     let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, remaining_bytes, datagram_size);
     let PackedDeltas { deltas, used_bytes } =
         packer.pack_message(remaining_bytes, OwnerSpaceLimit::HalfOfRemaining);
-    let remainder = packer.unsent_remainder(&deltas);
+    let remainder = packer.unsent_updates(&deltas);
     remaining_bytes -= used_bytes;
     let mut digest_entries = Vec::new();
     let mut oversized_owners = Vec::new();
@@ -308,7 +309,7 @@ pub(crate) fn build_ack(
         packed = packer.pack_message(capacity, OwnerSpaceLimit::HalfOfRemaining);
     }
     let PackedDeltas { deltas, used_bytes } = packed;
-    let remainder = packer.unsent_remainder(&deltas);
+    let remainder = packer.unsent_updates(&deltas);
     let mut remaining_bytes = capacity - used_bytes;
     let mut digest_entries = Vec::new();
     let mut oversized_owners = Vec::new();
@@ -348,8 +349,8 @@ pub(crate) fn build_ack(
     }
 }
 
-/// Builds the response to a SYN whose summary equals the local one. Both nodes hold the same state, so the
-/// ACK carries only piggybacked data.
+/// Builds the response to a SYN whose summary (digest hash) equals this node's. The two nodes hold the same
+/// state, so the ACK carries only piggybacked data, such as heartbeats.
 fn build_ack_for_equal_summaries(
     summary: Summary,
     piggyback: LivenessPiggyback,
@@ -450,7 +451,7 @@ pub(crate) fn build_ack2s(
         last_batch_spare_bytes = capacity - used_bytes;
         batches.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
-    let remainder = packer.unsent_remainder(&[]);
+    let remainder = packer.unsent_updates(&[]);
     let oversized_owners = &remainder.oversized_owners;
     if batches.is_empty() && !oversized_owners.is_empty() {
         batches.push(DeltaBatch::default());
@@ -488,7 +489,7 @@ pub(crate) fn build_delta_batch(
     let mut oversized_owners = Vec::new();
     let mut remaining_bytes = max_bytes - used_bytes;
     append_entries_that_fit(
-        &packer.unsent_remainder(&deltas).oversized_owners,
+        &packer.unsent_updates(&deltas).oversized_owners,
         &mut oversized_owners,
         &mut remaining_bytes,
     );

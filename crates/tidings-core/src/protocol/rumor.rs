@@ -336,7 +336,7 @@ impl Rumors {
 
     /// Returns whether this node is waiting for an update of the node `owner_id`, and a rumor with the
     /// exchange id `offer_token` announced that update.
-    pub(crate) fn is_awaited_with_token(&self, owner_id: NodeId, offer_token: u32) -> bool {
+    pub(crate) fn is_update_awaited_from_rumor(&self, owner_id: NodeId, offer_token: u32) -> bool {
         let offerers = self.awaited_updates.get(&owner_id).map_or(&[][..], |awaited| &awaited.offering_peers);
         offerers.iter().any(|offerer| offerer.offer_token == offer_token)
     }
@@ -364,7 +364,7 @@ impl Rumors {
     ///
     /// Each request is rescheduled after `retry_delay`, plus a quarter of that for every earlier request. An
     /// update is abandoned after `max_requests` requests, or if there is no such peer to ask.
-    pub(crate) fn poll_due_requests(
+    pub(crate) fn poll_due_update_requests(
         &mut self,
         now: Moment,
         retry_delay: Duration,
@@ -402,7 +402,7 @@ impl Rumors {
 
     /// Returns the number of queued rumors, and the number of nodes whose announced updates this node is
     /// waiting for.
-    pub(crate) fn hot_and_awaited_counts(&self) -> (usize, usize) {
+    pub(crate) fn rumor_and_awaited_update_counts(&self) -> (usize, usize) {
         (self.state_queue.hot_rumors.len() + self.topic_queue.hot_rumors.len(), self.awaited_updates.len())
     }
 
@@ -504,9 +504,9 @@ mod tests {
             offering_peer(2),
             at_millis(16)
         ));
-        assert!(rumors.poll_due_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
+        assert!(rumors.poll_due_update_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
         for (now, expected_port) in [(15, 2), (34, 1)] {
-            let requests = rumors.poll_due_requests(at_millis(now), RETRY_DELAY, 3);
+            let requests = rumors.poll_due_update_requests(at_millis(now), RETRY_DELAY, 3);
             assert_eq!(
                 requests,
                 BTreeMap::from([(
@@ -515,7 +515,7 @@ mod tests {
                 )])
             );
         }
-        assert!(rumors.poll_due_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
+        assert!(rumors.poll_due_update_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
         assert!(!rumors.is_update_awaited(NodeId(1)), "it is given up");
         assert_eq!(rumors.next_deadline(), Moment::NEVER);
     }
@@ -570,7 +570,7 @@ mod tests {
             );
             rumors.record_informed_peer(NodeId(1), NodeId(id));
         }
-        assert_eq!(rumors.hot_and_awaited_counts(), (MAX_TRACKED_OWNERS, MAX_TRACKED_OWNERS));
+        assert_eq!(rumors.rumor_and_awaited_update_counts(), (MAX_TRACKED_OWNERS, MAX_TRACKED_OWNERS));
         assert_eq!(rumors.hot_rumor(NodeId(1)).unwrap().informed_peers.len(), MAX_INFORMED_PEERS);
     }
 }

@@ -59,7 +59,7 @@ pub struct ForgottenNode {
     pub generation: Generation,
     /// The node's newest known heartbeat, or `None` if the node had left voluntarily.
     pub heartbeat: Option<Heartbeat>,
-    /// How long ago the node was forgotten.
+    /// The time since the node was removed from the member list.
     pub forgotten_for: Duration,
     /// How much longer the node's death certificate will be kept.
     pub remembered_for: Duration,

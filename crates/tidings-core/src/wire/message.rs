@@ -147,8 +147,9 @@ pub struct Ack {
     pub summary: Summary,
     /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
     pub heads: Vec<HeartbeatEntry>,
-    /// Relayed heartbeats in a compact form that omits ids and generations. They are sent only if both
-    /// summaries are equal, and the responder considers no node unreachable or suspected.
+    /// Relayed heartbeats of other nodes, in a compact form that omits ids and generations. They are sent
+    /// only if this ACK's `summary` equals the SYN's, so that the initiator already knows the omitted values,
+    /// and if the responder considers no node unreachable or suspected.
     pub beats: Option<ShortHeartbeats>,
     /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
@@ -254,8 +255,8 @@ pub struct Rumor {
     pub is_of_topics: bool,
 }
 
-/// A request for state, sent on a stream. It asks for all updates that are newer than the digest entries in
-/// `lines` and in `window`.
+/// A request, sent on a TCP stream, for key-value state that is too large for datagrams. It asks for all
+/// updates that are newer than the requester's digest entries in `lines` and in `window`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     /// The requester's digest entries for the individual owners that it wants to fetch.
@@ -310,7 +311,7 @@ pub struct ReplyPart {
     pub start: u32,
     /// The offset of this part within the node's byte sequence of answers.
     pub offset: u32,
-    /// The content of this part. An empty part only requests a receipt.
+    /// The content of this part. An empty part only asks the receiver for a [`ReplyReceipt`].
     pub bytes: Vec<u8>,
 }
 

@@ -55,7 +55,8 @@ pub(crate) fn fingerprints_len(fingerprints: Option<&DigestFingerprints>) -> usi
     fingerprints.map_or(0, |fingerprints| LIST_OVERHEAD + 1 + FINGERPRINT_LEN * fingerprints.marks.len())
 }
 
-/// Returns the maximum size of an ACK's section of missing fingerprints in bytes, or 0 if there are none.
+/// Returns the maximum size in bytes of the ACK section that lists the SYN's fingerprints (digest entry
+/// hashes) that the responder did not recognise, or 0 if there are none.
 pub(crate) fn missing_fingerprints_len(fingerprints: &[u16]) -> usize {
     if fingerprints.is_empty() { 0 } else { LIST_OVERHEAD + FINGERPRINT_LEN * fingerprints.len() }
 }

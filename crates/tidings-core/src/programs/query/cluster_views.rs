@@ -43,7 +43,7 @@ const MAX_BASELINE_BYTES: usize = 600;
 const MAX_NON_LIVE_NODES: usize = (Value::MAX_LEN - 4 * MAX_BASELINE_BYTES) / 9;
 
 impl ClusterViewBaseline {
-    /// Builds the baseline from `cluster`, starting with the most recently changed owners.
+    /// Collects the digest entries to send in a cluster view query, most recently changed owners first.
     pub(crate) fn from_cluster(cluster: &Cluster) -> Self {
         let recent_ids: Vec<_> = cluster.recent_changes().newest_first().map(|change| change.id).collect();
         let other_ids = cluster.endpoints().ids().iter().copied().filter(|id| !recent_ids.contains(id));

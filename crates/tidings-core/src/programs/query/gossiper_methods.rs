@@ -100,7 +100,7 @@ impl Gossiper {
             let result = kernel
                 .write_keys(vec![(key, Entry::new_unversioned(value, lifetime, now.moment)), query_entry]);
             if result.is_err() {
-                kernel.context().state.own.discard_unwritten(id);
+                kernel.context().state.own.discard_unwritten_query(id);
             }
             Ok((id, result?))
         })
@@ -129,7 +129,7 @@ impl ProgramKernel<'_, QueriesState> {
         let len = query_entry.1.value.as_ref().map_or(0, |value| value.as_bytes().len());
         let write = vec![query_entry];
         if let Err(error) = self.ensure_capacity(&write).and_then(|()| self.check_publish_rate(len)) {
-            self.context().state.own.discard_unwritten(id);
+            self.context().state.own.discard_unwritten_query(id);
             return Err(error.into());
         }
         self.write_immediately(write);

@@ -77,7 +77,7 @@ pub(crate) struct FirstPartArrivalWindow {
 pub(crate) struct ReplyPathParams {
     /// The maximum number of reply bytes in one part.
     pub max_part_bytes: usize,
-    /// How long to wait for a receipt before retransmitting.
+    /// How long to wait for the requester's acknowledgement before retransmitting.
     pub reply_ack_timeout: Duration,
     /// Whether the requester's address has been validated.
     pub is_address_validated: bool,

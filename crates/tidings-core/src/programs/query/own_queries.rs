@@ -69,7 +69,7 @@ impl OwnQueries {
     }
 
     /// Removes a query whose entry could not be written.
-    pub(crate) fn discard_unwritten(&mut self, id: QueryId) {
+    pub(crate) fn discard_unwritten_query(&mut self, id: QueryId) {
         self.pending.remove(&id);
     }
 

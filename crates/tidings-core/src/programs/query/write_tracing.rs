@@ -52,7 +52,7 @@ pub(crate) struct TracedWrite {
     pub version: Version,
     /// When the first copy arrived.
     pub first_copy_at: Moment,
-    /// When counting ends and the report is due.
+    /// When this node stops counting copies of the write, and is due to report them to the writer.
     pub report_due_at: Moment,
     /// The kind of message that delivered the first copy. `None` until that message, which also carries the
     /// trace query, has been counted.

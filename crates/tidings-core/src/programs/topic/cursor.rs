@@ -10,7 +10,7 @@ use crate::wire::{Reader, WireError, Writer};
 /// A reader's position in the messages of one publisher on one topic.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TopicCursor {
-    /// The first sequence number of the range being read.
+    /// The start of the publisher's range of consecutive sequence numbers that the reader is in.
     pub range_start_seq: u64,
     pub last_read_seq: u64,
     /// The publisher's generation when the cursor was last advanced.
@@ -27,11 +27,12 @@ impl TopicCursor {
     /// cursor's sequence range belongs to an earlier incarnation that crashed, the cursor gets generation 0
     /// instead. The reader is then told that messages may have been lost.
     pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdownHistory, generation: Generation) {
-        self.generation = if self.range_start_seq < clean_shutdowns.clean_streak_start(generation).0 {
-            Generation(0)
-        } else {
-            generation
-        };
+        self.generation =
+            if self.range_start_seq < clean_shutdowns.first_generation_of_clean_restarts(generation).0 {
+                Generation(0)
+            } else {
+                generation
+            };
     }
 
     /// The minimum size of an encoded cursor, in bytes.

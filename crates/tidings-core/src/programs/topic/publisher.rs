@@ -15,7 +15,8 @@ use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
 
-/// The slots and sequence numbers of this node's publications.
+/// This node's state as a publisher: which of its numbered message keys (slots) hold publications, and which
+/// sequence numbers it has used.
 ///
 /// Invariant: each index below `slot_count` appears exactly once in either `occupied_slots` or `free_slots`.
 #[derive(Debug, Default)]
@@ -48,7 +49,7 @@ struct TopicActivity {
     entry_bytes: usize,
 }
 
-/// A slot that holds a publication.
+/// One of this node's numbered message keys (slots) that holds a publication.
 #[derive(Debug, Clone, Copy)]
 struct PublicationSlot {
     index: u32,

@@ -162,8 +162,8 @@ impl TopicsState {
         });
     }
 
-    /// Notifies readers of the new incarnation of node `id`, if its replica has now reached the awaited
-    /// version.
+    /// Notifies topic readers of the new incarnation of node `id`, once its replica has reached the version
+    /// that was passed to [`on_remote_incarnation`](Self::on_remote_incarnation).
     pub(crate) fn on_replica_updated(&mut self, cluster: &Cluster, id: NodeId) {
         if self
             .partially_synced_nodes

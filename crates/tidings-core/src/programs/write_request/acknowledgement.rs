@@ -61,8 +61,8 @@ impl Acknowledgement {
         self.outcomes.get(&id)
     }
 
-    /// Adds the outcome of request `id`, which must be the lowest unanswered request, and raises `watermark`
-    /// to `id`.
+    /// Adds the outcome of request `id`, which must be the lowest unanswered request, and raises
+    /// `highest_answered_id` to `id`.
     pub(crate) fn record_outcome(&mut self, id: RequestId, outcome: RequestOutcome) {
         self.highest_answered_id = self.highest_answered_id.max(id);
         self.outcomes.insert(id, outcome);

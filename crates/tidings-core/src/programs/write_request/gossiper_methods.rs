@@ -64,7 +64,7 @@ impl Gossiper {
     /// owner may still apply it.
     pub fn withdraw_request(&mut self, now: Time, id: RequestId) {
         self.run_program::<RequestsState, _>(now, |kernel| {
-            kernel.finish_requests(|own_requests, _| own_requests.find_for_withdrawal(id));
+            kernel.finish_requests(|own_requests, _| own_requests.find_request_to_withdraw(id));
         });
     }
 }

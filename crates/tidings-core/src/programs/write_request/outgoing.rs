@@ -28,7 +28,8 @@ pub(super) struct OwnRequests {
     /// The requests that await an outcome, keyed by slot.
     pub(super) pending: BTreeMap<u8, PendingRequest>,
     pub(super) unpolled_outcomes: VecDeque<(RequestId, Result<RequestOutcome, UnansweredReason>)>,
-    /// The owners whose acknowledgement for this node changed during the current call.
+    /// The owners whose record of outcomes for this node's requests changed during the current `Gossiper`
+    /// call.
     owners_with_new_outcomes: BTreeSet<NodeId>,
 }
 
@@ -112,7 +113,8 @@ impl OwnRequests {
         self.owners_with_new_outcomes.insert(owner);
     }
 
-    /// Removes and returns the owners whose acknowledgement has changed since the last call.
+    /// Removes and returns the owners whose record of outcomes for this node's requests has changed since the
+    /// last call.
     pub(super) fn take_owners_with_new_outcomes(&mut self) -> Vec<NodeId> {
         drain_ids(&mut self.owners_with_new_outcomes)
     }
@@ -143,7 +145,7 @@ impl OwnRequests {
 
     /// Returns a list with only request `id`, marked as having ended without an outcome. The list is empty if
     /// the request is not pending.
-    pub(super) fn find_for_withdrawal(&self, id: RequestId) -> Vec<FinishedRequest> {
+    pub(super) fn find_request_to_withdraw(&self, id: RequestId) -> Vec<FinishedRequest> {
         let slot = self.pending.iter().find(|(_, pending)| pending.id == id).map(|(&slot, _)| slot);
         slot.map(|slot| (slot, Err(UnansweredReason::Late))).into_iter().collect()
     }

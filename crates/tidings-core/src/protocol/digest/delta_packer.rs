@@ -24,7 +24,8 @@ const SMALL_DELTA_BYTES: usize = 200;
 /// normally stops at this many owners too. The limit bounds the work in very large clusters, and is more than
 /// one response can carry.
 const MAX_OWNERS_EXAMINED: usize = 512;
-/// The backlog, in datagrams, above which the peer is advised to fetch on a stream.
+/// If the updates that a peer lacks would fill more than this many datagrams, the peer is advised to fetch
+/// them over a TCP stream.
 pub(super) const STREAM_THRESHOLD_DATAGRAMS: usize = 8;
 /// The maximum number of owners that one message lists as having a delta too large for any datagram.
 const MAX_OVERSIZED_OWNERS: usize = 8;
@@ -60,7 +61,7 @@ pub(super) enum OwnerSpaceLimit {
 
 /// The updates that the peer still lacks after the last message of a response.
 #[derive(Default)]
-pub(super) struct UnsentRemainder {
+pub(super) struct UnsentUpdates {
     /// This node's digest entries for the owners that got no delta in the last message, although the peer
     /// lacks some of their updates. Owners that the peer does not know are omitted.
     pub unsent_owners: Vec<DigestEntry>,
@@ -73,7 +74,7 @@ pub(super) struct UnsentRemainder {
     pub remaining_bytes_by_known_owner: Vec<(NodeId, usize)>,
 }
 
-impl UnsentRemainder {
+impl UnsentUpdates {
     /// Returns whether the receiver cannot keep up with writes. Two conditions must hold. The unsent data
     /// exceeds the threshold for using a stream. More than one datagram of that data comes from owners that
     /// the receiver listed and already knows in their current incarnation.
@@ -194,8 +195,8 @@ impl<'a> DeltaPacker<'a> {
     }
 
     /// Summarises what the peer will still lack after the last message, which carries `last_message_deltas`.
-    pub(super) fn unsent_remainder(&self, last_message_deltas: &[Delta]) -> UnsentRemainder {
-        let mut remainder = UnsentRemainder::default();
+    pub(super) fn unsent_updates(&self, last_message_deltas: &[Delta]) -> UnsentUpdates {
+        let mut remainder = UnsentUpdates::default();
         let stream_threshold = STREAM_THRESHOLD_DATAGRAMS * self.datagram_size;
         for (index, peer_entry) in self.oversized_owners.iter().chain(&self.pending_owners).enumerate() {
             if index >= MAX_OWNERS_EXAMINED && remainder.remaining_bytes > stream_threshold {

@@ -17,10 +17,10 @@ use crate::wire::message::{Ack, DigestFingerprints};
 use crate::wire::size;
 
 /// The number of recently added nodes above which a SYN uses fingerprints instead of digest entries.
-const NEW_NODES_FOR_FINGERPRINTS: usize = 16;
-/// The number of rounds for which an added node counts as new, for [`NEW_NODES_FOR_FINGERPRINTS`]. A SYN uses
-/// fingerprints only if it can cover all changes of this many rounds, because fewer would tell the receiver
-/// too little.
+const FINGERPRINT_NEW_NODE_THRESHOLD: usize = 16;
+/// The number of rounds for which an added node counts as new, for [`FINGERPRINT_NEW_NODE_THRESHOLD`]. A SYN
+/// uses fingerprints only if it can cover all changes of this many rounds, because fewer would tell the
+/// receiver too little.
 const NEW_NODE_WINDOW_ROUNDS: u64 = 4;
 /// The approximate size of a SYN without its fingerprints, in bytes.
 const TYPICAL_SYN_OVERHEAD: usize = 512;
@@ -41,7 +41,7 @@ pub(crate) fn syn_uses_fingerprints(cluster: &Cluster, datagram_size: usize) -> 
 /// changes a peer may have some of the versions, which only a full digest entry reveals.
 fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
     let recent_changes = cluster.recent_changes();
-    if recent_changes.len() <= NEW_NODES_FOR_FINGERPRINTS {
+    if recent_changes.len() <= FINGERPRINT_NEW_NODE_THRESHOLD {
         return false; // This is the common case.
     }
     let is_very_recent =
@@ -51,7 +51,7 @@ fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
         .take_while(is_very_recent)
         .filter(|change| change.is_new_owner())
         .count();
-    new_node_count > NEW_NODES_FOR_FINGERPRINTS
+    new_node_count > FINGERPRINT_NEW_NODE_THRESHOLD
         && recent_changes.newest_first().nth(max_fingerprints).is_none_or(|change| !is_very_recent(&change))
 }
 

@@ -122,13 +122,13 @@ impl<'a> DetectionRules<'a> {
     /// Returns the time of the earliest scheduled probe retry, or `None` if there is none or this round's
     /// budget is used up.
     pub(crate) fn next_retry_at(&self) -> Option<Moment> {
-        self.detector.suspected.iter().filter_map(|&id| self.retry_due_at(id)).min()
+        self.detector.suspected.iter().filter_map(|&id| self.probe_retry_due_at(id)).min()
     }
 
     /// Returns when the suspected live node `id` should be probed again, or `None` if no retry is scheduled
     /// or the budget is used up. Retries continue even when more failures would not raise the phi, because a
     /// response would also refute the suspicion at other nodes.
-    pub(super) fn retry_due_at(&self, id: NodeId) -> Option<Moment> {
+    pub(super) fn probe_retry_due_at(&self, id: NodeId) -> Option<Moment> {
         if self.detector.probe_retries_left == 0 {
             return None; // This is the common case in a mass failure, and avoids a lookup.
         }
@@ -139,7 +139,7 @@ impl<'a> DetectionRules<'a> {
     pub(crate) fn retry_budget(&self) -> u32 {
         let (min_retries, normal_max_retries) = PROBE_RETRY_LIMITS;
         let max_retries =
-            if self.is_among_few_survivors() { 2 * normal_max_retries } else { normal_max_retries };
+            if self.few_nodes_survived_mass_failure() { 2 * normal_max_retries } else { normal_max_retries };
         u32::try_from(self.detector.suspected.len().clamp(min_retries, max_retries))
             .expect("the budget is at most 64")
     }
@@ -147,10 +147,10 @@ impl<'a> DetectionRules<'a> {
     /// Returns the number of failed probes of the node `id` after which retries slow down. In a mass failure,
     /// most nodes slow down after one failure. Only the helpers (the nodes that probe `id` indirectly)
     /// continue, until more failures would not raise the phi.
-    pub(super) fn fast_probe_limit(&self, id: NodeId) -> u32 {
+    pub(super) fn failed_probes_before_backoff(&self, id: NodeId) -> u32 {
         if !self.is_mass_failure() {
             MAX_FAST_PROBES
-        } else if self.is_helper_for(id) {
+        } else if self.is_indirect_prober_for(id) {
             self.failed_probes_to_reach_phi_cap(id)
         } else {
             1
@@ -175,11 +175,11 @@ impl<'a> DetectionRules<'a> {
         self.detector.suspected.len() >= MASS_FAILURE_MIN_SUSPECTS && !planted!(IgnoresLocalHealth)
     }
 
-    /// Returns whether few nodes seem to have survived a mass failure: this node's extra probes get hardly
-    /// any responses, although it is not overloaded. The fewer nodes survive, the more probing each has to
-    /// do.
-    fn is_among_few_survivors(&self) -> bool {
-        self.detector.quiet_probes_per_round >= QUIET_NODE_PROBE_LIMITS.1 / 2
+    /// Returns whether this node seems to be one of few survivors of a mass failure: its probes of nodes
+    /// without recent contact get hardly any responses, although it is not overloaded. The fewer nodes
+    /// survive, the more probing each has to do.
+    fn few_nodes_survived_mass_failure(&self) -> bool {
+        self.detector.quiet_node_probes_per_round >= QUIET_NODE_PROBE_LIMITS.1 / 2
             && self.detector.local_health.backoff_level() == 0
     }
 
@@ -201,7 +201,7 @@ impl<'a> DetectionRules<'a> {
     }
 
     /// Returns whether other nodes would choose this node as a helper for indirect probes of the node `id`.
-    fn is_helper_for(&self, id: NodeId) -> bool {
+    fn is_indirect_prober_for(&self, id: NodeId) -> bool {
         let local_id = self.cluster.local_id();
         let may_help = |candidate| candidate == local_id || self.is_unsuspected(candidate);
         crate::protocol::rumor::ring_overlay::select_linked_nodes(

@@ -40,12 +40,12 @@ pub(crate) struct DetectorState {
     /// lack of heartbeats from a newly discovered node is no sign of failure.
     pub(super) discovering_members_until: Moment,
     /// The number of unknown nodes mentioned in the last message that carried state.
-    pub(super) last_mentioned_unknown_nodes: usize,
+    pub(super) unknown_nodes_in_last_message: usize,
     /// The number of probe responses received in the current round.
     pub(super) probe_responses_this_round: u32,
     /// The number of extra probes per round for live nodes without recent contact. Such probes find the
     /// surviving nodes after a mass failure. This is the number that was last chosen.
-    pub(super) quiet_probes_per_round: u32,
+    pub(super) quiet_node_probes_per_round: u32,
     /// The number of heartbeats received in the current round.
     pub(super) heartbeats_this_round: u32,
     /// The smoothed rate of received heartbeats, per 256 rounds.
@@ -76,9 +76,9 @@ impl DetectorState {
             verdicts_suspended_until: now,
             resumed_at: now,
             discovering_members_until: now,
-            last_mentioned_unknown_nodes: 0,
+            unknown_nodes_in_last_message: 0,
             probe_responses_this_round: 0,
-            quiet_probes_per_round: 0,
+            quiet_node_probes_per_round: 0,
             heartbeats_this_round: 0,
             heartbeats_per_256_rounds: max_heartbeat_rate(config),
             probe_retries_left: INITIAL_PROBE_RETRIES,

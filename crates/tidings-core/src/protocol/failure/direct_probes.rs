@@ -34,8 +34,11 @@ impl FailureDetection<'_> {
         let now = self.now.moment;
         let min_spacing = self.smoothed_rtt.unwrap_or(MIN_PROBE_SPACING).max(MIN_PROBE_SPACING);
         let interval = self.config.interval;
-        let fast_probe_limit =
-            if planted!(SkipsProbeBackoff) { u32::MAX } else { self.rules().fast_probe_limit(id) };
+        let failed_probes_before_backoff = if planted!(SkipsProbeBackoff) {
+            u32::MAX
+        } else {
+            self.rules().failed_probes_before_backoff(id)
+        };
         let patience = self.config.patience_duration();
         let Some(history) =
             self.heartbeat_history_mut(id).filter(|history| history.last_contact_at <= sent_at)
@@ -60,9 +63,9 @@ impl FailureDetection<'_> {
             suspicion.retry_delay.max(remaining_spacing)
         };
         let remaining_patience = (suspicion.first_failure_at + patience).since(now);
-        let next_probe_delay = if suspicion.own_failed_probes < fast_probe_limit {
+        let next_probe_delay = if suspicion.own_failed_probes < failed_probes_before_backoff {
             retry_delay
-        } else if fast_probe_limit > 1 && !remaining_patience.is_zero() {
+        } else if failed_probes_before_backoff > 1 && !remaining_patience.is_zero() {
             // The evidence only counts once a probe has also failed after the patience.
             retry_delay.max(remaining_patience)
         } else {
@@ -94,8 +97,8 @@ impl FailureDetection<'_> {
 
     /// Returns whether the caller should retry probing the suspected node `id` now. A due retry is charged to
     /// this round's budget.
-    pub(crate) fn try_start_due_retry(&mut self, id: NodeId) -> bool {
-        let is_due = self.rules().retry_due_at(id).is_some_and(|retry_at| retry_at <= self.now.moment);
+    pub(crate) fn try_start_due_probe_retry(&mut self, id: NodeId) -> bool {
+        let is_due = self.rules().probe_retry_due_at(id).is_some_and(|retry_at| retry_at <= self.now.moment);
         if !is_due {
             return false;
         }
@@ -164,7 +167,7 @@ impl FailureDetection<'_> {
         let previous_count = if planted!(IgnoresLocalHealth) {
             QUIET_NODE_PROBE_LIMITS.1
         } else {
-            self.detector.quiet_probes_per_round
+            self.detector.quiet_node_probes_per_round
         };
         let next_count = if 3 * answer_count <= previous_count || planted!(IgnoresLocalHealth) {
             4 * previous_count
@@ -173,9 +176,10 @@ impl FailureDetection<'_> {
         };
         let min_count =
             if is_small_cluster { 2 * QUIET_NODE_PROBE_LIMITS.0 } else { QUIET_NODE_PROBE_LIMITS.0 };
-        self.detector.quiet_probes_per_round = next_count.clamp(min_count, QUIET_NODE_PROBE_LIMITS.1);
-        quiet_nodes
-            .truncate(self.detector.local_health.scale_budget(self.detector.quiet_probes_per_round) as usize);
+        self.detector.quiet_node_probes_per_round = next_count.clamp(min_count, QUIET_NODE_PROBE_LIMITS.1);
+        quiet_nodes.truncate(
+            self.detector.local_health.scale_budget(self.detector.quiet_node_probes_per_round) as usize,
+        );
         quiet_nodes
     }
 }

@@ -113,7 +113,8 @@ impl FailureDetection<'_> {
         let mut batch = Vec::new();
         while let Some(&id) = self.detector.pending_broadcasts.first() {
             let rules = self.rules();
-            let strong_evidence = rules.evidence_against(id).filter(|_| rules.has_strong_evidence(id));
+            let strong_evidence =
+                rules.evidence_against(id).filter(|_| rules.has_strong_failure_evidence(id));
             if let Some(evidence) = strong_evidence.or_else(|| rules.refutation(id)) {
                 let Some(bytes_left) = remaining_bytes.checked_sub(size::evidence_len(&evidence)) else {
                     return batch;
@@ -134,7 +135,7 @@ impl DetectionRules<'_> {
     /// then, most suspicions caused by packet loss have been refuted. The remaining time still lets a node
     /// that reaches the suspect in its next round refute the others.
     fn due_broadcast_stage(&self, id: NodeId) -> BroadcastStage {
-        match self.suspicion(id).filter(|_| self.has_strong_evidence(id)) {
+        match self.suspicion(id).filter(|_| self.has_strong_failure_evidence(id)) {
             Some(_) if self.has_conclusive_probe_failures(id) => BroadcastStage::Verdict,
             Some(suspicion)
                 if self.now.since(suspicion.first_failure_at) >= self.config.patience_duration() * 2 / 5 =>

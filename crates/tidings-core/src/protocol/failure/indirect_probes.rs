@@ -315,7 +315,7 @@ impl FailureDetection<'_> {
             suspected.iter().cycle().skip(start_index).take(MAX_SUSPECTS_EXAMINED.min(suspected.len()));
         let rules = self.rules();
         let strongly_suspected =
-            examined_suspects.filter(|&&id| rules.has_strong_evidence(id)).map(|&id| (id, None));
+            examined_suspects.filter(|&&id| rules.has_strong_failure_evidence(id)).map(|&id| (id, None));
         let refuted = refutations.iter().map(|(&id, &(alive_at, _))| (id, Some(alive_at)));
         let mut subjects: Vec<_> = refuted.chain(strongly_suspected).collect();
         self.rng.shuffle(&mut subjects);

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// An estimate of how overloaded this node and its peers are, which scales down probes and rumors.
 #[derive(Debug, Default)]
 pub(crate) struct LocalHealth {
-    /// The number of times that the normal budgets are currently halved.
+    /// The number of times that the budgets for probes and rumors are currently halved.
     backoff_level: u32,
     /// The number of responses that arrived in time during the current round.
     timely_answers: u32,
@@ -26,7 +26,7 @@ pub(crate) struct LocalHealth {
     was_paused: bool,
 }
 
-/// The maximum number of times that the normal budgets are halved.
+/// The maximum number of times that overload halves the budgets for probes and rumors.
 const MAX_BACKOFF_LEVEL: u32 = 8;
 
 impl LocalHealth {
@@ -87,7 +87,7 @@ impl LocalHealth {
         self.consecutive_late_rounds
     }
 
-    /// Returns the number of times that the normal budgets are currently halved. Zero means no overload.
+    /// Returns how many times the budgets for probes and rumors are currently halved. Zero means no overload.
     pub(crate) fn backoff_level(&self) -> u32 {
         self.backoff_level
     }

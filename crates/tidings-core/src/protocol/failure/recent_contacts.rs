@@ -133,7 +133,8 @@ impl RecentContacts {
         *self.first_stale_heartbeat_at.entry(id).or_insert(now)
     }
 
-    /// Records that the node `id` recovered at `now`, and that the current sender's message revealed this.
+    /// Records that the node `id` recovered at `now`, and that the sender of the message being handled
+    /// reported this.
     pub(crate) fn record_recovery(&mut self, id: NodeId, now: Moment) {
         self.first_stale_heartbeat_at.remove(&id);
         self.unanswered_since.remove(&id);

@@ -186,7 +186,7 @@ impl FailureDetection<'_> {
     /// Records that a message mentioned `unknown_count` unknown nodes, because the expected age of heartbeats
     /// depends on the cluster size. If many more are expected, verdicts are suspended for two intervals.
     pub(crate) fn expect_unknown_nodes(&mut self, unknown_count: usize, are_many_more_expected: bool) {
-        self.detector.last_mentioned_unknown_nodes = unknown_count;
+        self.detector.unknown_nodes_in_last_message = unknown_count;
         if are_many_more_expected {
             self.detector.discovering_members_until = self.now.moment + 2 * self.config.interval;
             self.detector.verdicts_suspended_until =
@@ -213,7 +213,7 @@ impl FailureDetection<'_> {
         }
         let expected_interval = self.rules().expected_heartbeat_interval_for(
             self.cluster.live_members().len()
-                + self.detector.last_mentioned_unknown_nodes.max(MIN_ASSUMED_UNKNOWN_NODES),
+                + self.detector.unknown_nodes_in_last_message.max(MIN_ASSUMED_UNKNOWN_NODES),
         );
         let phi = self
             .cluster

@@ -303,7 +303,7 @@ impl DetectionRules<'_> {
 
     /// Returns whether the phi from the failed probes of the node `id` is at least half the threshold. The
     /// failures are then reported to all nodes.
-    pub(super) fn has_strong_evidence(&self, id: NodeId) -> bool {
+    pub(super) fn has_strong_failure_evidence(&self, id: NodeId) -> bool {
         let strong_phi = self.config.threshold / 2.0;
         self.suspicion(id).is_some_and(|suspicion| {
             self.compute_probe_phi(id, suspicion, strong_phi).from_self_and_helpers >= strong_phi

@@ -21,14 +21,15 @@ use crate::types::version::Generation;
 pub(crate) struct AddressBook {
     /// The seed addresses as they were configured.
     configured_seeds: Vec<SocketAddr>,
-    /// The seeds, or the neighbours if those are configured, without the blocked addresses.
+    /// The seeds, or the neighbours if those are configured, without addresses that recently led back to this
+    /// node.
     usable_seeds: Vec<SocketAddr>,
     /// The time of the last response from each seed that has ever responded.
     seed_answered_at: BTreeMap<SocketAddr, Moment>,
     /// The addresses that turned out to lead back to this node, each with the time until which it is not
     /// contacted. Blocks expire because a load balancer's address may lead to a different node next time.
     self_addresses_blocked_until: BTreeMap<SocketAddr, Moment>,
-    /// The blocked addresses that are seeds, and have not been reported to the user yet.
+    /// The seeds that turned out to lead back to this node, and have not been reported to the user yet.
     unreported_seeds_pointing_to_self: BTreeSet<SocketAddr>,
     /// The addresses of peers that were saved before this node restarted.
     remembered_addresses: Vec<SocketAddr>,
@@ -153,8 +154,9 @@ impl AddressBook {
         self.refresh_usable_seeds(now);
     }
 
-    /// Unblocks the addresses whose block has expired. Called once per round.
-    pub(crate) fn expire_blocks(&mut self, now: Moment) {
+    /// Allows contacting addresses that led back to this node again, once their block has expired. Called
+    /// once per round.
+    pub(crate) fn expire_self_address_blocks(&mut self, now: Moment) {
         if !self.self_addresses_blocked_until.is_empty() {
             self.refresh_usable_seeds(now);
         }

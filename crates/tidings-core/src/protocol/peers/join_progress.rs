@@ -17,7 +17,8 @@ use crate::wire::transport::StreamId;
 
 /// The number of seeds that a new node contacts in each round of its search for a joined node.
 pub(crate) const SEEDS_PER_ROUND: usize = 8;
-/// The number of times that the search contacts each seed before it considers the seed down.
+/// The number of times that a new node contacts each seed, while looking for a node that has already joined,
+/// before it considers the seed down.
 const TRIES_PER_SEED: usize = 3;
 /// The maximum number of rounds that a new node spends on trying all its seeds. If there are too many seeds
 /// for this many rounds, it contacts only some of them.
@@ -112,7 +113,8 @@ impl JoinProgress {
             .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
     }
 
-    /// Records a response from a joined node, which becomes the source of the initial fetch.
+    /// Records a response from a node that has already joined, and chooses it as the peer to fetch the
+    /// cluster state from.
     pub(crate) fn on_joined_peer_answer(&mut self, source: InitialSyncPeer, now: Moment) {
         self.joined_peer_answered_at = Some(now);
         self.record_joined_peer_contact(now);
@@ -185,7 +187,8 @@ impl JoinProgress {
         Some(self.search.answered_round_count - 1)
     }
 
-    /// Returns whether the initial fetch has taken so long by datagram that a stream should be used.
+    /// Returns whether this joining node has been fetching the cluster state by datagram for so long that it
+    /// should use a stream.
     pub(crate) fn is_sync_overdue(&self, now: Moment, config: &Config) -> bool {
         self.initial_sync
             .as_ref()
@@ -204,7 +207,7 @@ impl JoinProgress {
 
     /// Removes the digest entries that this node has caught up with from `first_target` and `latest_target`.
     /// Marks this node as joined if either list becomes empty.
-    pub(crate) fn prune_reached_targets(&mut self, is_entry_reached: impl Fn(&DigestEntry) -> bool) {
+    pub(crate) fn prune_reached_sync_targets(&mut self, is_entry_reached: impl Fn(&DigestEntry) -> bool) {
         let Some(sync) = &mut self.initial_sync else { return };
         let mut is_any_target_reached = false;
         for target in [&mut sync.first_target, &mut sync.latest_target].into_iter().flatten() {

@@ -36,10 +36,10 @@ pub(crate) struct NameConflictDetector {
     /// Whether a peer reported at startup that the previous holder of the name was unreachable or forgotten.
     was_previous_holder_gone: bool,
     pending_queries: BTreeMap<u32, PendingNameQuery>,
-    /// The addresses that were queried during the search at startup.
+    /// The addresses that were queried during the startup check for a duplicate name.
     queried_addresses: BTreeSet<SocketAddr>,
     next_query_at: Moment,
-    /// The time at which to resend the unanswered queries of the search at startup.
+    /// The time at which to resend the unanswered queries of the startup check for a duplicate name.
     resend_at: Moment,
     /// The time since which this node has put off refuting a peer's report of a newer state of this node, in
     /// order to wait for pending name queries. `None` if it is not waiting.
@@ -51,7 +51,7 @@ pub(crate) struct NameConflictDetector {
 enum NameAcquisitionStage {
     /// No name query has been sent yet.
     NotStarted,
-    /// The search at startup is waiting for responses, until this deadline at the latest.
+    /// The startup check for a duplicate name is waiting for responses, until this deadline at the latest.
     QueryingUntil(Moment),
     /// This process holds the name and takes part in gossip.
     NameAcquired,
@@ -131,12 +131,12 @@ impl NameConflictDetector {
         self.has_seen_duplicate_name
     }
 
-    /// Returns whether the search at startup is over and this process holds the name.
+    /// Returns whether the startup check for a duplicate node name is over, and this process holds the name.
     pub(crate) fn has_acquired_name(&self) -> bool {
         self.stage == NameAcquisitionStage::NameAcquired
     }
 
-    fn is_in_startup_search(&self) -> bool {
+    fn is_in_startup_name_check(&self) -> bool {
         matches!(self.stage, NameAcquisitionStage::QueryingUntil(_))
     }
 
@@ -146,7 +146,7 @@ impl NameConflictDetector {
         self.gossip_interval.clamp(Duration::from_secs(1), Duration::from_secs(2))
     }
 
-    /// Returns when [`advance_startup_search`](Self::advance_startup_search) must be called next, or
+    /// Returns when [`advance_startup_name_check`](Self::advance_startup_name_check) must be called next, or
     /// `Moment::NEVER` once the search is over.
     pub(crate) fn next_deadline(&self, now: Moment) -> Moment {
         match self.stage {
@@ -156,9 +156,9 @@ impl NameConflictDetector {
         }
     }
 
-    /// Advances the search at startup, and returns the name queries to send now. A node that has no address
-    /// to query acquires its name at once.
-    pub(crate) fn advance_startup_search(
+    /// Advances the startup check for a duplicate name, and returns the name queries to send now. A node that
+    /// has no address to query acquires its name at once.
+    pub(crate) fn advance_startup_name_check(
         &mut self,
         address_book: &AddressBook,
         rng: &mut Rng,
@@ -199,8 +199,8 @@ impl NameConflictDetector {
         }
     }
 
-    /// Starts a name query to `address` during the search at startup. Returns `None` if the address was
-    /// already queried, or if a limit on queries is reached.
+    /// Starts a name query to `address` during the startup check for a duplicate name. Returns `None` if the
+    /// address was already queried, or if a limit on queries is reached.
     fn query_untried_address(
         &mut self,
         rng: &mut Rng,
@@ -264,7 +264,7 @@ impl NameConflictDetector {
     /// was sent to, which therefore leads back to this process.
     pub(crate) fn on_own_query_echoed(&mut self, exchange_id: u32, now: Moment) -> Option<SocketAddr> {
         let query = self.pending_queries.remove(&exchange_id)?;
-        self.end_search_if_answered(now);
+        self.acquire_name_if_queries_answered(now);
         Some(query.destination)
     }
 
@@ -329,7 +329,7 @@ impl NameConflictDetector {
                     let conflict = NameConflict {
                         here: own_address,
                         there: responder.address,
-                        at_start: self.is_in_startup_search(),
+                        at_start: self.is_in_startup_name_check(),
                     };
                     self.stage = NameAcquisitionStage::NameLost(conflict);
                 }
@@ -340,7 +340,7 @@ impl NameConflictDetector {
             }
             NameHolder::Gone(None) | NameHolder::Nobody => None,
         };
-        if !self.is_in_startup_search() {
+        if !self.is_in_startup_name_check() {
             return Some(holder_address.and_then(|address| self.start_query(rng, address, now)));
         }
         self.was_previous_holder_gone |= matches!(holder, NameHolder::Gone(_));
@@ -348,14 +348,14 @@ impl NameConflictDetector {
         if next_query.is_some() {
             self.stage = NameAcquisitionStage::QueryingUntil(now + self.query_timeout());
         } else {
-            self.end_search_if_answered(now);
+            self.acquire_name_if_queries_answered(now);
         }
         Some(next_query)
     }
 
-    /// Acquires the name if the search at startup has no unanswered queries left.
-    fn end_search_if_answered(&mut self, now: Moment) {
-        if self.is_in_startup_search() && !self.has_pending_queries(now) {
+    /// Acquires the name if the startup check for a duplicate name has no unanswered queries left.
+    fn acquire_name_if_queries_answered(&mut self, now: Moment) {
+        if self.is_in_startup_name_check() && !self.has_pending_queries(now) {
             self.stage = NameAcquisitionStage::NameAcquired;
         }
     }
@@ -380,7 +380,7 @@ impl NameConflictDetector {
             own_heartbeat.heartbeat.max(other_heartbeat.heartbeat) < NEW_PROCESS_MAX_HEARTBEAT;
         let loses_tiebreak =
             self.tiebreak_key(own_heartbeat) < (other_heartbeat.generation, other_process_id);
-        let should_yield = self.is_in_startup_search()
+        let should_yield = self.is_in_startup_name_check()
             || self.is_newer_process(own_heartbeat, other_process)
             || loses_tiebreak && (is_other_replacement || !are_both_young);
         should_yield && self.conflict().is_none()

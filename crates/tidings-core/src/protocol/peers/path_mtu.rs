@@ -19,7 +19,7 @@ use crate::wire::size;
 /// can be configured.
 const FALLBACK_MTUS: [usize; 2] = [1_200, 512];
 /// The number of consecutive losses of the same data that triggers each of the [`FALLBACK_MTUS`].
-const LOSSES_PER_FALLBACK: [u8; 2] = [2, 5];
+const LOSSES_PER_MTU_FALLBACK: [u8; 2] = [2, 5];
 /// The maximum number of peers whose paths are tracked.
 const MAX_TRACKED_PATHS: usize = 1_024;
 /// The time after which a reduced datagram size expires, so that the full size is tried again.
@@ -38,9 +38,9 @@ pub(crate) struct PathMtus(BTreeMap<NodeId, PathMtuState>);
 struct PathMtuState {
     /// The owner and base version of each delta in the last tracked message to the peer.
     last_sent_deltas: Vec<(NodeId, Version)>,
-    /// The time at which the last tracked message was sent.
+    /// When `last_sent_deltas` were sent.
     last_sent_at: Moment,
-    /// The estimated size of the last tracked message, in bytes.
+    /// The estimated size of the message that carried `last_sent_deltas`, in bytes.
     last_sent_len: usize,
     /// The number of consecutive times that the same delta had to be sent to the peer again.
     consecutive_losses: u8,
@@ -65,7 +65,7 @@ impl PathMtuState {
     fn reduce_mtu_if_lossy(&mut self, datagram_len: usize, consecutive_losses: u8, now: Moment) -> bool {
         let current_mtu =
             self.reduced_mtu.filter(|(_, expires_at)| *expires_at > now).map_or(usize::MAX, |(mtu, _)| mtu);
-        let mut fallbacks = FALLBACK_MTUS.into_iter().zip(LOSSES_PER_FALLBACK);
+        let mut fallbacks = FALLBACK_MTUS.into_iter().zip(LOSSES_PER_MTU_FALLBACK);
         let Some((mtu, _)) = fallbacks.find(|&(mtu, required_losses)| {
             mtu < datagram_len.min(current_mtu) && consecutive_losses >= required_losses
         }) else {

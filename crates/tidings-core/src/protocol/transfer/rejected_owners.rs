@@ -58,7 +58,8 @@ pub(crate) struct RejectedOwners(BTreeMap<NodeId, OwnerRejection>);
 #[derive(Debug)]
 struct OwnerRejection {
     owner: RejectedOwner,
-    /// The digest entry that the local replica must reach to end the rejection.
+    /// The digest entry of the rejected update. The owner counts as rejected until the local replica reaches
+    /// this version.
     missing_entry: DigestEntry,
     /// The time from which the rejection is reported. For a local rejection, this is the time of the most
     /// recent one.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocol::transfer::delta_backlog::DeltaBacklog;
 use crate::protocol::transfer::delta_pieces::{DeltaReassembler, EncodedDeltaCache};
+use crate::protocol::transfer::over_limit_deltas::OverLimitDeltas;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -49,7 +49,7 @@ pub(crate) struct OutboundStream {
     pub bytes_received: usize,
     /// The merged deltas of an owner that exceed the limits if applied one by one. `None` if no delta is held
     /// back.
-    pub over_limit_deltas: Option<DeltaBacklog>,
+    pub over_limit_deltas: Option<OverLimitDeltas>,
     opened_at: Moment,
     /// The time at which the last complete message arrived or, before the first one, at which the stream was
     /// opened.
@@ -108,8 +108,8 @@ impl OutboundStream {
     }
 
     /// Returns whether the stream has exceeded its byte limit or its time limit. The time limit does not
-    /// apply while deltas are held back in `backlog` to be merged.
-    pub(crate) fn is_budget_exhausted(&self, now: Moment) -> bool {
+    /// apply while deltas are held back in `over_limit_deltas` to be merged.
+    pub(crate) fn is_over_byte_or_time_limit(&self, now: Moment) -> bool {
         self.bytes_received > Streams::MAX_BYTES_PER_STREAM
             || self.over_limit_deltas.is_none() && now.since(self.opened_at) >= MAX_STREAM_DURATION
     }

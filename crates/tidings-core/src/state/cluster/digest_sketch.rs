@@ -45,7 +45,7 @@ impl Sketch {
         &self.0
     }
 
-    /// Adds a digest entry to the sketch. `entry_hash` is the entry's contribution to the summary.
+    /// Adds a digest entry to the sketch. `entry_hash` is the hash of that entry.
     pub(crate) fn add(&mut self, entry: &DigestEntry, entry_hash: Summary) {
         for index in CellIndices::new(entry_hash, self.0.len()) {
             self.0[index].add(entry, entry_hash);

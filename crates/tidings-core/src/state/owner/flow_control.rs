@@ -103,14 +103,14 @@ impl FlowControl {
 
     /// Admits a write of `bytes` bytes, or returns as an error how long to wait before retrying.
     pub(crate) fn admit_write(&mut self, bytes: usize, now: Moment) -> Result<(), Duration> {
-        self.admit_above_reserve(0.0, bytes, now)
+        self.admit_write_keeping_reserve(0.0, bytes, now)
     }
 
     /// Admits a topic publication of `bytes` bytes, or returns as an error how long to wait before retrying.
     /// Publications may use only half of the token bucket, so that they cannot starve ordinary writes.
     pub(crate) fn admit_publication(&mut self, bytes: usize, now: Moment) -> Result<(), Duration> {
         let max_burst = self.limit.map_or(0.0, |limit| limit.max_burst(self.datagram_size));
-        self.admit_above_reserve(max_burst / 2.0, bytes, now)
+        self.admit_write_keeping_reserve(max_burst / 2.0, bytes, now)
     }
 
     /// Accounts for a write of `bytes` bytes that must not be delayed. Later writes wait longer to make up
@@ -125,7 +125,12 @@ impl FlowControl {
         self.bytes_written_this_round += bytes;
     }
 
-    fn admit_above_reserve(&mut self, reserve: f64, bytes: usize, now: Moment) -> Result<(), Duration> {
+    fn admit_write_keeping_reserve(
+        &mut self,
+        reserve: f64,
+        bytes: usize,
+        now: Moment,
+    ) -> Result<(), Duration> {
         if let Some(limit) = &mut self.limit {
             limit.refill(self.gossip_interval, self.datagram_size, now);
             if limit.available_bytes <= reserve {

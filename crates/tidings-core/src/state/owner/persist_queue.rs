@@ -167,7 +167,7 @@ impl PersistQueue {
             return (replica.next_version(), Some(change));
         }
         if let StateChange::VolatileWrite(write) = &change
-            && self.can_overtake_pending(replica, write)
+            && self.can_overtake_unsaved_changes(replica, write)
         {
             let version = replica.next_version();
             if let Some(staged) = &mut self.staged_replica {
@@ -194,7 +194,7 @@ impl PersistQueue {
     /// Returns whether `write` can take effect before the changes that are waiting for the disk. There must
     /// be an unused version below the versions of those changes, and `write` must not touch any key that they
     /// write.
-    fn can_overtake_pending(&self, replica: &Replica, write: &WriteBatch) -> bool {
+    fn can_overtake_unsaved_changes(&self, replica: &Replica, write: &WriteBatch) -> bool {
         let Some(first_pending) = self.pending_changes.front().map(|pending| pending.version) else {
             return true;
         };
@@ -244,8 +244,8 @@ impl PersistQueue {
         self.pending_generation
     }
 
-    /// Moves the staged state into the incarnation `generation`, which has just begun. The pending changes
-    /// will take effect in that incarnation.
+    /// Moves `staged_replica` (this node's keys, including unsaved changes) into the incarnation
+    /// `generation`, which has just begun. The unsaved changes will take effect in that incarnation.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         if let Some(staged) = &mut self.staged_replica {
             staged.begin_incarnation(generation);

@@ -11,34 +11,34 @@ use crate::types::state_size::{StateSize, key_value_bytes};
 
 /// A delta that was rejected as too large, merged with the deltas that followed it on the same stream.
 #[derive(Debug)]
-pub(crate) struct DeltaBacklog {
+pub(crate) struct OverLimitDeltas {
     merged_delta: Delta,
     payload_bytes: usize,
 }
 
-/// The result of appending a delta to a [`DeltaBacklog`].
+/// The result of appending a delta to [`OverLimitDeltas`].
 pub(crate) enum AppendOutcome {
-    /// The backlog has not reached the owner's newest version, so more deltas will follow.
-    Partial(DeltaBacklog),
-    /// The backlog has reached the owner's newest version, and can be applied as this single delta.
+    /// The merged delta has not reached the owner's newest version, so more deltas will follow.
+    Partial(OverLimitDeltas),
+    /// The merged delta has reached the owner's newest version, and can be applied as this single delta.
     Complete(Delta),
-    /// The backlog alone exceeds the limits, so it was dropped.
+    /// The merged delta alone exceeds the limits, so it was dropped.
     TooLarge,
 }
 
-impl DeltaBacklog {
+impl OverLimitDeltas {
     pub(crate) fn new(delta: Delta) -> Self {
         Self { payload_bytes: delta_payload_bytes(&delta), merged_delta: delta }
     }
 
     /// Returns whether `next_delta` belongs to the same incarnation of the same owner, and starts where this
-    /// backlog ends.
+    /// merged delta ends.
     pub(crate) fn is_continued_by(&self, next_delta: &Delta) -> bool {
         (next_delta.owner, next_delta.generation) == (self.merged_delta.owner, self.merged_delta.generation)
             && next_delta.span == DeltaSpan::After(self.merged_delta.through)
     }
 
-    /// Merges `next_delta` into this backlog. The caller must have checked
+    /// Merges `next_delta` into the deltas held so far. The caller must have checked
     /// [`is_continued_by`](Self::is_continued_by).
     pub(crate) fn append(mut self, next_delta: &Delta, limits: StateSize) -> AppendOutcome {
         self.payload_bytes += delta_payload_bytes(next_delta);

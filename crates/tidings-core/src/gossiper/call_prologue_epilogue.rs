@@ -39,12 +39,12 @@ impl Gossiper {
             self.send_probe(now, id, self.config.datagram);
         }
         self.broadcast_failure_evidence(now);
-        self.gossip_with_waiting_nodes(now);
+        self.gossip_with_nodes_awaiting_writes(now);
     }
 
     /// Starts an exchange with each node that is waiting for one of this node's writes, such as the outcome
     /// of a request. Stops when the round's budget of extra exchanges is used up.
-    fn gossip_with_waiting_nodes(&mut self, now: Time) {
+    fn gossip_with_nodes_awaiting_writes(&mut self, now: Time) {
         for id in drain_ids(&mut self.outbox.nodes_awaiting_writes) {
             if self.round_budget.repeat_exchanges > 0
                 && self.is_active()

@@ -60,8 +60,9 @@ impl Gossiper {
         &self.outbox.dropped_messages_by_reason
     }
 
-    /// Returns the nodes that are still live but show a problem at `now`, for example because they answer no
-    /// probes. False positives in this list are as rare as healthy nodes being marked as unreachable.
+    /// Returns the nodes that still count as live at `now`, but do not respond or whose keys may be out of
+    /// date on this node. False positives in this list are as rare as healthy nodes being marked as
+    /// unreachable.
     #[must_use]
     pub fn unresponsive_nodes(&self, now: Moment) -> UnresponsiveNodes {
         let rejected = self.rejected_owners().into_iter().map(|owner| owner.name).collect();

@@ -54,8 +54,8 @@ pub fn read_token_file(path: &Path) -> Result<Vec<Token>, CliError> {
 const INVALID_TOKEN_FILE_HINT: &str = "put a token of at least 16 random characters in the file, for \
      example with: (umask 077; openssl rand -hex 32 >FILE)";
 
-/// Parses one token per line, skipping blank lines and `#` comments. The error describes the problem without
-/// revealing any part of a token.
+/// Parses one token per line, skipping blank lines and `#` comments. The error says why the text is not a
+/// valid token file, without revealing any part of a token.
 fn parse_tokens(text: &str) -> Result<Vec<Token>, String> {
     let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
     let mut tokens = Vec::new();

@@ -76,9 +76,9 @@ impl HealthCheckResultBody {
     }
 }
 
-/// The beginnings of health check messages, each with the wording that users see. The originals are gossiped,
-/// saved and compared, so they must not change.
-const CHECK_MESSAGE_WORDINGS: &[(&str, &str)] = &[
+/// Pairs of a health check message's internal prefix and the text that users see in its place. The internal
+/// messages are gossiped, saved and compared, so they must not change.
+const CHECK_MESSAGE_PREFIX_REWRITES: &[(&str, &str)] = &[
     ("it takes no connection", "the health check cannot connect"),
     ("it was not checked yet", "the health check has not run yet"),
     ("it answers with status", "the health check returned status"),
@@ -110,7 +110,7 @@ pub fn reword_check_message(message: &str) -> String {
     if let Some((status, url)) = http_failure {
         return format!("GET {url} returned {status}");
     }
-    for (original, wording) in CHECK_MESSAGE_WORDINGS {
+    for (original, wording) in CHECK_MESSAGE_PREFIX_REWRITES {
         if let Some(rest) = message.strip_prefix(*original) {
             return format!("{wording}{rest}");
         }

@@ -62,7 +62,7 @@ pub struct ExpectedSpreadBody {
     pub most_ms: f64,
 }
 
-/// Returns the name that JSON and tables use for the path by which a write arrived.
+/// Returns the label, such as `rumor` or `round`, with which JSON and tables show how a write reached a node.
 pub fn delivery_path_label(path: ArrivalPath) -> &'static str {
     match path {
         ArrivalPath::Own => "own",

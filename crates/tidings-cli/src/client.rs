@@ -354,7 +354,7 @@ impl From<RequestError> for CliError {
                 } else {
                     ExitKind::Failed
                 };
-                let fix = command_line_fix(&problem).to_owned();
+                let fix = suggested_fix_for_cli(&problem).to_owned();
                 Self::new(exit_kind, problem.detail, fix)
             }
             RequestError::NotAnAgent { endpoint, status } => Self::new(
@@ -399,7 +399,7 @@ fn closed_connection_hint(endpoint: &ApiEndpoint) -> &'static str {
 
 /// Returns the fix to print for an error response. The agent writes its fixes for HTTP clients, so advice
 /// about headers or URL parameters is replaced by advice about flags.
-fn command_line_fix(problem: &ProblemBody) -> &str {
+fn suggested_fix_for_cli(problem: &ProblemBody) -> &str {
     if problem.status == UNAUTHORIZED {
         "put a token that this agent accepts in a file, and pass the file with --api-token-file or \
          TIDINGS_API_TOKEN_FILE"
@@ -445,7 +445,7 @@ pub fn percent_encode(text: &str) -> impl fmt::Display {
 const PERCENT_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'@');
 
-/// The advice that accompanies the warning about sending a token unencrypted.
+/// The advice printed when the client is about to send its API token to another machine over plain HTTP.
 const USE_HTTPS_HINT: &str = "start the agent with --api-cert and --api-key, and connect with https://";
 
 /// The timeout for connecting. It is short because the agent is on this machine or nearby.

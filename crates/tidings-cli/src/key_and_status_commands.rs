@@ -145,7 +145,7 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
     let body = client.get("/v1/status")?;
     let format = client_args.output_args.output;
     output::print_object(format, &body, |status| {
-        let service_health = service_health::fetch_summary(&client);
+        let service_health = service_health::fetch_service_health_summary(&client);
         Ok(format_status_table(&status, &service_health, verbose || format == OutputFormat::Wide))
     })?;
     let problems = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };

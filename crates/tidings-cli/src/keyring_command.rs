@@ -81,7 +81,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             client.put("/v1/keyring", key_file_text.as_bytes(), None)?;
             let fingerprints = tidings::config::fingerprints(&key_file_text)
                 .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
-            wait_for_propagation(&client, client_args.output_args.output, |keys| {
+            wait_for_keyring_propagation(&client, client_args.output_args.output, |keys| {
                 fingerprints.iter().all(|fingerprint| keys.contains(fingerprint))
             })
         }
@@ -89,7 +89,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             let client = new_client(&selector.client_args)?;
             let fingerprint = selector.fingerprint()?;
             client.put(&selector.request_path(&fingerprint), b"", None)?;
-            wait_for_propagation(&client, selector.client_args.output_args.output, |keys| {
+            wait_for_keyring_propagation(&client, selector.client_args.output_args.output, |keys| {
                 keys.first() == Some(&fingerprint)
             })
         }
@@ -97,7 +97,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             let client = new_client(&selector.client_args)?;
             let fingerprint = selector.fingerprint()?;
             client.delete(&selector.request_path(&fingerprint), None)?;
-            wait_for_propagation(&client, selector.client_args.output_args.output, |keys| {
+            wait_for_keyring_propagation(&client, selector.client_args.output_args.output, |keys| {
                 !keys.contains(&fingerprint)
             })
         }
@@ -105,8 +105,8 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
 }
 
 impl EncryptionKeySelector {
-    /// Returns the fingerprint of the selected key. The argument is either a fingerprint, or the path of a
-    /// file with exactly one key.
+    /// Returns the fingerprint of the encryption key that the user selected. The command-line argument is
+    /// either a fingerprint, or the path of a file with exactly one key.
     fn fingerprint(&self) -> Result<String, CliError> {
         let text = self.key.trim();
         if text.len() == 8 && text.chars().all(|c| c.is_ascii_hexdigit()) {
@@ -154,7 +154,7 @@ fn unusable_key_file_error(file: &Path, reason: &str) -> CliError {
 /// keyrings.
 ///
 /// A node is done once it has saved its keys and `is_applied` returns true for their fingerprints.
-fn wait_for_propagation(
+fn wait_for_keyring_propagation(
     client: &AgentClient,
     format: OutputFormat,
     is_applied: impl Fn(&[String]) -> bool,

@@ -10,15 +10,16 @@ use tidings_api::text_format::{escape_for_terminal, format_count, format_truncat
 
 use crate::client::{AgentClient, RequestError};
 
-/// The reason that a drained instance carries. Nodes gossip and compare this text, so it is reworded only for
-/// display.
+/// The text in the `reason` field of a drained service instance. Nodes gossip and compare this text, so it is
+/// reworded only for display.
 const DRAINED_REASON: &str = "it was drained";
 
 /// How long `tidings status` waits for the list of instances. The timeout is short, so that a slow service
 /// lookup does not hold up the rest of the status.
-const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
+const INSTANCE_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of services that the summary lists by name before it truncates the list.
+/// The number of services that the health summary of `tidings status` lists by name before it truncates the
+/// list.
 const MAX_LISTED_SERVICES: usize = 3;
 
 /// Returns the name that people see for an instance's `health`. The API reports an instance without a health
@@ -41,8 +42,8 @@ pub(crate) fn reason_suffix(reason: Option<&str>) -> String {
 
 /// Summarises the health of all services in the cluster. If the agent cannot list the instances, for example
 /// because it has not joined its cluster yet, the summary says that the health is unknown.
-pub(crate) fn fetch_summary(client: &AgentClient) -> String {
-    let cause = match client.with_timeout(SUMMARY_TIMEOUT).get("/v1/services") {
+pub(crate) fn fetch_service_health_summary(client: &AgentClient) -> String {
+    let cause = match client.with_timeout(INSTANCE_LIST_TIMEOUT).get("/v1/services") {
         Ok(body) => match serde_json::from_str::<Vec<InstanceBody>>(&body) {
             Ok(instances) => return summarise(&instances),
             Err(error) => format!("cannot parse the agent's response: {error}"),

@@ -135,7 +135,7 @@ fn format_trace_table(trace: &TraceBody) -> String {
     lines.join("\n")
 }
 
-/// Describes how a write reached a node, given the API's label for the path.
+/// Describes how a write reached a node, given the API's label for the delivery method, such as `rumor`.
 fn describe_arrival_path(label: &str) -> String {
     let descriptions = [
         (ArrivalPath::Own, "local write"),

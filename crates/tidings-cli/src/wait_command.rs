@@ -219,7 +219,7 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
     Ok(conditions)
 }
 
-/// Requests `/readyz`. Returns the reported problem if the agent is not ready, and `None` if it is.
+/// Requests `/readyz`. Returns the agent's error response if the agent is not ready, and `None` if it is.
 fn fetch_readiness_problem(client: &AgentClient) -> Result<Option<ProblemBody>, CliError> {
     match client.get("/readyz") {
         Ok(_) => Ok(None),

@@ -202,7 +202,7 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
 /// membership state and the number of its updates that are missing.
 fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     if view.state != VIEW_STATE_ANSWERED {
-        return format!("{} {}", escape_for_terminal(&view.name), describe_missing_view(&view.state));
+        return format!("{} {}", escape_for_terminal(&view.name), explain_missing_cluster_view(&view.state));
     }
     let mut names: BTreeSet<_> = views.nodes.iter().map(|view| &view.name).collect();
     names.extend(views.nodes.iter().flat_map(|view| view.not_live.keys().chain(view.behind.keys())));
@@ -294,7 +294,7 @@ fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> S
     lines.join("\n")
 }
 
-/// Returns the predicate that says that a node is in `state`, for example "is unreachable".
+/// Returns the English phrase that says that a node is in `state`, for example "is unreachable".
 fn describe_state(state: MemberStateBody) -> String {
     let verb = if state == MemberStateBody::Departed { "has" } else { "is" };
     format!("{verb} {}", state.as_str())
@@ -313,8 +313,8 @@ fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]
     let suspected = members.iter().filter(|member| member.is_suspected()).map(|member| &member.name);
     let requester = escape_for_terminal(&views.asker);
     let nodes_by_caveat = [
-        (describe_missing_view("silent").to_owned(), names_in_state("silent")),
-        (describe_missing_view("older").to_owned(), names_in_state("older")),
+        (explain_missing_cluster_view("silent").to_owned(), names_in_state("silent")),
+        (explain_missing_cluster_view("older").to_owned(), names_in_state("older")),
         (format!("not queried, because unreachable from {requester}"), unreachable.collect()),
         (format!("suspected by {requester}"), suspected.collect()),
     ];
@@ -333,7 +333,7 @@ const VIEW_STATE_ANSWERED: &str = "answered";
 
 /// Explains why a node did not report how it sees the cluster. `state` is `silent` (no reply) or `older`
 /// (unsupported by the node's release).
-fn describe_missing_view(state: &str) -> &'static str {
+fn explain_missing_cluster_view(state: &str) -> &'static str {
     if state == "silent" { "did not reply" } else { "cannot be queried (Tidings release too old)" }
 }
 

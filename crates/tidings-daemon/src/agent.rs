@@ -118,7 +118,7 @@ async fn start_node(
         if is_state_full {
             startup_instances.defer_publishing();
         }
-        for instance in startup_instances.initially_published() {
+        for instance in startup_instances.initially_published_instances() {
             let register_result = builder.try_register(
                 instance.service.as_str(),
                 instance.id.as_str(),

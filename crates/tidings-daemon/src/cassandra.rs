@@ -1,9 +1,9 @@
 //! The Cassandra observer, which reads the gossip of a Cassandra cluster and presents its nodes as service
 //! instances and metrics.
 //!
-//! The crate `tidings-cassandra` implements the protocol. The `driver` module runs the protocol on the
-//! sockets in `transport`. The `bridge` module publishes the Cassandra nodes that the driver finds. The
-//! command `tidings cassandra` uses the same driver.
+//! The crate `tidings-cassandra` implements the protocol. The `observer_driver` module runs the protocol on
+//! the sockets in `transport`. The `service_registration` module publishes the Cassandra nodes that the
+//! driver finds. The command `tidings cassandra` uses the same driver.
 
 use std::net::SocketAddr;
 
@@ -27,7 +27,7 @@ mod transport;
 /// exist.
 pub(crate) async fn start_observer(node: &Node, config: &AgentConfig) {
     if !config.cassandra.seeds.is_empty() {
-        // If this fails, the bridge tries again and reports the error.
+        // If this fails, `service_registration::run` tries again and reports the error.
         let _ = service_registration::set_service_discovery_pending(node, true).await;
         tokio::spawn(service_registration::run(node.clone(), config.cassandra.clone()));
     }

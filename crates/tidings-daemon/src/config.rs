@@ -31,7 +31,7 @@ pub mod precedence;
 pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
-mod value_cleanup;
+mod value_trimming_and_name_checks;
 
 /// The values of all settings of an agent. [`SETTINGS`](settings_table::SETTINGS) has the help text of each.
 #[derive(Debug, Clone, PartialEq, Eq)]

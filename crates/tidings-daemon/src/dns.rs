@@ -82,8 +82,8 @@ impl DnsSockets {
     }
 }
 
-/// Returns how often to bind `requested` again if the UDP port turns out to be taken for TCP. Retrying helps
-/// only with port 0, where each attempt gets a different port.
+/// Returns how many times to bind `requested` again if the UDP port turns out to be taken for TCP. Retrying
+/// helps only with port 0, where each attempt gets a different port.
 fn max_bind_retries(requested: SocketAddr) -> u32 {
     if requested.port() == 0 { 32 } else { 0 }
 }
@@ -149,7 +149,7 @@ impl DnsServer {
             match tcp.accept().await {
                 Ok((stream, _)) => {
                     limiter.wait_for_capacity().await;
-                    if limiter.is_saturated() {
+                    if limiter.are_all_connections_busy() {
                         continue;
                     }
                     let permit = limiter.acquire_permit();

@@ -1,7 +1,7 @@
 //! The agent's HTTP API.
 //!
-//! This module assembles the router and serves it. `routes` is the table of all routes, `state` holds what
-//! the handlers share, and `server` accepts connections. `auth_middleware` authorises each request before it
+//! This module assembles the router and serves it. `route_table` lists all routes, `app_state` holds what the
+//! handlers share, and `server` accepts connections. `auth_middleware` authorises each request before it
 //! reaches its handler.
 
 use std::sync::Arc;

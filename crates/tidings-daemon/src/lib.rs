@@ -12,8 +12,8 @@ pub mod cassandra;
 pub mod config;
 #[cfg(feature = "consul")]
 mod consul;
-mod disk;
 pub mod dns;
+mod durable_fs;
 pub mod http;
 pub mod limits;
 mod log;

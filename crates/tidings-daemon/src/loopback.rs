@@ -55,7 +55,7 @@ impl GossipAddressSettings {
 
     /// Returns the keys of the settings that prevent other machines from joining: `listen`, `advertise`, both
     /// or neither.
-    fn settings_to_change(&self, gossip_address: SocketAddr) -> Vec<&'static str> {
+    fn settings_confining_to_loopback(&self, gossip_address: SocketAddr) -> Vec<&'static str> {
         let advertises_loopback = is_loopback(gossip_address);
         let listens_on_loopback = match self.listen {
             // With another advertised address, a proxy or a tunnel forwards the port.
@@ -74,7 +74,7 @@ impl GossipAddressSettings {
         action: &str,
         find_addresses: impl FnOnce() -> Option<Vec<IpAddr>>,
     ) -> Option<LoopbackNotice> {
-        let setting_keys = self.settings_to_change(gossip_address);
+        let setting_keys = self.settings_confining_to_loopback(gossip_address);
         let first_key = *setting_keys.first()?;
         // A host name in `advertise` may resolve to loopback by accident, as a Debian machine's own name
         // does.
@@ -94,7 +94,7 @@ impl GossipAddressSettings {
                 let condition = if is_explicit { "to let them join, " } else { "" };
                 format!(
                     "{condition}{action} with {flags}{}{}",
-                    self.describe_fix_without_flags(&setting_keys, address),
+                    self.describe_env_or_file_fix(&setting_keys, address),
                     describe_other_addresses(addresses)
                 )
             }
@@ -125,7 +125,7 @@ impl GossipAddressSettings {
 
     /// Describes how to switch the gossip address to `address` through environment variables or the
     /// configuration file. Returns an empty string if the change has to be made with flags.
-    fn describe_fix_without_flags(&self, setting_keys: &[&str], address: SocketAddr) -> String {
+    fn describe_env_or_file_fix(&self, setting_keys: &[&str], address: SocketAddr) -> String {
         let argument = address_argument(address);
         let describe_edit = |key: &&str| match (self.setting_origin(key), &self.config_file) {
             (Some(SettingOrigin::Environment(variable)), _) => Some(format!("{variable}={argument}")),
@@ -139,8 +139,8 @@ impl GossipAddressSettings {
     }
 }
 
-/// Formats this machine's IP addresses, except the first one, which is already suggested. Only the user knows
-/// which network the other machines are on.
+/// Formats this machine's IP addresses, except the first one, which the loopback warning already suggests as
+/// the gossip address. Only the user knows which network the other machines are on.
 fn describe_other_addresses(addresses: &[IpAddr]) -> String {
     let other_addresses: Vec<_> =
         addresses.iter().skip(1).map(|ip| address_argument(SocketAddr::new(*ip, 0))).collect();

@@ -45,8 +45,9 @@ pub(crate) struct Timeline {
     inner: Mutex<TimelineState>,
     /// Signals that a node has changed, so that the history is saved.
     node_change_sender: watch::Sender<()>,
-    /// A channel that closes once the last change has been saved.
-    saver_done: watch::Receiver<()>,
+    /// A channel that closes once the node has stopped and the last node change has been saved to the history
+    /// file.
+    history_saver_done: watch::Receiver<()>,
 }
 
 #[derive(Debug)]
@@ -56,13 +57,14 @@ struct TimelineState {
     node_changes: ChangeHistory,
     instance_changes: ChangeHistory,
     activity_counts: ActivityCounts,
-    /// Whether the initial snapshot is being loaded. Nothing in that snapshot counts as a change.
+    /// Whether the timeline is loading the snapshot of the cluster state that it starts from. Nothing in that
+    /// snapshot counts as a change.
     is_loading_initial_state: bool,
     /// The time at which the node joined its cluster, or `None` until then. States learned up to that time
     /// count as existing rather than as changes.
     joined_at: Option<WallClock>,
     /// The nodes that this agent discovered recently, and that started before this agent did.
-    recently_discovered: HashMap<NodeName, DiscoveredNode>,
+    recently_discovered_nodes: HashMap<NodeName, DiscoveredNode>,
     /// The number of node changes of each kind, for the metrics.
     change_counts: NodeChangeCounts,
     /// The channel to the task that logs node changes.
@@ -106,14 +108,14 @@ impl Timeline {
             activity_counts: ActivityCounts::new(),
             is_loading_initial_state: true,
             joined_at: None,
-            recently_discovered: HashMap::new(),
+            recently_discovered_nodes: HashMap::new(),
             change_counts: NodeChangeCounts::default(),
             log_sender: node_change_logger::spawn_change_logger(),
         };
         let (node_changed, change_receiver) = watch::channel(());
-        let (done_sender, saver_done) = watch::channel(());
+        let (done_sender, history_saver_done) = watch::channel(());
         let timeline =
-            Arc::new(Self { inner: Mutex::new(inner), node_change_sender: node_changed, saver_done });
+            Arc::new(Self { inner: Mutex::new(inner), node_change_sender: node_changed, history_saver_done });
         timeline.apply_snapshot(node, snapshot).await;
         timeline.lock().is_loading_initial_state = false;
         tokio::spawn(Arc::clone(&timeline).monitor_suspected_nodes(node.clone()));
@@ -203,8 +205,8 @@ impl Timeline {
 
     /// Waits until the last node change has been saved, after the node has stopped.
     pub(crate) async fn wait_until_saved(&self) {
-        let mut saver_done = self.saver_done.clone();
-        while saver_done.changed().await.is_ok() {}
+        let mut history_saver_done = self.history_saver_done.clone();
+        while history_saver_done.changed().await.is_ok() {}
     }
 
     /// Builds the JSON body with the changes and counts of the last `period`.
@@ -283,10 +285,10 @@ impl TimelineState {
         if state == NodeOrInstanceState::Joined {
             let predates_agent = self.node_predates_agent(event);
             if predates_agent {
-                self.recently_discovered.retain(|_, discovered| {
+                self.recently_discovered_nodes.retain(|_, discovered| {
                     at.0.saturating_sub(discovered.discovered_at.0) < INITIAL_SYNC_WINDOW_MS
                 });
-                self.recently_discovered.insert(
+                self.recently_discovered_nodes.insert(
                     node.clone(),
                     DiscoveredNode { discovered_at: *at, is_from_previous_run: is_known },
                 );
@@ -303,7 +305,7 @@ impl TimelineState {
             }
         } else if *kind == EventKind::Restarted && is_known && !was_live {
             return None; // If the node is live again, the next event says so.
-        } else if state.is_change_from(previous_state) && !self.is_state_at_discovery(event, state) {
+        } else if state.is_change_from(previous_state) && !self.was_in_state_when_discovered(event, state) {
             return change_to(state);
         }
         if state == NodeOrInstanceState::Live
@@ -322,17 +324,19 @@ impl TimelineState {
     }
 
     /// Returns whether the node of `event` was already in `state` when this agent discovered it.
-    fn is_state_at_discovery(&self, event: &Event, state: NodeOrInstanceState) -> bool {
+    fn was_in_state_when_discovered(&self, event: &Event, state: NodeOrInstanceState) -> bool {
         let is_newly_discovered = |discovered: &&DiscoveredNode| {
             !discovered.is_from_previous_run
                 && event.at.0.saturating_sub(discovered.discovered_at.0) < INITIAL_SYNC_WINDOW_MS
         };
-        self.recently_discovered.get(&event.node).filter(is_newly_discovered).is_some_and(|discovered| {
-            // Part of a departed node's state can arrive later.
-            state == NodeOrInstanceState::Departed
-                || event.at == discovered.discovered_at
-                || self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
-        })
+        self.recently_discovered_nodes.get(&event.node).filter(is_newly_discovered).is_some_and(
+            |discovered| {
+                // Part of a departed node's state can arrive later.
+                state == NodeOrInstanceState::Departed
+                    || event.at == discovered.discovered_at
+                    || self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
+            },
+        )
     }
 
     /// Stores a node change, and updates the log and the counts.
@@ -414,7 +418,7 @@ impl TimelineState {
         };
         self.node_predates_agent(event)
             && (self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
-                || self.recently_discovered.get(&event.node).is_some_and(is_recently_discovered))
+                || self.recently_discovered_nodes.get(&event.node).is_some_and(is_recently_discovered))
     }
 
     fn record_node_counts(&mut self) {

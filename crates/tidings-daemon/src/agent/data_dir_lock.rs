@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidings::Error;
 use tokio::time::{Instant, sleep};
 
-use crate::disk::create_directory_durably;
+use crate::durable_fs::create_directory_durably;
 
 const LOCK_FILE_NAME: &str = "agent.lock";
 /// How long to wait for the previous agent to release the lock. After leaving the cluster, an agent exits

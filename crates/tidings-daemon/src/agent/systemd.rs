@@ -15,8 +15,8 @@ use tokio::time::sleep;
 
 use crate::http::app_state::AppState;
 
-/// The extra startup time that each notification requests, in microseconds. Without it, systemd would kill an
-/// agent that is waiting for its network, a DNS name or other nodes.
+/// The extra startup time that the agent requests in each notification to systemd, in microseconds. Without
+/// it, systemd would kill an agent that is waiting for its network, a DNS name or other nodes.
 const STARTUP_TIMEOUT_EXTENSION_MICROS: u32 = 60_000_000;
 /// How often a starting agent requests more startup time.
 const STARTUP_TIMEOUT_EXTENSION_INTERVAL: Duration = Duration::from_secs(20);
@@ -64,8 +64,8 @@ async fn extend_startup_timeout() -> Infallible {
     }
 }
 
-/// Sends one notification. This runs on a blocking thread, because sending blocks while the supervisor is not
-/// reading.
+/// Sends one `sd_notify` message to systemd. This runs on a blocking thread, because sending blocks while
+/// systemd is not reading.
 async fn send_notification(notification: NotifyState<'static>) {
     // Errors are ignored, because they mean that the supervisor is gone.
     let _ = spawn_blocking(move || sd_notify::notify(&[notification])).await;

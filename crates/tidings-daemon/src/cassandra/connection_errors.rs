@@ -115,7 +115,7 @@ pub(super) fn member_list_timeout_error() -> CliError {
     )
 }
 
-/// Finds out why `node`, which is reachable in both directions, drops our polls.
+/// Finds out why `node`, which is reachable in both directions, drops the observer's polls (gossip SYNs).
 ///
 /// Cassandra gives no reason, so this function tries the other partitioners before it blames the cluster
 /// name.

@@ -1,7 +1,7 @@
 //! Prometheus gauges for the Cassandra cluster that the agent observes.
 //!
-//! The `bridge` module stores the latest values in a global variable, and the agent's metrics endpoint reads
-//! them from there.
+//! The `service_registration` module stores the latest values in a global variable, and the agent's metrics
+//! endpoint reads them from there.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -42,8 +42,8 @@ pub(super) fn connected_gauge(is_connected: bool) -> Gauge {
     }
 }
 
-/// Computes all metrics. A value that is unknown has no sample, so that it cannot be mistaken for "down" or
-/// "healthy".
+/// Computes the Prometheus gauges of the observed Cassandra cluster. A value that is unknown has no sample,
+/// so that it cannot be mistaken for "down" or "healthy".
 pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
     let mut up_samples = Vec::new();
     let mut heartbeat_age_samples = Vec::new();

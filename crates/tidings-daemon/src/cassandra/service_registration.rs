@@ -1,6 +1,6 @@
 //! Registers the nodes of a Cassandra cluster as instances of the service `cassandra`.
 //!
-//! Once a second, the bridge turns the observer's members into service registrations, metrics and status
+//! Once a second, this module turns the observer's members into service registrations, metrics and status
 //! warnings. The agent's own node owns the registrations, and gossips them like any other instance.
 
 use std::collections::BTreeMap;
@@ -45,14 +45,17 @@ pub(super) async fn run(node: Node, cluster: CassandraConfig) {
     // may pause.
     let (sender, receiver) = watch::channel(InstancesAndWarning::default());
     tokio::select! {
-        () = poll_cluster(&cluster, sender) => {}
-        _ = publish_snapshots(&node, receiver) => {}
+        () = poll_cassandra_cluster(&cluster, sender) => {}
+        _ = publish_instances_and_warning(&node, receiver) => {}
         () = node.stopped() => {}
     }
 }
 
 /// Polls the Cassandra cluster forever, and sends a new [`InstancesAndWarning`] once per [`UPDATE_INTERVAL`].
-async fn poll_cluster(cluster: &CassandraConfig, snapshot_sender: watch::Sender<InstancesAndWarning>) {
+async fn poll_cassandra_cluster(
+    cluster: &CassandraConfig,
+    snapshot_sender: watch::Sender<InstancesAndWarning>,
+) {
     metrics::publish_gauges(vec![metrics::connected_gauge(false)]);
     let mut driver = loop {
         match ObserverDriver::connect(cluster).await {
@@ -110,7 +113,7 @@ fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Opt
 
 /// Makes `node` publish the service instances and the warning in each received [`InstancesAndWarning`].
 /// Returns an error once `node` has stopped.
-async fn publish_snapshots(
+async fn publish_instances_and_warning(
     node: &Node,
     mut snapshot_receiver: watch::Receiver<InstancesAndWarning>,
 ) -> Result<(), Error> {
@@ -319,7 +322,7 @@ mod tests {
             let (sender, view_receiver) = watch::channel(InstancesAndWarning::default());
             sender.send_replace(InstancesAndWarning { instances, warning: None });
             drop(sender);
-            publish_snapshots(&node, view_receiver).await.expect("it runs");
+            publish_instances_and_warning(&node, view_receiver).await.expect("it runs");
             let directory = services.directory().await.expect("it runs");
             assert_eq!(
                 directory

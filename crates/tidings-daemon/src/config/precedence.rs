@@ -27,8 +27,8 @@ use crate::config::AgentConfig;
 use crate::config::help_groups::{CONFIG_FLAG_ID, HELP_GROUPS};
 use crate::config::misplaced_setting::{MisplacedSetting, find_misplaced_setting};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
-use crate::config::value_cleanup::{
-    describe_invalid_node_name, is_kubernetes_service_variable, normalise_value,
+use crate::config::value_trimming_and_name_checks::{
+    describe_invalid_node_name, is_kubernetes_service_variable, trim_and_unquote_value,
 };
 use crate::services::parse_service_tables;
 
@@ -99,7 +99,7 @@ impl ResolvedConfig {
         for setting in other_settings.into_iter().chain(api_setting) {
             let from_flags = flags.values.get(setting.key);
             let from_file = file_layer.get(setting.key);
-            let from_flags = apply_env_override(setting.key, from_flags);
+            let from_flags = prefer_override_env_var(setting.key, from_flags);
             let Some(raw) = from_flags.as_ref().or(from_file) else { continue };
             let is_shared_api_variable =
                 setting.key == API_SETTING_KEY && raw.origin.is_env_var(&setting.env_var_name());
@@ -225,24 +225,25 @@ impl FromArgMatches for AgentFlags {
     }
 }
 
-/// Returns the value of the override variable of the setting `key` (see [`OVERRIDE_ENV_VARS`]). Returns
-/// `raw` if that environment variable is not set.
+/// Returns the value of the setting `key` from its override variable, a second environment variable that some
+/// settings have, such as `TIDINGS_API_LISTEN` (see [`OVERRIDE_ENV_VARS`]). Returns `raw` if that environment
+/// variable is not set.
 ///
 /// An override variable takes precedence over the setting's usual variable, but not over the setting's flag.
-fn apply_env_override(key: &str, raw: Option<&RawSetting>) -> Option<RawSetting> {
+fn prefer_override_env_var(key: &str, raw: Option<&RawSetting>) -> Option<RawSetting> {
     let is_flag = raw.is_some_and(|raw| matches!(raw.origin, SettingOrigin::Flag(_)));
     if is_flag {
         return raw.cloned();
     }
-    read_env_override(key).or_else(|| raw.cloned())
+    read_override_env_var(key).or_else(|| raw.cloned())
 }
 
 /// Reads the environment variable that [`OVERRIDE_ENV_VARS`] lists for the setting `key`. Returns `None` if
 /// no variable is listed, or if the variable is unset or empty.
-fn read_env_override(key: &str) -> Option<RawSetting> {
+fn read_override_env_var(key: &str) -> Option<RawSetting> {
     let (_, variable) = OVERRIDE_ENV_VARS.into_iter().find(|(setting_key, _)| *setting_key == key)?;
     let text = std::env::var(variable).ok()?;
-    if normalise_value(json!(text)) == json!("") {
+    if trim_and_unquote_value(json!(text)) == json!("") {
         return None;
     }
     Some(RawSetting {
@@ -262,14 +263,14 @@ impl SettingOrigin {
 impl RawSetting {
     /// Normalises and parses this value, and stores it in `config`.
     fn apply(&self, setting: &SettingSpec, config: &mut AgentConfig) -> Result<(), CliError> {
-        (setting.parse_into)(config, &normalise_value(self.value.clone()))
+        (setting.parse_into)(config, &trim_and_unquote_value(self.value.clone()))
             .ok_or_else(|| self.invalid_value_error(setting))
     }
 
     /// Builds the error for an invalid value, which shows the value, its origin and the accepted values.
     fn invalid_value_error(&self, setting: &SettingSpec) -> CliError {
         if setting.is_file_only() {
-            return self.invalid_table_error();
+            return self.invalid_service_table_error();
         }
         let invalid_items = if setting.is_repeatable { self.invalid_list_items(setting) } else { Vec::new() };
         let source_text = if invalid_items.is_empty() {
@@ -296,7 +297,7 @@ impl RawSetting {
     fn invalid_list_items(&self, setting: &SettingSpec) -> Vec<Value> {
         let items = self.value.as_array().cloned().unwrap_or_else(|| vec![self.value.clone()]);
         let split_item = |item: Value| match item.as_str() {
-            Some(text) => text.split(',').map(|part| normalise_value(json!(part))).collect(),
+            Some(text) => text.split(',').map(|part| trim_and_unquote_value(json!(part))).collect(),
             None => vec![item],
         };
         let is_invalid = |item: &Value| {
@@ -306,7 +307,7 @@ impl RawSetting {
     }
 
     /// Builds the error for an invalid `[[service]]` table, which shows its line in the file and the reason.
-    fn invalid_table_error(&self) -> CliError {
+    fn invalid_service_table_error(&self) -> CliError {
         let Err((table_index, InstanceDefinitionError { message, suggested_fix: fix })) =
             parse_service_tables(&self.value)
         else {
@@ -395,7 +396,7 @@ impl TypedValueParser for CompletionValueParser {
 fn raw_setting_from_matches(setting: &SettingSpec, matches: &ArgMatches) -> Option<RawSetting> {
     let texts: Vec<_> = matches.get_many::<String>(setting.key)?.cloned().collect();
     let is_from_variable = matches.value_source(setting.key) == Some(ValueSource::EnvVariable);
-    if is_from_variable && texts.iter().all(|text| normalise_value(json!(text)) == json!("")) {
+    if is_from_variable && texts.iter().all(|text| trim_and_unquote_value(json!(text)) == json!("")) {
         return None;
     }
     let origin = if is_from_variable {

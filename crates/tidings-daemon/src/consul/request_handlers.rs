@@ -1,7 +1,7 @@
 //! Handles the HTTP requests of Consul clients.
 //!
 //! One fallback handler passes every request to the parser in `tidings-consul`. Reads, including blocking
-//! queries, are answered here from the catalog view, and writes go to the `writes` module.
+//! queries, are answered here from the catalog view, and writes go to the `write_handlers` module.
 
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ impl ConsulApi {
             if *scope != WatchScope::Nothing {
                 is_complete = self.is_catalog_complete().await?;
             }
-            self.block_until_changed(scope, read_request).await?;
+            self.wait_for_catalog_change(scope, read_request).await?;
         } else if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
             return Ok(json_response(&Value::from(""), false));
         }
@@ -163,7 +163,7 @@ impl ConsulApi {
         Ok(())
     }
 
-    async fn block_until_changed(
+    async fn wait_for_catalog_change(
         &self,
         scope: &WatchScope,
         read_request: &ReadRequest,

@@ -21,7 +21,7 @@ use crate::consul::ConsulApi;
 pub(super) struct CatalogView {
     node: Node,
     state: Mutex<CatalogViewState>,
-    /// Signals every update of the directory, including those that changed nothing.
+    /// Signals every update of the [`Directory`] of service instances, including those that changed nothing.
     update_sender: watch::Sender<()>,
     /// Set once the catalog has been reloaded after the node joined its cluster.
     synced_after_join: OnceCell<()>,
@@ -34,7 +34,7 @@ pub(super) struct CatalogView {
 
 struct CatalogViewState {
     directory: Directory,
-    /// The channels that wake blocking queries, by the scope that the queries watch.
+    /// The channels that wake blocking queries, keyed by the part of the catalog that the queries watch.
     waiters: BTreeMap<WatchScope, watch::Sender<()>>,
 }
 
@@ -96,8 +96,8 @@ impl CatalogView {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies `update` to the directory, and wakes the blocking queries whose scope changed. `update` also
-    /// receives the Unix time in milliseconds.
+    /// Applies `update` to the [`Directory`] of service instances, and wakes the blocking queries that watch
+    /// a changed part of it. `update` also receives the Unix time in milliseconds.
     fn update_directory(&self, update: impl FnOnce(&mut Directory, u64)) {
         let mut state = self.lock();
         let previous_index = state.directory.index(&WatchScope::All);
@@ -122,7 +122,8 @@ impl CatalogView {
         (index, state.directory.answer(read_request))
     }
 
-    /// Waits until the index of `scope` is greater than `index`, for at most `max_wait`.
+    /// Waits until the Consul index of `scope` (the part of the catalog that a query reads) is greater than
+    /// `index`, for at most `max_wait`.
     pub(super) async fn wait_for_newer_index(&self, scope: &WatchScope, index: u64, max_wait: Duration) {
         let mut deadline = Instant::now() + max_wait;
         let mut waiter = {
@@ -144,8 +145,8 @@ impl CatalogView {
         }
     }
 
-    /// Waits until this agent's latest write to one of its own instances appears in the view, so that a
-    /// client can read its own writes.
+    /// Waits until this agent's latest write to one of its own instances appears in this [`CatalogView`], so
+    /// that a client can read its own writes.
     pub(super) async fn wait_for_own_write(&self, (service, id): &(Label, Label)) {
         let local_name = self.node.name().as_str();
         let key = Registration::key(service, id);
@@ -175,7 +176,7 @@ impl CatalogView {
     /// Reloads all instances and hosts from the node, and returns a watch for later changes.
     async fn resync(&self) -> Result<Watch, tidings::Error> {
         let mut watch = self.node.watch(Registration::PREFIX).await?;
-        self.replace_state(watch.take_state());
+        self.replace_directory_from_snapshot(watch.take_state());
         self.refresh_node_liveness().await?;
         Ok(watch)
     }
@@ -199,7 +200,7 @@ impl CatalogView {
         self.synced_after_join.get_or_try_init(request_resync).await.is_ok()
     }
 
-    fn replace_state(&self, events: Vec<Event>) {
+    fn replace_directory_from_snapshot(&self, events: Vec<Event>) {
         self.update_directory(|directory, now_ms| {
             let mut present_keys = BTreeSet::new();
             for event in events {

@@ -81,7 +81,7 @@ impl DnsServer {
     /// treats the response as the complete list.
     async fn resolve_service(&self, name: &str, query_type: Rtype) -> DnsLookupResult {
         let Ok(name) = Label::new(name) else { return DnsLookupResult::NoSuchName };
-        let Ok(directory) = self.catalog.ready_directory().await else { return DnsLookupResult::NotReady };
+        let Ok(directory) = self.catalog.directory_if_ready().await else { return DnsLookupResult::NotReady };
         let lookup = if query_type == Rtype::SRV {
             directory.lookup(ClientKind::Balancer, Some(&name), |_| true)
         } else {

@@ -15,8 +15,8 @@ pub(super) struct ClusterViewsCache(pub(super) Mutex<Option<CachedClusterViews>>
 #[derive(Debug)]
 pub(super) struct CachedClusterViews {
     pub(super) collected_at: Instant,
-    /// The state of each member just before the nodes were asked for their views of the cluster. The cache is
-    /// stale once any member's state changes.
+    /// The state of each member just before this agent asked all nodes for their views of the cluster. The
+    /// cache is stale once any member's state changes.
     pub(super) member_states: Vec<MemberStateEntry>,
     pub(super) views: Arc<ClusterViewsBody>,
 }

@@ -72,7 +72,7 @@ impl ConnectionLimiter {
     }
 
     /// Returns whether all connections are busy, so that none can be evicted for a new one.
-    pub(crate) fn is_saturated(&self) -> bool {
+    pub(crate) fn are_all_connections_busy(&self) -> bool {
         self.lock().busy_count >= self.max_connections
     }
 
@@ -94,7 +94,7 @@ impl ConnectionLimiter {
                 let longest_idle = usage
                     .idle_connections
                     .first_key_value()
-                    .filter(|_| usage.occupied_count() >= self.max_connections);
+                    .filter(|_| usage.busy_and_idle_count() >= self.max_connections);
                 longest_idle
                     .and_then(|(_, (idle_since, _))| EVICTION_GRACE_PERIOD.checked_sub(idle_since.elapsed()))
             };
@@ -110,7 +110,7 @@ impl ConnectionLimiter {
     pub(crate) fn acquire_permit(self: &Arc<Self>) -> Arc<ConnectionPermit> {
         let mut usage = self.lock();
         let eviction = Arc::new(Notify::new());
-        if usage.occupied_count() >= self.max_connections {
+        if usage.busy_and_idle_count() >= self.max_connections {
             usage.evict_longest_idle();
         }
         usage.open_count += 1;
@@ -136,7 +136,7 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionUsage {
-    fn occupied_count(&self) -> usize {
+    fn busy_and_idle_count(&self) -> usize {
         self.busy_count + self.idle_connections.len()
     }
 

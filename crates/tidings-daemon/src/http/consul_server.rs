@@ -86,15 +86,15 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
 }
 
 impl Problem {
-    /// Converts the problem to its HTTP status and a one-line message that includes the fix.
+    /// Converts this API error to its HTTP status and a one-line message that includes the suggested fix.
     pub(crate) fn into_status_and_message(self) -> (u16, String) {
         let (status, body) = self.into_body();
         (status.as_u16(), format!("{}: {}", body.detail, body.fix))
     }
 }
 
-/// Converts a problem to a plain-text response. A missing or invalid token becomes 403 "Permission denied",
-/// as Consul clients expect.
+/// Converts an error of the agent's own API to a plain-text response. A missing or invalid token becomes 403
+/// "Permission denied", as Consul clients expect.
 pub(crate) fn plain_text_error_response(problem: Problem) -> Response {
     let (status, message) = problem.into_status_and_message();
     match StatusCode::from_u16(status) {

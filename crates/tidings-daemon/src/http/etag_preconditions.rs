@@ -90,14 +90,14 @@ impl Preconditions {
         Ok(Self { if_match, if_none_match: ETagList::from_header(headers, &header::IF_NONE_MATCH)? })
     }
 
-    /// Returns whether both conditions hold for a key at the revision `current`.
+    /// Returns whether both `If-Match` and `If-None-Match` hold for a key at the revision `current`.
     pub(super) fn are_satisfied_by(&self, current: Revision) -> bool {
         self.if_match.as_ref().is_none_or(|etags| etags.matches_revision(current))
             && !self.if_none_match.as_ref().is_some_and(|etags| etags.matches_revision(current))
     }
 
-    /// Reduces the conditions to one expected revision, if possible. The key's owner can check a single
-    /// revision itself, so the key need not be read first.
+    /// Reduces `If-Match` and `If-None-Match` to the one revision that the key must have, if possible. The
+    /// key's owner can check a single revision itself, so the key need not be read first.
     ///
     /// Returns `Some(Some(revision))` if the conditions allow exactly one revision, `Some(None)` if there are
     /// no conditions, and `None` in all other cases.

@@ -178,7 +178,7 @@ impl EventLog {
 
     /// Builds the snapshot that starts the event stream of a client that reads the keys under `prefix`. Waits
     /// while the memory `budget` is exceeded.
-    pub(super) async fn build_start_snapshot(
+    pub(super) async fn build_stream_start_snapshot(
         &self,
         prefix: &str,
         budget: &Arc<MemoryBudget>,
@@ -206,8 +206,8 @@ impl EventLog {
         format!("{}-{seq}", self.event_id_prefix)
     }
 
-    /// Returns the ID that all snapshot events carry. A reader that reconnects with this ID gets the whole
-    /// snapshot again.
+    /// Returns the SSE event ID of every event in the state snapshot that starts a stream. A reader that
+    /// reconnects with this ID gets the whole snapshot again.
     pub(super) fn snapshot_event_id(&self) -> String {
         format!("{}-begun", self.event_id_prefix)
     }

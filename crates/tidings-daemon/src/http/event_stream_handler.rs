@@ -3,7 +3,7 @@
 //!
 //! One task serialises each change once, into a ring buffer that all readers share. A reader keeps only its
 //! position in the ring, so a slow reader delays no other. The initial state is shared as well (see
-//! `event_log::snapshot`), and is serialised event by event, as fast as the reader consumes it.
+//! `event_log::chunked_snapshot`), and is serialised event by event, as fast as the reader consumes it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl EventStreamReader {
     /// and then holds the sequence number of the client's last event, if that is known.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
         let initial_state =
-            self.event_log.build_start_snapshot(&self.key_prefix, &self.memory_budget).await?;
+            self.event_log.build_stream_start_snapshot(&self.key_prefix, &self.memory_budget).await?;
         let StreamStartSnapshot { seq, taken_at, generation, .. } = initial_state;
         let gap_frame = gap.map(|last_known_seq| {
             let missed_event_count = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));

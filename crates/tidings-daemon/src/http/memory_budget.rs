@@ -1,7 +1,7 @@
 //! The memory budget for data that the agent holds on behalf of HTTP clients: unsent responses, state
 //! snapshots of event streams, and partly received request bodies.
 //!
-//! While the budget is exceeded, large responses wait (see `admission`). Connections whose clients have
+//! While the budget is exceeded, large responses wait (see `request_limits`). Connections whose clients have
 //! stalled are closed (see `stall_timeouts`), which frees the memory that they hold.
 
 use std::pin::pin;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::http::problem_details::{Problem, ProblemKind};
 
 /// How long a request waits for memory before it is rejected.
-pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const MEMORY_RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts the bytes of memory that the agent holds for all HTTP clients.
 ///
@@ -82,7 +82,7 @@ impl MemoryBudget {
     /// Waits until the budget is no longer exceeded, and reserves memory for one response.
     ///
     /// # Errors
-    /// Fails if no memory becomes free within [`RESERVE_TIMEOUT`].
+    /// Fails if no memory becomes free within [`MEMORY_RESERVATION_TIMEOUT`].
     pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Result<MemoryCharge, Problem> {
         let reservation = async {
             loop {
@@ -95,7 +95,7 @@ impl MemoryBudget {
                 released.await;
             }
         };
-        timeout(RESERVE_TIMEOUT, reservation).await.map_err(|_| {
+        timeout(MEMORY_RESERVATION_TIMEOUT, reservation).await.map_err(|_| {
             let detail = "the agent has no memory to spare for this large response, because other clients \
                  are reading their responses slowly";
             Problem::new(
@@ -106,7 +106,8 @@ impl MemoryBudget {
         })
     }
 
-    /// Wakes the newest waiter, so that a working client does not queue behind a backlog of stalled ones.
+    /// Wakes the request that most recently began to wait for memory, so that a working client does not queue
+    /// behind a backlog of stalled ones.
     fn wake_newest_waiter(&self) {
         if !self.is_exceeded() {
             self.memory_released.notify_last();

@@ -234,8 +234,8 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
          gossip exchange.",
         to_f64(status.repairs),
     );
-    type TrafficField = fn(&Traffic) -> u64;
-    let traffic_metrics: [(&str, &str, TrafficField); 4] = [
+    type TrafficCounterGetter = fn(&Traffic) -> u64;
+    let traffic_metrics: [(&str, &str, TrafficCounterGetter); 4] = [
         ("tidings_datagrams", "Number of UDP gossip datagrams, sent or received.", |traffic| {
             traffic.datagrams
         }),

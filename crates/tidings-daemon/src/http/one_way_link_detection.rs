@@ -17,8 +17,8 @@ use crate::http::app_state::AppState;
 const MIN_MISSED_REPLIES: usize = 3;
 /// The number of gossip intervals without contact after which a node is no longer known to be running.
 const MAX_INTERVALS_WITHOUT_CONTACT: u32 = 3;
-/// Gossip exchanges older than this are ignored. They may be left over from a recording that another API
-/// client triggered some time ago.
+/// Gossip exchanges older than this are ignored. The node records exchanges only while an API client asks for
+/// them, so old ones may be left over from another client's earlier request.
 const MAX_EXCHANGE_AGE: Duration = Duration::from_secs(30);
 
 /// Returns the live nodes that other nodes can reach, but that did not reply to this node's latest gossip

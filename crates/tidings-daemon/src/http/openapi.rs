@@ -1,4 +1,4 @@
-//! Handles `GET /openapi.json`, an OpenAPI 3.0 document that is generated from the route table in `routes`.
+//! Handles `GET /openapi.json`, an OpenAPI 3.0 document that is generated from the routes in `route_table`.
 //!
 //! The document is the same on all agents of a release, and reveals nothing about an individual agent. Like
 //! the web UI, it therefore needs no token.
@@ -42,7 +42,7 @@ struct DocumentBuilder {
 
 fn build_document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::openapi3();
-    settings.transforms.insert(0, Box::new(relax_schema));
+    settings.transforms.insert(0, Box::new(allow_extra_fields_and_drop_nullable));
     let request_schemas = settings.clone().for_deserialize().into_generator();
     let mut builder = DocumentBuilder {
         request_schema_generator: request_schemas,
@@ -239,8 +239,8 @@ fn generate_schema(generator: &mut SchemaGenerator, schema_fn: SchemaFn) -> Valu
 
 /// Adjusts a generated schema in two ways. Objects may have additional fields, because later releases can add
 /// some. Optional fields are not nullable, because they are omitted rather than `null`.
-fn relax_schema(schema: &mut Schema) {
-    transform_subschemas(&mut relax_schema, schema);
+fn allow_extra_fields_and_drop_nullable(schema: &mut Schema) {
+    transform_subschemas(&mut allow_extra_fields_and_drop_nullable, schema);
     let Some(object) = schema.as_object_mut() else { return };
     object.retain(|name, value| {
         let forbids_extra_fields = ["additionalProperties", "unevaluatedProperties"].contains(&name.as_str())

@@ -129,8 +129,8 @@ impl ProblemKind {
 }
 
 impl ProblemKind {
-    /// Builds the JSON body for a problem of this kind. `detail` says what went wrong, and `fix` what to do
-    /// about it.
+    /// Builds the JSON body for an error response of this kind. `detail` says what went wrong, and `fix` what
+    /// to do about it.
     pub(super) fn to_body(self, detail: String, fix: String) -> ProblemBody {
         let (status, name, title) = self.status_name_and_title();
         ProblemBody {
@@ -144,7 +144,8 @@ impl ProblemKind {
 }
 
 impl Problem {
-    /// Creates a problem. `detail` says what went wrong, and `fix` tells the user what to do about it.
+    /// Creates an error response. `detail` says what went wrong, and `fix` tells the user what to do about
+    /// it.
     pub fn new(kind: ProblemKind, detail: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None }
     }
@@ -176,7 +177,7 @@ impl Problem {
         Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Overloaded, detail, fix) }
     }
 
-    /// Returns the problem's kind.
+    /// Returns the category of this error response, which determines its HTTP status.
     #[cfg(test)]
     pub(crate) fn kind(&self) -> ProblemKind {
         self.kind
@@ -251,7 +252,7 @@ impl From<Error> for Problem {
         {
             return Self::new(kind, detail, fix);
         }
-        let fix = suggested_command(&error).map(str::to_owned).or_else(|| error.suggested_fix());
+        let fix = agent_specific_fix(&error).map(str::to_owned).or_else(|| error.suggested_fix());
         let fix = fix.unwrap_or_else(|| INVALID_KEY_HINT.to_owned());
         let retry_after = error.retry_after();
         Self { retry_after, ..Self::new(kind, error.to_string(), fix) }
@@ -260,7 +261,7 @@ impl From<Error> for Problem {
 
 /// Returns a suggested fix that refers to the agent's settings and commands. This covers errors for which the
 /// `tidings` library cannot suggest a fix.
-fn suggested_command(error: &Error) -> Option<&'static str> {
+fn agent_specific_fix(error: &Error) -> Option<&'static str> {
     if let Error::UnknownKey { .. } = error {
         Some("run `tidings keyring list` to see the installed encryption keys")
     } else if let Error::NoKeys = error {
@@ -285,8 +286,8 @@ fn is_disk_full_error(message: &str) -> bool {
     error_codes.iter().any(|error_code| message.ends_with(&format!("(os error {error_code})")))
 }
 
-/// Returns the detail and the suggested fix for a node that cannot be removed, or `None` if the node is
-/// unknown.
+/// Returns the error message and the suggested fix for a node that cannot be removed from the cluster, or
+/// `None` if the node is unknown.
 fn explain_node_removal_error(cause: &RemoveError) -> Option<(String, String)> {
     match cause {
         RemoveError::Unknown { .. } => None,

@@ -81,7 +81,7 @@ pub(super) async fn list_targets(
     let Some(service) = &params.service else {
         return Ok(Json(agent_target_groups(&state, params.live_only).await?));
     };
-    let directory = state.catalog.ready_directory().await?;
+    let directory = state.catalog.directory_if_ready().await?;
     let client_kind = if params.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
     match directory.lookup(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
         Ok(instances) => {

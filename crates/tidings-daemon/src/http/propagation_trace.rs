@@ -91,7 +91,7 @@ pub(super) async fn trace_write_propagation(
                 fix,
             ));
         }
-        state.build_rewrite_request(key, &Preconditions::from_headers(&headers)?).await?
+        state.build_same_value_write_request(key, &Preconditions::from_headers(&headers)?).await?
     } else {
         let expected_revision =
             state.expected_revision(&Preconditions::from_headers(&headers)?, &key).await?;
@@ -104,7 +104,7 @@ pub(super) async fn trace_write_propagation(
     let timing_errors: Vec<_> = trace.arrivals.iter().skip(1).map(|arrival| arrival.error).collect();
     let node_count = trace.arrivals.len() + unanswered_count;
     let link_latency = median(timing_errors);
-    let predict = move || predict_spread(node_count, link_latency, gossip_timing);
+    let predict = move || predict_write_propagation(node_count, link_latency, gossip_timing);
     let expected_spread = tokio::task::spawn_blocking(predict).await.unwrap_or_default();
     Ok(Json(build_trace_body(state.node.name(), key_text, &trace, link_latency, expected_spread)))
 }
@@ -127,7 +127,7 @@ impl AppState {
     /// Builds a write request that rewrites a local key with its current value and remaining TTL. If the key
     /// does not exist, the current time is used as its value. The write is conditional, so it does not
     /// overwrite a concurrent write.
-    async fn build_rewrite_request(
+    async fn build_same_value_write_request(
         &self,
         key: Key,
         preconditions: &Preconditions,
@@ -169,7 +169,7 @@ fn median(mut durations: Vec<Duration>) -> Duration {
 
 /// Predicts how a write spreads through a cluster of `node_count` nodes: how many nodes have received the
 /// write at each point in time. `link_latency` is the one-way latency between two nodes.
-fn predict_spread(
+fn predict_write_propagation(
     node_count: usize,
     link_latency: Duration,
     gossip_timing: GossipTiming,

@@ -35,15 +35,15 @@ use crate::http::{
 use crate::services::ServiceDefinition;
 
 /// The kinds of error response that any key write can return, whichever node owns the key.
-const WRITE_PROBLEMS: &[ProblemKind] =
+const KEY_WRITE_PROBLEM_KINDS: &[ProblemKind] =
     &[InvalidKey, RevisionConflict, RateLimited, InsufficientStorage, NodeLeaving];
 /// The additional kinds of error response for a write to another node's key.
-const REMOTE_WRITE_PROBLEMS: &[ProblemKind] = &[NoSuchNode, WriteRefused, OwnerTimeout];
+const REMOTE_KEY_WRITE_PROBLEM_KINDS: &[ProblemKind] = &[NoSuchNode, WriteRefused, OwnerTimeout];
 /// The kinds of error response for a change to one of this node's service instances.
-const REGISTRATION_PROBLEMS: &[ProblemKind] =
+const REGISTRATION_PROBLEM_KINDS: &[ProblemKind] =
     &[InvalidService, NoSuchService, RateLimited, InsufficientStorage, NodeLeaving];
 /// The kinds of error response for a change to the encryption keys.
-const KEYRING_PROBLEMS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLockOutNodes];
+const KEYRING_PROBLEM_KINDS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLockOutNodes];
 /// The maximum number of key listings that are built at once. A listing keeps one of the agent's two worker
 /// threads busy, and the other thread has to stay free for gossip.
 const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;
@@ -154,7 +154,7 @@ fn kv_routes() -> Vec<Route> {
         .with_preconditions()
         .accepts_bytes()
         .returns_json::<TraceBody>()
-        .may_fail_with(WRITE_PROBLEMS),
+        .may_fail_with(KEY_WRITE_PROBLEM_KINDS),
         get("/v1/kv", list_keys, "Lists keys and their values, grouped by the node that they belong to")
             .with_concurrency_limit(MAX_CONCURRENT_KEY_LISTINGS)
             .query_params::<KeyFilter>()
@@ -179,8 +179,8 @@ fn kv_routes() -> Vec<Route> {
             .with_etag()
             .accepts_bytes()
             .returns_json::<WriteReceiptBody>()
-            .may_fail_with(WRITE_PROBLEMS)
-            .may_fail_with(REMOTE_WRITE_PROBLEMS),
+            .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
+            .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS),
         delete("/v1/kv/{owner}/{key}", kv_write::delete_key, "Deletes a key")
             .mounted_at(&["/v1/kv/{*target}"])
             .query_params::<kv_write::WriteParams>()
@@ -188,8 +188,8 @@ fn kv_routes() -> Vec<Route> {
             .with_preconditions()
             .with_etag()
             .returns_json::<WriteReceiptBody>()
-            .may_fail_with(WRITE_PROBLEMS)
-            .may_fail_with(REMOTE_WRITE_PROBLEMS)
+            .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
+            .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS)
             .may_fail_with(&[NoSuchKey]),
         get(
             "/v1/events",
@@ -313,14 +313,14 @@ fn instance_routes() -> Vec<Route> {
         )
         .accepts_json::<ServiceDefinition>()
         .returns_json::<InstanceBody>()
-        .may_fail_with(REGISTRATION_PROBLEMS),
+        .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         delete(
             "/v1/services/{name}/{id}",
             service_handlers::deregister_instance,
             "Deregisters a service instance from this node",
         )
         .returns_json::<InstanceName>()
-        .may_fail_with(REGISTRATION_PROBLEMS),
+        .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         put(
             "/v1/services/{name}/{id}/maintenance",
             service_handlers::set_maintenance,
@@ -328,7 +328,7 @@ fn instance_routes() -> Vec<Route> {
         )
         .accepts_bytes()
         .returns_json::<InstanceBody>()
-        .may_fail_with(REGISTRATION_PROBLEMS),
+        .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         post(
             "/v1/services/{name}/{id}/drain",
             instance_drain_handler::drain_instance,
@@ -337,7 +337,7 @@ fn instance_routes() -> Vec<Route> {
         )
         .query_params::<instance_drain_handler::DrainParams>()
         .returns_json::<DrainResultBody>()
-        .may_fail_with(REGISTRATION_PROBLEMS),
+        .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         put(
             "/v1/services/{name}/{id}/load",
             service_handlers::report_load,
@@ -345,7 +345,7 @@ fn instance_routes() -> Vec<Route> {
         )
         .accepts_bytes()
         .returns_json::<InstanceName>()
-        .may_fail_with(REGISTRATION_PROBLEMS),
+        .may_fail_with(REGISTRATION_PROBLEM_KINDS),
     ]
 }
 
@@ -360,7 +360,7 @@ fn keyring_routes() -> Vec<Route> {
         )
         .accepts_bytes()
         .returns_json::<Vec<KeyringBody>>()
-        .may_fail_with(KEYRING_PROBLEMS),
+        .may_fail_with(KEYRING_PROBLEM_KINDS),
         put(
             "/v1/keyring/{key}",
             keyring_handlers::activate_encryption_key,
@@ -368,7 +368,7 @@ fn keyring_routes() -> Vec<Route> {
         )
         .query_params::<keyring_handlers::ForceParams>()
         .returns_json::<Vec<KeyringBody>>()
-        .may_fail_with(KEYRING_PROBLEMS),
+        .may_fail_with(KEYRING_PROBLEM_KINDS),
         delete(
             "/v1/keyring/{key}",
             keyring_handlers::remove_encryption_key,
@@ -376,7 +376,7 @@ fn keyring_routes() -> Vec<Route> {
         )
         .query_params::<keyring_handlers::ForceParams>()
         .returns_json::<Vec<KeyringBody>>()
-        .may_fail_with(KEYRING_PROBLEMS),
+        .may_fail_with(KEYRING_PROBLEM_KINDS),
     ]
 }
 

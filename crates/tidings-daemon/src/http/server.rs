@@ -1,7 +1,8 @@
 //! The HTTP/1 server: accepts connections, performs the TLS handshake, and runs hyper on each connection.
 //!
-//! The server applies the limits from the modules `connection_limit`, `stall_timeouts` and `admission`, so
-//! that no client can exhaust the agent's resources. On shutdown, it lets the responses in progress finish.
+//! The server applies the limits from the modules `connection_limit`, `stall_timeouts` and `request_limits`,
+//! so that no client can exhaust the agent's resources. On shutdown, it lets the responses in progress
+//! finish.
 
 use std::convert::Infallible;
 use std::error::Error;

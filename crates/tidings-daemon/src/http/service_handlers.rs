@@ -476,7 +476,7 @@ impl AppState {
     /// has just started is first given some time to join its cluster.
     async fn service_directory(&self) -> Result<Arc<Directory>, Problem> {
         self.wait_for_initial_join().await;
-        Ok(self.catalog.ready_directory().await?)
+        Ok(self.catalog.directory_if_ready().await?)
     }
 
     /// Waits until the node is ready, but no longer than [`INITIAL_JOIN_TIMEOUT`] after the agent's start.

@@ -24,7 +24,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may take to send the whole request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout that replaces the write and body timeouts while the server is short of memory or connections.
-const TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
+const OVERLOADED_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection limit and the memory budget that all clients share.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub(super) struct ClientResourceLimits {
 }
 
 impl ClientResourceLimits {
-    fn is_under_pressure(&self) -> bool {
+    fn is_short_of_memory_or_connections(&self) -> bool {
         self.memory_budget.is_exceeded() || self.connection_limiter.has_only_monitoring_capacity()
     }
 }
@@ -60,18 +60,18 @@ impl StallDeadline {
     fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let start_timer = || StallTimer {
             started_at: Instant::now(),
-            recheck_sleep: Box::pin(sleep(TIMEOUT_UNDER_PRESSURE)),
+            recheck_sleep: Box::pin(sleep(OVERLOADED_STALL_TIMEOUT)),
         };
         let timer = self.timer.get_or_insert_with(start_timer);
         loop {
             ready!(timer.recheck_sleep.as_mut().poll(context));
-            if timer.started_at.elapsed() >= self.timeout || self.limits.is_under_pressure() {
+            if timer.started_at.elapsed() >= self.timeout || self.limits.is_short_of_memory_or_connections() {
                 return Poll::Ready(io::Error::new(
                     io::ErrorKind::TimedOut,
                     "the client stopped sending or reading data",
                 ));
             }
-            timer.recheck_sleep.as_mut().reset(Instant::now() + TIMEOUT_UNDER_PRESSURE);
+            timer.recheck_sleep.as_mut().reset(Instant::now() + OVERLOADED_STALL_TIMEOUT);
         }
     }
 }
@@ -221,7 +221,7 @@ mod tests {
         let limits = test_limits();
         assert_eq!(seconds_until_write_fails(&limits).await, WRITE_TIMEOUT.as_secs());
         let _other_clients_charge = limits.memory_budget.charge(1_001);
-        assert_eq!(seconds_until_write_fails(&limits).await, TIMEOUT_UNDER_PRESSURE.as_secs());
+        assert_eq!(seconds_until_write_fails(&limits).await, OVERLOADED_STALL_TIMEOUT.as_secs());
     }
 
     #[tokio::test(start_paused = true)]

@@ -102,7 +102,7 @@ pub(super) async fn subscribe(
         subscription,
         node,
         _watcher_permit: permit,
-        was_polled: false,
+        was_first_frame_requested: false,
     }))
 }
 
@@ -153,7 +153,7 @@ struct TopicStreamReader {
     subscription: Subscription,
     node: Node,
     _watcher_permit: OwnedSemaphorePermit,
-    was_polled: bool,
+    was_first_frame_requested: bool,
 }
 
 impl TopicStreamReader {
@@ -168,7 +168,7 @@ impl TopicStreamReader {
 
 impl FrameSource for TopicStreamReader {
     async fn next_frame(&mut self) -> Option<SseFrame> {
-        let delivery = if std::mem::replace(&mut self.was_polled, true) {
+        let delivery = if std::mem::replace(&mut self.was_first_frame_requested, true) {
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.subscription.next()).await.ok()
         } else {
             // The node handles commands in order, so a retained message arrives before the reply to

@@ -52,7 +52,8 @@ impl LogQueue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends the text of one log event, or drops it if the queue is full. Never waits for the writer.
+    /// Appends the text of one log event, or drops it if the queue is full. Never waits for the thread that
+    /// writes to stderr.
     pub(super) fn push(&self, text: &[u8]) {
         let mut state = self.lock();
         if state.queued_bytes.len() + text.len() > MAX_QUEUED_BYTES {
@@ -104,8 +105,8 @@ impl LogQueue {
         self.state_changed.notify_all();
     }
 
-    /// Waits until all lines are written, and returns `true`. Returns `false` if the reader stalls or
-    /// [`FLUSH_TIMEOUT`] passes.
+    /// Waits until all lines are written, and returns `true`. Returns `false` if the process that reads
+    /// stderr stalls or [`FLUSH_TIMEOUT`] passes.
     ///
     /// While `is_output_writable` returns `true`, a lack of progress does not count as a stall, because the
     /// writer thread is merely late.

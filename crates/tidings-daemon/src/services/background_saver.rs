@@ -46,11 +46,11 @@ const STATUS_WARNING_KEY: &str = "saved services";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl BackgroundSaver {
-    /// Spawns the task that saves to `files`, and reports failures in the status of `node`. If `is_damaged`
-    /// is set, the files are backed up before the first write.
-    pub(super) fn spawn(files: SavedServiceFiles, is_damaged: bool, node: Node) -> Self {
+    /// Spawns the task that saves to `files`, and reports failures in the status of `node`. If
+    /// `has_damaged_files` is set, the files are backed up before the first write.
+    pub(super) fn spawn(files: SavedServiceFiles, has_damaged_files: bool, node: Node) -> Self {
         let queue = SaveQueue {
-            store: Arc::new(Mutex::new(InstanceStore::new(files, is_damaged))),
+            store: Arc::new(Mutex::new(InstanceStore::new(files, has_damaged_files))),
             pending_changes: Arc::default(),
         };
         let (requested_sender, requested_receiver) = watch::channel(0);

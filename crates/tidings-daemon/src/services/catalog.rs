@@ -92,7 +92,7 @@ impl ServiceCatalog {
     ///
     /// The node is ready once it has joined its cluster. It is also ready after `ready_without_join_at`,
     /// unless it has found its cluster and is still joining.
-    pub(crate) async fn ready_directory(&self) -> Result<Arc<Directory>, NotReadyError> {
+    pub(crate) async fn directory_if_ready(&self) -> Result<Arc<Directory>, NotReadyError> {
         let directory = self.current_directory().await?;
         if directory.has_joined() {
             return Ok(directory);
@@ -109,7 +109,7 @@ impl ServiceCatalog {
     /// `ready_without_join_at` without finding the cluster.
     #[cfg(feature = "consul")]
     pub(crate) async fn ensure_ready(&self) -> Result<(), NotReadyError> {
-        self.ready_directory().await.map(drop)
+        self.directory_if_ready().await.map(drop)
     }
 
     /// Returns an error unless the node has joined its cluster. Until then, the node can't tell whether

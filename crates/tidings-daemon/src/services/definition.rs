@@ -273,7 +273,8 @@ fn non_empty_text(text: Option<ScalarText>) -> Option<String> {
     text.map(|text| text.to_string()).filter(|text| !text.is_empty())
 }
 
-/// Returns the label from the request's path, or an error if the body has a different one.
+/// Returns the service name or instance ID from the request's path, or an error if the body has a different
+/// one.
 fn ensure_body_matches_path(
     from_path: Label,
     from_body: Option<Label>,

@@ -28,7 +28,7 @@ use tidings::diagnostics::DiskHealth;
 use tidings::services::Label;
 use tidings_api::timestamps::unix_time_ms;
 
-use crate::disk::{replace_atomically, sync_data};
+use crate::durable_fs::{replace_atomically, sync_data};
 use crate::services::definition::LocalInstance;
 use checksum::ChecksummedLineFormat;
 use instance_row::{InstanceRow, JournalRecord};
@@ -54,7 +54,8 @@ pub(super) struct LoadedInstances {
     pub(super) damage_reports: Vec<String>,
     /// Whether the journal ends in the middle of a line, as it may after a power cut.
     pub(super) is_journal_torn: bool,
-    /// Whether an earlier release wrote the files, without checksums and without the times of heartbeats.
+    /// Whether an earlier release saved the instances, without checksums and without the times of TTL
+    /// heartbeats.
     pub(super) is_legacy_format: bool,
 }
 

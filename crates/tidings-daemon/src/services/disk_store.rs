@@ -9,7 +9,7 @@ use std::io::{self, Seek as _, Write as _};
 
 use tidings::services::Label;
 
-use crate::disk::{sync_data, sync_parent_directory};
+use crate::durable_fs::{sync_data, sync_parent_directory};
 use crate::services::definition::LocalInstance;
 use crate::services::disk_format::{SavedServiceFiles, encode_journal_len_line, encode_journal_line};
 
@@ -22,9 +22,9 @@ pub(super) type InstanceChanges = BTreeMap<(Label, Label), Option<LocalInstance>
 #[derive(Debug)]
 pub(super) struct InstanceStore {
     files: SavedServiceFiles,
-    /// Whether the files are damaged and have not been backed up yet. They are not overwritten before the
-    /// backup succeeds.
-    is_damaged: bool,
+    /// Whether the saved snapshot and journal are damaged and have not been backed up yet. They are not
+    /// overwritten before the backup succeeds.
+    has_damaged_files: bool,
     instances: BTreeMap<(Label, Label), LocalInstance>,
     /// The open journal. `None` before the first snapshot is written and after a failed write, so that the
     /// next save writes a snapshot.
@@ -49,8 +49,8 @@ struct InstanceJournal {
 const MIN_JOURNAL_CAPACITY_BYTES: usize = 64 << 10;
 
 impl InstanceStore {
-    pub(super) fn new(files: SavedServiceFiles, is_damaged: bool) -> Self {
-        Self { files, is_damaged, instances: BTreeMap::new(), journal: None }
+    pub(super) fn new(files: SavedServiceFiles, has_damaged_files: bool) -> Self {
+        Self { files, has_damaged_files, instances: BTreeMap::new(), journal: None }
     }
 
     /// Saves `changes`, along with earlier changes whose save failed. Once this returns `Ok`, they survive a
@@ -81,9 +81,9 @@ impl InstanceStore {
     }
 
     fn rewrite_snapshot(&mut self) -> io::Result<InstanceJournal> {
-        if self.is_damaged {
+        if self.has_damaged_files {
             self.files.back_up_damaged_files()?;
-            self.is_damaged = false;
+            self.has_damaged_files = false;
         }
         let snapshot = self.files.write_snapshot(self.instances.values())?;
         let path = self.files.journal_path();

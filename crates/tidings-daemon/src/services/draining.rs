@@ -194,7 +194,7 @@ impl RegistryEntry {
     }
 
     /// Returns whether the instance has been drained for so long that the operator may have forgotten it.
-    pub(super) fn is_drain_overdue(&self) -> bool {
+    pub(super) fn has_been_drained_too_long(&self) -> bool {
         self.instance.drain_state.is_some()
             && self.drained_since.is_some_and(|since| since.elapsed() >= LONG_DRAIN_THRESHOLD)
     }

@@ -148,9 +148,10 @@ impl HealthState {
         self.failing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Returns whether the next check can wait for the full interval: the last result agrees with the
-    /// instance's health, and the fast re-checks after startup are over.
-    pub(super) fn can_wait_full_interval(&self) -> bool {
+    /// Returns whether the next health check runs after the configured interval rather than sooner. That is
+    /// the case if the last result agrees with the instance's health, and the fast re-checks after startup
+    /// are over.
+    pub(super) fn can_use_normal_check_interval(&self) -> bool {
         let is_starting = !self.hysteresis.has_ever_passed && self.check_count <= STARTUP_RECHECK_COUNT;
         !is_starting && self.hysteresis.consecutive_contradicting_results == 0
     }
@@ -236,7 +237,7 @@ mod tests {
             let settled = [(); 7].map(|()| {
                 health_state.record_last_check(&Err(error.clone()), Some(Duration::ZERO));
                 health_state.apply_result(Err(error.clone()));
-                health_state.can_wait_full_interval()
+                health_state.can_use_normal_check_interval()
             });
             assert_eq!(settled, [false, false, false, false, false, true, true]);
             assert!(
@@ -253,8 +254,8 @@ mod tests {
         assert_eq!(health_state.failure_reason(), "it was not checked yet");
         assert!(health_state.apply_result(failure("a")) && !health_state.apply_result(failure("b")));
         assert_eq!(health_state.failure_reason(), "a", "another reason for the same state is no news");
-        assert!(health_state.apply_result(Ok(())) && health_state.can_wait_full_interval());
-        assert!(!health_state.apply_result(failure("c")) && !health_state.can_wait_full_interval());
+        assert!(health_state.apply_result(Ok(())) && health_state.can_use_normal_check_interval());
+        assert!(!health_state.apply_result(failure("c")) && !health_state.can_use_normal_check_interval());
         assert!(!health_state.apply_result(failure("d")) && health_state.apply_result(failure("e")));
         assert_eq!((health_state.failure_reason(), health_state.is_passing()), ("e", false));
     }

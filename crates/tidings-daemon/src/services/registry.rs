@@ -186,9 +186,8 @@ impl LocalInstance {
     pub(super) fn next_check_delay(&self, health_state: &HealthState) -> Duration {
         match (self.ttl(), &self.check_schedule) {
             (Some(ttl), _) => ttl,
-            (None, Some(schedule)) if health_state.last_check().is_some() => {
-                schedule.next_check_delay(health_state.can_wait_full_interval() && self.drain_state.is_none())
-            }
+            (None, Some(schedule)) if health_state.last_check().is_some() => schedule
+                .next_check_delay(health_state.can_use_normal_check_interval() && self.drain_state.is_none()),
             (None, _) => Duration::ZERO,
         }
     }
@@ -272,7 +271,7 @@ impl ServiceRegistry {
         let new_heartbeat =
             instance.ttl().filter(|_| is_heartbeat).map(|ttl| (instance.to_ttl_heartbeat(), ttl));
         let old_entry = entries.get(&instance_key);
-        self.carry_over_state(&mut instance, old_entry).await?;
+        self.carry_over_registration_state(&mut instance, old_entry).await?;
         if let Some(old_entry) =
             old_entry.filter(|old_entry| old_entry.instance == instance && new_heartbeat.is_none())
         {
@@ -328,7 +327,7 @@ impl ServiceRegistry {
     }
 
     /// Copies into `instance` the state that survives re-registration, such as a drain or maintenance mode.
-    async fn carry_over_state(
+    async fn carry_over_registration_state(
         &self,
         instance: &mut LocalInstance,
         old_entry: Option<&RegistryEntry>,

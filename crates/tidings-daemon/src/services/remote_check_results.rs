@@ -51,7 +51,7 @@ pub(crate) async fn serve_check_queries(node: Node, registry: Weak<ServiceRegist
         let Some(registry) = registry.upgrade() else { return };
         let checks = local_check_results(&registry, query.value.as_str().unwrap_or_default()).await;
         // If this fails because the node has stopped, the subscription ends too.
-        let _ = query.answer(encode_within_value_limit(checks)).await;
+        let _ = query.answer(encode_checks_within_size_limit(checks)).await;
     }
 }
 
@@ -68,7 +68,7 @@ async fn local_check_results(
 ///
 /// If the checks don't fit, their outputs are first shortened and then removed. If that is not enough, whole
 /// checks are dropped.
-fn encode_within_value_limit(mut checks: BTreeMap<String, HealthCheckResultBody>) -> Vec<u8> {
+fn encode_checks_within_size_limit(mut checks: BTreeMap<String, HealthCheckResultBody>) -> Vec<u8> {
     let encode = |checks: &BTreeMap<_, _>| serde_json::to_vec(checks).expect("text and numbers are JSON");
     for max_bytes in [MAX_OUTPUT_BYTES, MAX_OUTPUT_BYTES / 8, 0] {
         checks = checks.into_iter().map(|(id, check)| (id, truncate_output(check, max_bytes))).collect();
@@ -86,11 +86,11 @@ fn encode_within_value_limit(mut checks: BTreeMap<String, HealthCheckResultBody>
 
 /// A short-lived cache of other nodes' check results, by service.
 #[derive(Debug, Default)]
-pub(crate) struct RemoteCheckCache(Mutex<BTreeMap<Label, Arc<Mutex<CachedReplies>>>>);
+pub(crate) struct RemoteCheckCache(Mutex<BTreeMap<Label, Arc<Mutex<CachedCheckQueryReplies>>>>);
 
 /// The time and the replies of the last query for one service's health check results. `None` before the first
 /// query.
-type CachedReplies = Option<(Instant, Arc<CheckQueryReplies>)>;
+type CachedCheckQueryReplies = Option<(Instant, Arc<CheckQueryReplies>)>;
 
 /// The replies to one query for health check results. Holds each node's results by instance ID, and the nodes
 /// that gave no usable reply.
@@ -234,7 +234,7 @@ mod tests {
                 .collect()
         };
         for (count, expected_count) in [(1, 1), (100, 100), (10_000, 625)] {
-            let encoded = encode_within_value_limit(build_checks(count));
+            let encoded = encode_checks_within_size_limit(build_checks(count));
             assert!(encoded.len() <= Value::MAX_LEN);
             let decoded: BTreeMap<String, HealthCheckResultBody> =
                 serde_json::from_slice(&encoded).expect("our own answer");

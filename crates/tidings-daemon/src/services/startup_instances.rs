@@ -24,7 +24,7 @@ pub struct StartupInstances {
     pub(super) removed_from_config: Vec<LocalInstance>,
     /// Whether the files with the saved instances were intact.
     pub(super) disk_health: DiskHealth,
-    /// A description of each problem found in the files.
+    /// A description of each unreadable part of the files with the saved instances.
     pub(super) damage_reports: Vec<String>,
     /// Whether the saved instances are published one by one after the node has started, instead of as part of
     /// the node's initial gossiped state.
@@ -72,7 +72,7 @@ impl StartupInstances {
     /// Returns the instances to include in the node's initial gossiped state. After
     /// [`defer_publishing`](Self::defer_publishing), only the instances from the configuration file are
     /// included.
-    pub(crate) fn initially_published(&self) -> impl Iterator<Item = &LocalInstance> {
+    pub(crate) fn initially_published_instances(&self) -> impl Iterator<Item = &LocalInstance> {
         self.instances
             .iter()
             .filter(|instance| !self.is_publishing_deferred || instance.source == RegistrationSource::File)

@@ -70,7 +70,7 @@ impl RegistryEntry {
         let unpublished_warning = self.publish_error.as_ref().map(|error| {
             format!("cannot tell other nodes that the health of {name} is \"{health}\": {error}")
         });
-        let drain_warning = self.is_drain_overdue().then(|| {
+        let drain_warning = self.has_been_drained_too_long().then(|| {
             format!(
                 "{name} was drained more than ten minutes ago and is still out of service: run \
                  `tidings service maintenance {} --id {} off` to put it back into service",

@@ -25,7 +25,8 @@ pub(super) struct NodeCounts {
     pub(super) unreachable: u32,
 }
 
-/// The write counts and node counts over time, at both resolutions.
+/// The write counts and node counts over time, in 10-second buckets for the last hour and in 5-minute buckets
+/// for the last day.
 #[derive(Debug)]
 pub(super) struct ActivityCounts {
     started_at: Instant,
@@ -68,7 +69,7 @@ impl ActivityCounts {
         update(self.coarse_series.current_bucket(elapsed, self.node_counts));
     }
 
-    /// Counts one key write in the current buckets.
+    /// Counts one key write in the current 10-second and 5-minute time buckets.
     pub(super) fn record_write(&mut self) {
         self.update_current_buckets(|bucket| bucket.write_count = bucket.write_count.saturating_add(1));
     }
@@ -85,7 +86,8 @@ impl ActivityCounts {
         });
     }
 
-    /// Counts a change that was evicted from the history, in the buckets for the time `changed_at`.
+    /// Counts a node or instance state change that was evicted from the bounded change history, in the time
+    /// buckets that contain `changed_at`.
     pub(super) fn record_evicted_change(&mut self, changed_at: WallClock) {
         self.update_current_buckets(|_| {});
         let age = Duration::from_millis(unix_time_ms().saturating_sub(changed_at.0));

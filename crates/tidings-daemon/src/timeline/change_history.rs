@@ -106,8 +106,9 @@ impl NodeOrInstanceState {
         matches!(self, Self::Forgotten | Self::Deregistered)
     }
 
-    /// Returns whether a move to `next` counts as staying in this state, so that `state_since` is kept. For
-    /// example, a live node that becomes suspected still counts as live.
+    /// Returns whether a node or instance that moves from this state to `next` keeps the start time that is
+    /// reported for its state (`state_since`). For example, a live node that becomes suspected still counts
+    /// as live.
     fn is_same_phase_as(self, next: Self) -> bool {
         self == next || self.is_live() && matches!(next, Self::Live | Self::Suspected)
     }
@@ -170,7 +171,7 @@ impl ChangeHistory {
         if state.is_removed()
             && self.subjects.get(&subject).is_some_and(|tracked| tracked.change_ids.is_empty())
         {
-            self.forget_subject(&subject);
+            self.untrack_node_or_instance(&subject);
         }
     }
 
@@ -256,7 +257,7 @@ impl ChangeHistory {
         if let Some(tracked) = self.subjects.get_mut(&change.subject) {
             tracked.change_ids.pop_front();
             if tracked.change_ids.is_empty() && (tracked.state.is_removed() || tracked.is_from_previous_run) {
-                self.forget_subject(&change.subject);
+                self.untrack_node_or_instance(&change.subject);
             }
         }
         Some(change.changed_at)
@@ -317,7 +318,7 @@ impl ChangeHistory {
         }
     }
 
-    fn forget_subject(&mut self, subject: &ChangeSubject) {
+    fn untrack_node_or_instance(&mut self, subject: &ChangeSubject) {
         if self.subjects.remove(subject).is_some() && subject.instance_key.is_some() {
             self.instance_count -= 1;
         }
@@ -331,7 +332,7 @@ impl ChangeHistory {
             if has_changes {
                 self.set_state(&subject, NodeOrInstanceState::Deregistered, None);
             } else {
-                self.forget_subject(&subject);
+                self.untrack_node_or_instance(&subject);
             }
         }
     }

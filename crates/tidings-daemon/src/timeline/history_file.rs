@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::disk::replace_atomically;
+use crate::durable_fs::replace_atomically;
 use crate::timeline::Timeline;
 
 /// The contents of the history file: the changes of each node by name, oldest first.

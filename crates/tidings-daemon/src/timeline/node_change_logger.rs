@@ -100,7 +100,7 @@ impl ChangeLogger {
             | NodeOrInstanceState::Maintenance
             | NodeOrInstanceState::Deregistered => return,
         }
-        if !self.try_reserve_line(Instant::now()) {
+        if !self.try_reserve_log_line(Instant::now()) {
             return;
         }
         let unreachable_secs = unreachable_for.map(|duration| duration.as_secs());
@@ -123,7 +123,7 @@ impl ChangeLogger {
 
     /// Returns whether the rate limit allows another log line at `now`. If not, counts the change as
     /// suppressed.
-    fn try_reserve_line(&mut self, now: Instant) -> bool {
+    fn try_reserve_log_line(&mut self, now: Instant) -> bool {
         if self.window_started_at.is_none_or(|started_at| now - started_at >= RATE_LIMIT_WINDOW) {
             self.window_started_at = Some(now);
             self.changes_in_window = 0;
@@ -158,7 +158,7 @@ mod tests {
         let mut logger = ChangeLogger::default();
         let started_at = Instant::now();
         let mut count_lines =
-            |offset: Duration| (0..25).filter(|_| logger.try_reserve_line(started_at + offset)).count();
+            |offset: Duration| (0..25).filter(|_| logger.try_reserve_log_line(started_at + offset)).count();
         assert_eq!(
             [count_lines(Duration::ZERO), count_lines(RATE_LIMIT_WINDOW / 2), count_lines(RATE_LIMIT_WINDOW)],
             [10, 0, 10]

@@ -56,8 +56,8 @@ impl Timeline {
 }
 
 impl TimelineState {
-    /// Compares the recorded states with `suspected`, which lists each currently suspected node and how long
-    /// it has been suspected. Returns a change for each suspicion that has started or ended.
+    /// Compares the node states in the timeline with `suspected`, which lists each currently suspected node
+    /// and how long it has been suspected. Returns a change for each suspicion that has started or ended.
     fn diff_suspected_nodes(&self, suspected: &[(NodeName, Duration)]) -> Vec<TimelineChange> {
         let now_ms = tidings_api::timestamps::unix_time_ms();
         let mut changes = Vec::new();

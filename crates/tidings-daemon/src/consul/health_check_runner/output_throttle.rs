@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// How many changed outputs of a failing health check may be published in a burst. After the burst, one
 /// output is published per [`REFILL_INTERVAL`].
-const MAX_BURST: u32 = 3;
+const MAX_OUTPUTS_PER_BURST: u32 = 3;
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A token bucket that limits how often the output of one check is published.
@@ -49,7 +49,7 @@ impl OutputThrottle {
     fn try_acquire_token(&mut self) -> bool {
         let now = Instant::now();
         let refilled_at = self.fully_refilled_at.max(now) + REFILL_INTERVAL;
-        let is_admitted = refilled_at <= now + REFILL_INTERVAL * MAX_BURST;
+        let is_admitted = refilled_at <= now + REFILL_INTERVAL * MAX_OUTPUTS_PER_BURST;
         if is_admitted {
             self.fully_refilled_at = refilled_at;
         }
@@ -70,7 +70,7 @@ mod tests {
         tokio::time::advance(REFILL_INTERVAL).await;
         assert!(throttle.should_publish(Status::Critical, false, "e"), "the held-back output follows");
         assert!(throttle.should_publish(Status::Passing, true, "f"), "a new status is never held back");
-        tokio::time::advance(REFILL_INTERVAL * MAX_BURST).await;
+        tokio::time::advance(REFILL_INTERVAL * MAX_OUTPUTS_PER_BURST).await;
         assert!(!throttle.should_publish(Status::Passing, false, "g"), "a passing check causes no traffic");
     }
 }

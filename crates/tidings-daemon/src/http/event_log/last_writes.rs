@@ -25,7 +25,8 @@ struct LastWrite {
 }
 
 impl LastWrites {
-    /// Creates the table from a snapshot. The receive times of the snapshot's writes are unknown.
+    /// Records the last write of each key in a snapshot of the cluster state. The receive times of the
+    /// snapshot's writes are unknown.
     pub(super) fn from_state(state: &[Event]) -> Self {
         let mut last_writes = Self::default();
         for event in state {
@@ -37,8 +38,8 @@ impl LastWrites {
         last_writes
     }
 
-    /// Updates the table from `event`. Returns `true` if the event is a renewal, which sets a key to its
-    /// existing value.
+    /// Updates the recorded last writes from `event`. Returns `true` if the event is a renewal, which sets a
+    /// key to its existing value.
     pub(super) fn apply_event(&mut self, event: &Event) -> bool {
         let Event { at, node, kind, .. } = event;
         if let EventKind::Set { key, value, version } = kind {

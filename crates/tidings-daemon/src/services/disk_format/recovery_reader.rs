@@ -77,8 +77,8 @@ impl RecoveryReader {
         }
     }
 
-    /// Applies the journal. Each line holds the whole state of one instance, so the lines after a damaged one
-    /// still apply.
+    /// Applies the changes in `services.journal` to the instances read from the snapshot. Each line holds the
+    /// whole state of one instance, so the lines after a damaged one still apply.
     pub(super) fn read_journal(&mut self, bytes: &[u8]) {
         let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
         let Some(first_line) = lines.next() else { return };

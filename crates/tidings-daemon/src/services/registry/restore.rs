@@ -25,7 +25,7 @@ use crate::services::startup_instances::StartupInstances;
 
 /// How often to look up whether an instance is still published, after its health check definition was lost
 /// from disk.
-const MISSING_CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const LOST_CHECK_DEFINITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ServiceRegistry {
     /// Creates the registry, starts the health checks of the instances in `startup`, and deregisters the
@@ -209,7 +209,7 @@ pub(super) async fn published_registration(
 /// when no such instances remain.
 async fn poll_instances_missing_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> {
     loop {
-        sleep(MISSING_CHECK_POLL_INTERVAL).await;
+        sleep(LOST_CHECK_DEFINITION_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return Ok(()) };
         let lost_checks = registry.instances_missing_check_definition.lock().await.clone();
         if lost_checks.is_empty() {

@@ -1,5 +1,6 @@
-//! Cleans up the values of settings. Removes characters that shells, editors and container platforms add,
-//! such as quotes and carriage returns.
+//! Trims from the values of settings the characters that shells, editors and container platforms add, such as
+//! quotes and carriage returns. Also explains invalid node names, and recognises the names of environment
+//! variables that Kubernetes sets.
 //!
 //! The same rules apply to flags, environment variables and the configuration file.
 
@@ -10,10 +11,10 @@ use tidings_api::user_input::trim_and_unquote;
 
 /// Strips surrounding whitespace, invisible marks and enclosing quotes from a string, or from each string in
 /// an array.
-pub(super) fn normalise_value(value: Value) -> Value {
+pub(super) fn trim_and_unquote_value(value: Value) -> Value {
     match value {
         Value::String(text) => Value::String(trim_and_unquote(&text).to_owned()),
-        Value::Array(items) => items.into_iter().map(normalise_value).collect(),
+        Value::Array(items) => items.into_iter().map(trim_and_unquote_value).collect(),
         other @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_)) => other,
     }
 }
@@ -58,11 +59,11 @@ mod tests {
     #[test]
     fn strips_whitespace_quotes_and_byte_order_marks() {
         for text in ["prod", " prod\r", "\"prod\"", "'prod'\r\n", "\u{feff}prod", "\" prod \""] {
-            assert_eq!(normalise_value(json!(text)), json!("prod"), "{text:?}");
+            assert_eq!(trim_and_unquote_value(json!(text)), json!("prod"), "{text:?}");
         }
-        assert_eq!(normalise_value(json!(["a:1 ", "'b:2'"])), json!(["a:1", "b:2"]));
-        assert_eq!(normalise_value(json!("it's")), json!("it's"));
-        assert_eq!(normalise_value(json!(5)), json!(5));
+        assert_eq!(trim_and_unquote_value(json!(["a:1 ", "'b:2'"])), json!(["a:1", "b:2"]));
+        assert_eq!(trim_and_unquote_value(json!("it's")), json!("it's"));
+        assert_eq!(trim_and_unquote_value(json!(5)), json!(5));
     }
 
     #[test]

@@ -308,8 +308,8 @@ impl Member {
         self.has_answered
     }
 
-    /// Returns the other members of which this member had an outdated copy, as of this member's last reply to
-    /// a poll.
+    /// Returns the peers whose gossip state was out of date on this member, as of this member's last reply to
+    /// the observer's poll.
     #[must_use]
     pub fn replica_lags(&self) -> &[ReplicaLag] {
         &self.replica_lags
@@ -329,7 +329,7 @@ impl Member {
 
     /// Returns the token that identifies the member's position in the ring, or `None` if the member owns no
     /// tokens or is still joining.
-    pub(crate) fn owned_token(&self) -> Option<&[u8]> {
+    pub(crate) fn ring_position_token(&self) -> Option<&[u8]> {
         let is_owner = self.is_in_ring() && self.status() != Status::Joining;
         if is_owner { self.state.lowest_token.as_deref() } else { None }
     }
@@ -400,7 +400,7 @@ impl Member {
         let mut state = EndpointState { generation, ..EndpointState::default() };
         // A restarted node begins to gossip before it announces its tokens, but it stays in the ring
         // meanwhile.
-        if let Some(token) = self.owned_token() {
+        if let Some(token) = self.ring_position_token() {
             state.lowest_token = Some(token.to_vec());
             state.token_count = self.state.token_count;
         }

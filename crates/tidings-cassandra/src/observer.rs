@@ -154,7 +154,7 @@ impl Observer {
     /// This suits a short-lived observer that needs [`Member::has_answered`] and [`Member::replica_lags`] for
     /// the whole cluster.
     pub fn start_survey(&mut self) {
-        self.schedule.is_surveying = true;
+        self.schedule.is_polling_all_members = true;
     }
 
     /// Returns the known members by address. The map is empty until a node has answered the observer's first
@@ -303,7 +303,7 @@ impl Observer {
                 member.last_known_to_cluster_at = now;
             }
         }
-        let lags = requests.iter().filter_map(|request| self.responder_lag(now, request)).collect();
+        let lags = requests.iter().filter_map(|request| self.responder_replica_lag(now, request)).collect();
         if let Some(member) = self.members.get_mut(&responder) {
             member.set_replica_lags(lags);
         }
@@ -314,7 +314,7 @@ impl Observer {
 
     /// Returns how far the responder's copy of a member's state is out of date, judging by the responder's
     /// `request` for that state. Returns `None` if the lag is within normal gossip delay.
-    fn responder_lag(&self, now: Duration, request: &Digest) -> Option<ReplicaLag> {
+    fn responder_replica_lag(&self, now: Duration, request: &Digest) -> Option<ReplicaLag> {
         let member = self.members.get(&request.node)?;
         let elapsed_secs = i32::try_from(now.saturating_sub(self.created_at).as_secs()).unwrap_or(i32::MAX);
         let wall_clock_secs = self.identity.generation.saturating_add(elapsed_secs);
@@ -376,14 +376,14 @@ impl Observer {
     fn mark_replaced_members(&mut self) {
         let mut latest_generation_by_token: BTreeMap<Vec<u8>, i32> = BTreeMap::new();
         for member in self.members.values() {
-            if let Some(token) = member.owned_token() {
+            if let Some(token) = member.ring_position_token() {
                 let generation = latest_generation_by_token.entry(token.to_vec()).or_default();
                 *generation = member.generation().max(*generation);
             }
         }
         for (node, member) in &mut self.members {
             let latest_generation =
-                member.owned_token().and_then(|token| latest_generation_by_token.get(token));
+                member.ring_position_token().and_then(|token| latest_generation_by_token.get(token));
             if latest_generation.is_some_and(|generation| *generation > member.generation()) {
                 let change = Change::Status { from: member.status(), to: Status::Removed };
                 member.mark_replaced();
@@ -414,7 +414,8 @@ impl Observer {
         }
     }
 
-    /// Forgets the members that are down and that the nodes no longer know.
+    /// Forgets the members that are down and that the polled Cassandra nodes no longer have in their gossip
+    /// state.
     fn forget_members_unknown_to_cluster(&mut self, now: Duration) {
         let last_reply_at = self.schedule.last_reply_at().unwrap_or_default();
         self.members.retain(|node, member| {

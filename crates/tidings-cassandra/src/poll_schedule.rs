@@ -49,7 +49,7 @@ pub(crate) struct PollSchedule {
     /// The node that was asked for the state of all members (a full fetch) and has not replied yet. `None` if
     /// no such request is pending.
     pub(crate) pending_full_fetch_node: Option<SocketAddr>,
-    pub(crate) is_surveying: bool,
+    pub(crate) is_polling_all_members: bool,
 }
 
 impl PollSchedule {
@@ -62,7 +62,7 @@ impl PollSchedule {
             last_reply: None,
             next_full_fetch_at: now,
             pending_full_fetch_node: None,
-            is_surveying: false,
+            is_polling_all_members: false,
         }
     }
 
@@ -114,14 +114,22 @@ impl PollSchedule {
         if let Some((responder, replied_at)) = self.last_reply {
             self.next_round_at = now + self.round_interval();
             let is_running = |member: &Member| member.status().is_running() && !member.is_reported_down;
-            targets.extend(self.least_recently_polled(members, is_running, 1));
-            if self.is_surveying {
+            targets.extend(self.least_recently_polled_members(members, is_running, 1));
+            if self.is_polling_all_members {
                 let is_unpolled = |member: &Member| is_running(member) && member.last_polled_at.is_none();
-                targets.extend(self.least_recently_polled(members, is_unpolled, POLLS_PER_SURVEY_ROUND));
+                targets.extend(self.least_recently_polled_members(
+                    members,
+                    is_unpolled,
+                    POLLS_PER_SURVEY_ROUND,
+                ));
             }
             if targets.is_empty() || now.saturating_sub(replied_at) >= REPLY_OVERDUE_AFTER {
                 // Members that were down are included, because they may be the first to come back.
-                targets.extend(self.least_recently_polled(members, |_| true, EXTRA_POLLS_WHEN_OVERDUE));
+                targets.extend(self.least_recently_polled_members(
+                    members,
+                    |_| true,
+                    EXTRA_POLLS_WHEN_OVERDUE,
+                ));
                 targets.extend(self.next_seeds(1));
                 targets.insert(responder);
             }
@@ -140,11 +148,11 @@ impl PollSchedule {
     }
 
     fn round_interval(&self) -> Duration {
-        if self.is_surveying { SURVEY_ROUND_INTERVAL } else { ROUND_INTERVAL }
+        if self.is_polling_all_members { SURVEY_ROUND_INTERVAL } else { ROUND_INTERVAL }
     }
 
     /// Returns up to `count` eligible ring members, starting with the one that was polled least recently.
-    fn least_recently_polled(
+    fn least_recently_polled_members(
         &self,
         members: &BTreeMap<SocketAddr, Member>,
         is_eligible: impl Fn(&Member) -> bool,

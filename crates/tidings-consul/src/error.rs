@@ -47,17 +47,17 @@ impl RequestError {
     #[must_use]
     pub fn unknown_check(id: &str) -> Self {
         let hint = "Ensure that the check ID is passed, not the check name.";
-        Self::new(404, format!("Unknown check ID {id:?}. {hint} {}", no_ttl_message(id)))
+        Self::new(404, format!("Unknown check ID {id:?}. {hint} {}", not_a_ttl_check_message(id)))
     }
 
     /// Creates a 500 error for a TTL update to a check that is not a TTL check.
     #[must_use]
     pub fn not_a_ttl_check(id: &str) -> Self {
-        Self::new(500, no_ttl_message(id))
+        Self::new(500, not_a_ttl_check_message(id))
     }
 }
 
-fn no_ttl_message(id: &str) -> String {
+fn not_a_ttl_check_message(id: &str) -> String {
     format!("CheckID {id:?} does not have associated TTL")
 }
 

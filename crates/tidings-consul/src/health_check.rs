@@ -120,7 +120,9 @@ impl Check {
         service_name: &str,
     ) -> Result<Self, RequestError> {
         let invalid_check = |reason: &str| RequestError::bad_request(format!("Invalid check: {reason}"));
-        if ["script", "args", "scriptargs", "dockercontainerid"].iter().any(|name| fields.has_non_empty(name))
+        if ["script", "args", "scriptargs", "dockercontainerid"]
+            .iter()
+            .any(|name| fields.has_non_empty_field(name))
         {
             let reason = "scripts are disabled on this agent, because anyone who can reach its Consul API \
                  could run any command";

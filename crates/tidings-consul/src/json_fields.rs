@@ -177,7 +177,7 @@ impl JsonFields {
 
     /// Returns whether the field `name` has a non-empty value. Null, `false`, `""` and `[]` are empty. An
     /// object is empty if all its fields are empty.
-    pub(crate) fn has_non_empty(&self, name: &str) -> bool {
+    pub(crate) fn has_non_empty_field(&self, name: &str) -> bool {
         let is_unset = |value: &Value| match value {
             Value::Null | Value::Bool(false) => true,
             Value::String(text) => text.is_empty(),

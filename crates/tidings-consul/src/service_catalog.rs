@@ -85,7 +85,7 @@ pub struct Directory {
 /// Bounds the memory for services without instances, which are kept only to remember their blocking-query
 /// indexes. These services are dropped once the number of services exceeds the number of instances by this
 /// much.
-const MAX_EMPTY_SERVICES: usize = 10_000;
+const MAX_SERVICES_WITHOUT_INSTANCES: usize = 10_000;
 
 /// The data that a blocking query watches, which determines the changes that wake it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -126,7 +126,7 @@ impl Directory {
         let affected_instances = self.instances.iter().filter(|((node, _), _)| has_host_changed(node));
         let affected_services: BTreeSet<_> =
             affected_instances.map(|(_, (_, instance))| instance.service.name.clone()).collect();
-        self.advance_index(now_ms);
+        self.advance_blocking_query_index(now_ms);
         for name in affected_services {
             self.mark_service_changed(&name);
         }
@@ -155,14 +155,14 @@ impl Directory {
         if previous == instance {
             return;
         }
-        self.advance_index(now_ms);
+        self.advance_blocking_query_index(now_ms);
         if let Some(previous) = previous {
             self.mark_service_changed(&previous.service.name).instance_keys.remove(&instance_key);
         }
         if let Some(instance) = instance {
             self.mark_service_changed(&instance.service.name).instance_keys.insert(instance_key);
         }
-        if self.services.len() > MAX_EMPTY_SERVICES + self.instances.len() {
+        if self.services.len() > MAX_SERVICES_WITHOUT_INSTANCES + self.instances.len() {
             // Unknown services get the latest index from now on, so that no dropped service's index
             // decreases.
             self.services.retain(|_, service_index| !service_index.instance_keys.is_empty());
@@ -190,7 +190,7 @@ impl Directory {
         self.retain_keys(&keys_to_keep, now_ms);
     }
 
-    fn advance_index(&mut self, now_ms: u64) {
+    fn advance_blocking_query_index(&mut self, now_ms: u64) {
         self.latest_index = now_ms.max(self.latest_index + 1);
     }
 
@@ -449,13 +449,13 @@ mod tests {
         assert!(
             has_index_advanced(&directory) && response_json(&directory, "health/service/web") == json!([])
         );
-        for number in 0..=u64::try_from(MAX_EMPTY_SERVICES).expect("a small number") {
+        for number in 0..=u64::try_from(MAX_SERVICES_WITHOUT_INSTANCES).expect("a small number") {
             let key = format!("service/gone-{number}/1");
             directory.apply_key_update("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
             directory.apply_key_update("b", &key, 6, None, 4_000);
         }
         assert!(
-            has_index_advanced(&directory) && directory.services.len() < MAX_EMPTY_SERVICES,
+            has_index_advanced(&directory) && directory.services.len() < MAX_SERVICES_WITHOUT_INSTANCES,
             "services without instances are dropped beyond the limit"
         );
     }

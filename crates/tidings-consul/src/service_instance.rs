@@ -111,7 +111,7 @@ impl Instance {
         }
         let kind = fields.take_string("kind")?;
         if !["", "typical"].contains(&kind.as_str())
-            || ["connect", "proxy"].iter().any(|name| fields.has_non_empty(name))
+            || ["connect", "proxy"].iter().any(|name| fields.has_non_empty_field(name))
         {
             let reason = "Tidings has no service mesh: register the service without Kind, Connect and Proxy";
             return Err(RequestError::permission_denied(reason));

@@ -58,7 +58,7 @@ const PLAINTEXT_FALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
 const PLAINTEXT_REHANDSHAKE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a peer's encryption session stays valid without traffic from the peer, if this node also accepts
 /// plaintext. The time is short because the peer may have been replaced by a process that cannot decrypt.
-const MIXED_MODE_SESSION_TTL: Duration = Duration::from_secs(1);
+const SESSION_TTL_WHEN_PLAINTEXT_ACCEPTED: Duration = Duration::from_secs(1);
 /// The rate limits for replies to received datagrams, as a pair: (per address, in total). The replies are
 /// handshakes and key hints (messages that name this node's encryption key).
 const MAX_REPLIES_PER_SECOND: (u32, u32) = (8, 4_096);
@@ -77,10 +77,11 @@ pub struct DatagramCipher {
     keys: Vec<(Fingerprint, LessSafeKey)>,
     hash_secret: [u8; 32],
     session_id: SessionId,
-    /// The random input from which session ids are derived, together with `hash_secret` and `session_count`.
+    /// The random input from which session ids are derived, together with `hash_secret` and
+    /// `started_session_count`.
     session_id_entropy: [u8; 32],
     /// The number of sessions that this process has started.
-    session_count: u64,
+    started_session_count: u64,
     /// The packet number of the most recently encrypted datagram.
     last_packet_number: u64,
     /// The session id of the peer at each address, and when that peer last confirmed it.
@@ -162,7 +163,7 @@ impl DatagramCipher {
             hash_secret: entropy,
             session_id: SessionId::default(),
             session_id_entropy: entropy,
-            session_count: 0,
+            started_session_count: 0,
             last_packet_number: 0,
             peer_sessions: BTreeMap::new(),
             replay_filter: ReplayFilter::default(),
@@ -216,9 +217,9 @@ impl DatagramCipher {
     }
 
     fn start_new_session(&mut self) {
-        self.session_count += 1;
+        self.started_session_count += 1;
         self.session_id =
-            self.keyed_hash(&[b"start", &self.session_id_entropy, &self.session_count.to_be_bytes()]);
+            self.keyed_hash(&[b"start", &self.session_id_entropy, &self.started_session_count.to_be_bytes()]);
         self.replay_filter.clear();
     }
 
@@ -228,7 +229,7 @@ impl DatagramCipher {
         // In mixed mode, the peer may since have been replaced by a process that cannot decrypt, so sessions
         // expire.
         let is_fresh = |confirmed_at: Moment| {
-            !self.accepts_plaintext || now.since(confirmed_at) < MIXED_MODE_SESSION_TTL
+            !self.accepts_plaintext || now.since(confirmed_at) < SESSION_TTL_WHEN_PLAINTEXT_ACCEPTED
         };
         if let Some(&(peer_session_id, _)) = self
             .peer_sessions
@@ -508,8 +509,9 @@ impl DatagramCipher {
         None
     }
 
-    /// Computes the challenge that `peer` must echo in `epoch`. Like a SYN cookie, the challenge is a keyed
-    /// hash, so no state is stored for it.
+    /// Computes the handshake challenge that `peer` must echo during `epoch`, a period of
+    /// [`CHALLENGE_ROTATION_INTERVAL`]. Like a SYN cookie, the challenge is a keyed hash, so no state is
+    /// stored for it.
     fn compute_challenge(&self, peer: SocketAddr, epoch: u64) -> SessionId {
         let port = peer.port().to_be_bytes();
         let challenge = match peer.ip() {
@@ -529,7 +531,8 @@ impl DatagramCipher {
     }
 }
 
-/// The value that marks the challenge or the echo of a handshake as absent.
+/// The placeholder that a handshake datagram carries if it has no challenge for the peer, or echoes none of
+/// the peer's.
 const NO_CHALLENGE: SessionId = [0; 8];
 
 fn challenge_epoch(now: Moment) -> u64 {
@@ -584,7 +587,7 @@ mod tests {
 
     /// Delivers all pending datagrams between two nodes at ports 1 and 2. Returns the contents that each node
     /// received, and every datagram with its destination port.
-    fn deliver_all(
+    fn deliver_pending_datagrams(
         nodes: &mut [DatagramCipher; 2],
         now: Moment,
     ) -> ([ReceivedPayloads; 2], Vec<(u16, Vec<u8>)>) {
@@ -607,10 +610,10 @@ mod tests {
         let mut nodes = [new_cipher(1, &[7]), new_cipher(2, &[8, 7])];
         nodes[1].change_keys(&Keyring::new([Key::new([7; 32])]).expect("a key"));
         nodes[0].send(moment_at_millis(0), local_address(2), b"one".to_vec());
-        let (contents, datagrams) = deliver_all(&mut nodes, moment_at_millis(0));
+        let (contents, datagrams) = deliver_pending_datagrams(&mut nodes, moment_at_millis(0));
         assert_eq!((contents, datagrams.len()), ([vec![], vec![b"one".to_vec()]], 4));
         nodes[1].send(moment_at_millis(1), local_address(1), b"two".to_vec());
-        let (contents, datagrams) = deliver_all(&mut nodes, moment_at_millis(1));
+        let (contents, datagrams) = deliver_pending_datagrams(&mut nodes, moment_at_millis(1));
         assert_eq!((contents, datagrams.len()), ([vec![b"two".to_vec()], vec![]], 1));
         assert_eq!(datagrams[0].1.len(), HEADER_LEN + 3 + TAG_LEN);
     }
@@ -622,7 +625,7 @@ mod tests {
         for number in 0..50_u8 {
             nodes[0].send(moment_at_millis(number.into()), local_address(2), vec![number]);
             nodes[1].send(moment_at_millis(number.into()), local_address(1), vec![number]);
-            captured.extend(deliver_all(&mut nodes, moment_at_millis(number.into())).1);
+            captured.extend(deliver_pending_datagrams(&mut nodes, moment_at_millis(number.into())).1);
         }
         assert!(captured.len() > 100);
         let third_node = new_cipher(3, &[7]);
@@ -641,19 +644,22 @@ mod tests {
     fn reestablishes_the_session_after_a_peer_restarts() {
         let mut nodes = [new_cipher(1, &[7]), new_cipher(2, &[7])];
         nodes[0].send(moment_at_millis(0), local_address(2), b"one".to_vec());
-        deliver_all(&mut nodes, moment_at_millis(0));
+        deliver_pending_datagrams(&mut nodes, moment_at_millis(0));
         nodes[1] = new_cipher(3, &[7]);
         nodes[0].send(moment_at_millis(10), local_address(2), b"a longer one that is lost".to_vec());
-        assert_eq!(deliver_all(&mut nodes, moment_at_millis(10)).0, [Vec::<Vec<u8>>::new(), vec![]]);
+        assert_eq!(
+            deliver_pending_datagrams(&mut nodes, moment_at_millis(10)).0,
+            [Vec::<Vec<u8>>::new(), vec![]]
+        );
         nodes[0].send(moment_at_millis(20), local_address(2), b"two".to_vec());
-        assert_eq!(deliver_all(&mut nodes, moment_at_millis(20)).0[1], [b"two".to_vec()]);
+        assert_eq!(deliver_pending_datagrams(&mut nodes, moment_at_millis(20)).0[1], [b"two".to_vec()]);
     }
 
     #[test]
     fn cloned_processes_get_distinct_sessions_after_renewal() {
         let mut nodes = [new_cipher(1, &[7]), new_cipher(2, &[7])];
         nodes[0].send(moment_at_millis(0), local_address(2), b"one".to_vec());
-        deliver_all(&mut nodes, moment_at_millis(0));
+        deliver_pending_datagrams(&mut nodes, moment_at_millis(0));
         nodes[0].send(moment_at_millis(1), local_address(2), b"two".to_vec());
         let (_, captured) = nodes[0].poll_datagram().expect("a message");
         // The same entropy makes this an exact clone of the node at port 2.
@@ -690,22 +696,25 @@ mod tests {
         nodes[0].renew_session([8; 32]);
         assert_eq!(nodes[1].receive(moment_at_millis(1), local_address(1), &handshake), Ok(None));
         assert_eq!(
-            deliver_all(&mut nodes, moment_at_millis(1)).0[1],
+            deliver_pending_datagrams(&mut nodes, moment_at_millis(1)).0[1],
             [b"waits".to_vec()],
             "the earlier challenge is still valid"
         );
         // The node with the new session sends first.
         nodes[0].renew_session([9; 32]);
         nodes[0].send(moment_at_millis(2), local_address(2), b"ask".to_vec());
-        assert_eq!(deliver_all(&mut nodes, moment_at_millis(2)).0[1], [b"ask".to_vec()]);
+        assert_eq!(deliver_pending_datagrams(&mut nodes, moment_at_millis(2)).0[1], [b"ask".to_vec()]);
         nodes[1].send(moment_at_millis(3), local_address(1), b"answer".to_vec());
-        assert_eq!(deliver_all(&mut nodes, moment_at_millis(3)).0[0], [b"answer".to_vec()]);
+        assert_eq!(deliver_pending_datagrams(&mut nodes, moment_at_millis(3)).0[0], [b"answer".to_vec()]);
         // The peer sends first.
         nodes[0].renew_session([10; 32]);
         nodes[1].send(moment_at_millis(4), local_address(1), b"a longer one that is lost".to_vec());
-        assert_eq!(deliver_all(&mut nodes, moment_at_millis(4)).0, [ReceivedPayloads::new(), vec![]]);
+        assert_eq!(
+            deliver_pending_datagrams(&mut nodes, moment_at_millis(4)).0,
+            [ReceivedPayloads::new(), vec![]]
+        );
         nodes[1].send(moment_at_millis(5), local_address(1), b"next".to_vec());
-        assert_eq!(deliver_all(&mut nodes, moment_at_millis(5)).0[0], [b"next".to_vec()]);
+        assert_eq!(deliver_pending_datagrams(&mut nodes, moment_at_millis(5)).0[0], [b"next".to_vec()]);
     }
 
     #[test]
@@ -718,7 +727,7 @@ mod tests {
             nodes[0].send(moment_at_millis(step as u64), local_address(2), vec![1]);
             nodes[1].send(moment_at_millis(step as u64), local_address(1), vec![2]);
             assert_eq!(
-                deliver_all(&mut nodes, moment_at_millis(step as u64)).0,
+                deliver_pending_datagrams(&mut nodes, moment_at_millis(step as u64)).0,
                 [vec![vec![2]], vec![vec![1]]]
             );
         }
@@ -761,7 +770,7 @@ mod tests {
             node.set_accept_plaintext(true);
         }
         nodes[0].send(moment_at_millis(0), local_address(2), unframed.clone());
-        let (contents, datagrams) = deliver_all(&mut nodes, moment_at_millis(0));
+        let (contents, datagrams) = deliver_pending_datagrams(&mut nodes, moment_at_millis(0));
         assert_eq!(contents[1], std::slice::from_ref(&unframed));
         assert!(
             datagrams.iter().all(|(_, bytes)| bytes[0] == MAGIC)
@@ -846,7 +855,7 @@ mod tests {
             for round in 0..3 {
                 let now = moment_at_millis(u64::from(entropy) * 1_000 + round);
                 nodes[1].send(now, local_address(1), vec![entropy; 40]);
-                let (contents, datagrams) = deliver_all(&mut nodes, now);
+                let (contents, datagrams) = deliver_pending_datagrams(&mut nodes, now);
                 assert!(round < 2 || !contents[0].is_empty(), "the sender learns the new session id");
                 captured.extend(datagrams.into_iter().filter(|(port, _)| *port == 1).map(|(_, bytes)| bytes));
             }
@@ -872,7 +881,7 @@ mod tests {
         let mut nodes = [new_cipher(entropy, &[key]), new_cipher(entropy.wrapping_add(1), &[key])];
         if let Some(len) = content_len {
             nodes[0].send(moment_at_millis(0), local_address(2), vec![]);
-            deliver_all(&mut nodes, moment_at_millis(0));
+            deliver_pending_datagrams(&mut nodes, moment_at_millis(0));
             nodes[0].send(moment_at_millis(0), local_address(2), (0..len).map(|_| random_byte()).collect());
         } else {
             nodes[0].send(moment_at_millis(0), local_address(2), vec![]);

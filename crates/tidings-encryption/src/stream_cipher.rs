@@ -56,14 +56,16 @@ impl StreamCipher {
         }
     }
 
-    /// Returns the hello, which must be the first bytes that this side sends.
+    /// Returns this side's handshake message (the hello), with its key fingerprint and random bytes. It must
+    /// be the first data sent on the stream.
     #[must_use]
     pub fn hello(&self) -> Vec<u8> {
         let fingerprint = self.keys.keys()[0].fingerprint();
         [&[MAGIC, KIND_STREAM][..], &fingerprint.0, &self.hello_random].concat()
     }
 
-    /// Returns whether the peer's hello has arrived, so that [`seal`](Self::seal) can be called.
+    /// Returns whether the peer's handshake message ([`hello`](Self::hello)) has arrived, so that
+    /// [`seal`](Self::seal) can be called.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.send_and_receive_ciphers.is_some()

@@ -101,7 +101,7 @@ pub struct Quota {
     published_at: Option<Moment>,
     /// The total capacity that each other node has given to this node, keyed by the ID of the giver's
     /// [`Ledger`].
-    capacity_received_by_giver: BTreeMap<u32, f64>,
+    received_capacity_by_ledger_id: BTreeMap<u32, f64>,
     /// Whether this node's ledger (the record of its share) has a change that cannot be gossiped until
     /// [`MIN_PUBLISH_INTERVAL`] has passed.
     has_unpublished_change: bool,
@@ -122,14 +122,15 @@ struct CapacityImbalance {
     /// amount means that the nodes together held more than the limit.
     unheld_capacity: f64,
     detected_at: Moment,
-    /// The IDs of the peers' ledgers (their records of their shares) from which `amount` was computed.
+    /// The IDs of the peers' ledgers (their records of their shares) from which `unheld_capacity` was
+    /// computed.
     counted_ledger_ids: BTreeSet<u32>,
 }
 
 /// One node's current share of the rate limit and its demand, as the local node computes them from the
 /// gossiped [`Ledger`]s.
 #[derive(Debug)]
-struct LedgerBalance {
+struct NodeShareAndDemand {
     ledger_id: u32,
     demand_rate: f64,
     share_rate: f64,
@@ -229,7 +230,7 @@ impl Quota {
             limit,
             ledger,
             published_at: None,
-            capacity_received_by_giver: BTreeMap::new(),
+            received_capacity_by_ledger_id: BTreeMap::new(),
             has_unpublished_change: false,
             imbalance: None,
             free_capacity_acquired_at: None,
@@ -284,7 +285,7 @@ impl Quota {
     /// Returns this node's current share of the limit, in requests per second.
     #[must_use]
     pub fn share(&self) -> f64 {
-        let received: f64 = self.capacity_received_by_giver.values().sum();
+        let received: f64 = self.received_capacity_by_ledger_id.values().sum();
         let given: f64 = self.ledger.given.values().sum();
         (self.ledger.start + received - given - self.claimed_capacity()).max(0.0)
     }
@@ -316,7 +317,7 @@ impl Quota {
             peers.iter().copied().filter(|peer| peer.lost.is_none_or(is_retained)).collect();
         for peer in &active_peers {
             if let Some(amount) = peer.ledger.given.get(&self.ledger.id) {
-                let received = self.capacity_received_by_giver.entry(peer.ledger.id).or_default();
+                let received = self.received_capacity_by_ledger_id.entry(peer.ledger.id).or_default();
                 *received = received.max(*amount);
             }
         }
@@ -328,13 +329,13 @@ impl Quota {
         if self.published_at.is_none_or(|published_at| now.since(published_at) >= MIN_PUBLISH_INTERVAL) {
             let active_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
             let is_expired = |id: &u32| peers.iter().any(|peer| peer.ledger.id == *id);
-            should_publish |= self.settle_absent_ledgers(&active_ids, is_expired);
-            should_publish |= self.correct_imbalance(limit, &active_peers, now);
+            should_publish |= self.settle_transfers_with_inactive_peers(&active_ids, is_expired);
+            should_publish |= self.correct_capacity_imbalance(limit, &active_peers, now);
             should_publish |= self.claim_free_capacity(limit, demand, &active_peers, now);
             should_publish |= std::mem::take(&mut self.has_unpublished_change);
             // A provisional share may have to be surrendered, which is impossible once it is given away.
             let is_provisional = self.published_at.is_none() && self.fast_start.is_some();
-            should_publish |= !is_provisional && self.transfer_surplus(limit, demand, &active_peers);
+            should_publish |= !is_provisional && self.transfer_surplus_capacity(limit, demand, &active_peers);
             should_publish |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
         self.configure_bucket(limit, 1 + live_peers.count(), now);
@@ -362,12 +363,12 @@ impl Quota {
     /// `is_expired` is true for the ledger of an unreachable node that may return. After returning, that node
     /// must not count its old transfers with this node again. To prevent that, this node starts a new ledger
     /// with a new ID.
-    fn settle_absent_ledgers(
+    fn settle_transfers_with_inactive_peers(
         &mut self,
         active_ids: &BTreeSet<u32>,
         is_expired: impl Fn(&u32) -> bool,
     ) -> bool {
-        let counterparty_ids = self.capacity_received_by_giver.keys().chain(self.ledger.given.keys());
+        let counterparty_ids = self.received_capacity_by_ledger_id.keys().chain(self.ledger.given.keys());
         let absent_ids: BTreeSet<_> =
             counterparty_ids.filter(|id| !active_ids.contains(id)).copied().collect();
         if absent_ids.is_empty() {
@@ -377,12 +378,12 @@ impl Quota {
             self.ledger.start = round_capacity(self.share(), self.limit);
             self.ledger.id = random_ledger_id(&mut self.rng);
             self.ledger.given = BTreeMap::new();
-            self.capacity_received_by_giver.clear();
+            self.received_capacity_by_ledger_id.clear();
             self.fast_start = None;
             return true;
         }
         for id in absent_ids {
-            let received = self.capacity_received_by_giver.remove(&id).unwrap_or_default();
+            let received = self.received_capacity_by_ledger_id.remove(&id).unwrap_or_default();
             self.ledger.start += received - self.ledger.given.remove(&id).unwrap_or_default();
         }
         self.ledger.start = round_capacity(self.ledger.start, self.limit);
@@ -403,7 +404,7 @@ impl Quota {
     /// Corrects a persistent difference between the rate limit and the sum of all nodes' shares. This node
     /// takes part of any free capacity, or gives up part of any excess. Returns whether this node's
     /// [`Ledger`] changed.
-    fn correct_imbalance(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> bool {
+    fn correct_capacity_imbalance(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> bool {
         let total_held = self.total_capacity_held(active_peers);
         let free_capacity = limit - total_held;
         // Just after this node has acquired its part, the rest belongs to nodes that are about to acquire
@@ -473,8 +474,8 @@ impl Quota {
     ///
     /// Returns whether this node must publish its [`Ledger`]. It must do so after a transfer, and also if its
     /// demand has changed while some node lacks capacity.
-    fn transfer_surplus(&mut self, limit: f64, demand: f64, active_peers: &[&PeerLedger]) -> bool {
-        let balances = self.ledger_balances(demand, active_peers);
+    fn transfer_surplus_capacity(&mut self, limit: f64, demand: f64, active_peers: &[&PeerLedger]) -> bool {
+        let balances = self.node_shares_and_demands(demand, active_peers);
         let live_balances: Vec<_> = balances.iter().filter(|ledger| ledger.is_live).collect();
         let equal_share = limit / count_as_f64(live_balances.len());
         let demands: Vec<_> = live_balances
@@ -506,7 +507,7 @@ impl Quota {
     }
 
     /// Computes the current share and demand of this node, followed by those of each active peer.
-    fn ledger_balances(&self, demand: f64, active_peers: &[&PeerLedger]) -> Vec<LedgerBalance> {
+    fn node_shares_and_demands(&self, demand: f64, active_peers: &[&PeerLedger]) -> Vec<NodeShareAndDemand> {
         let mut received: BTreeMap<u32, f64> = BTreeMap::new();
         for ledger in active_peers.iter().map(|peer| &peer.ledger).chain([&self.ledger]) {
             for (id, amount) in &ledger.given {
@@ -517,13 +518,13 @@ impl Quota {
             let received = received.get(&ledger.id).copied().unwrap_or_default();
             (ledger.start + received - ledger.given.values().sum::<f64>()).max(0.0)
         };
-        let own_balance = LedgerBalance {
+        let own_balance = NodeShareAndDemand {
             ledger_id: self.ledger.id,
             demand_rate: demand,
             share_rate: self.share(),
             is_live: true,
         };
-        let peer_balances = active_peers.iter().map(|PeerLedger { ledger, lost }| LedgerBalance {
+        let peer_balances = active_peers.iter().map(|PeerLedger { ledger, lost }| NodeShareAndDemand {
             ledger_id: ledger.id,
             demand_rate: ledger.demand,
             share_rate: balance_of(ledger),

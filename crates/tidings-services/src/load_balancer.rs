@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tidings_core::{Moment, Rng};
 
-use crate::service_instance::{Instance, Load, live_or_fallback_instances};
+use crate::service_instance::{Instance, Load, live_or_else_doubtful_instances};
 
 /// A client-side load balancer, which chooses among the live instances of a service for one caller.
 ///
@@ -116,7 +116,7 @@ impl Picker {
     ) {
         self.caller_count = f64::from(u32::try_from(caller_count.max(1)).unwrap_or(u32::MAX));
         let mut previous_backends = std::mem::take(&mut self.backends);
-        for instance in live_or_fallback_instances(instances) {
+        for instance in live_or_else_doubtful_instances(instances) {
             let previous_index =
                 previous_backends.iter().position(|backend| backend.instance.has_same_identity(instance));
             let mut backend = match previous_index {
@@ -158,7 +158,7 @@ impl Picker {
         let index = match self.strategy {
             _ if self.backends.is_empty() => return None,
             BalancingStrategy::Adaptive => {
-                let shares = self.adaptive_shares(now);
+                let shares = self.adaptive_traffic_fractions(now);
                 self.pick_round_robin(&shares)
             }
             BalancingStrategy::RoundRobin => {
@@ -171,8 +171,8 @@ impl Picker {
                 let first = self.pick_random();
                 let second = self.pick_random();
                 let mean_load = self.mean_load();
-                if self.backends[first].weighted_load(mean_load)
-                    <= self.backends[second].weighted_load(mean_load)
+                if self.backends[first].load_per_unit_weight(mean_load)
+                    <= self.backends[second].load_per_unit_weight(mean_load)
                 {
                     first
                 } else {
@@ -220,15 +220,18 @@ impl Picker {
     /// The function estimates how many requests were sent since the last load reports. It distributes that
     /// number over the least loaded backends, so that they reach a common load level. Each backend's share is
     /// proportional to how far its load is below that level.
-    fn adaptive_shares(&self, now: Moment) -> Vec<f64> {
-        let ages: Vec<_> = self.backends.iter().filter_map(|backend| backend.load_age(now)).collect();
+    fn adaptive_traffic_fractions(&self, now: Moment) -> Vec<f64> {
+        let ages: Vec<_> = self.backends.iter().filter_map(|backend| backend.load_report_age(now)).collect();
         let report_count = u32::try_from(ages.len()).unwrap_or(u32::MAX).max(1);
         let mean_age = (ages.iter().sum::<Duration>() / report_count).as_secs_f64();
         let expected_requests =
             (REQUEST_ESTIMATE_SAFETY_FACTOR * self.request_rate * self.caller_count * mean_age).max(1.0);
         let mean_load = self.mean_load();
-        let mut loads_and_weights: Vec<_> =
-            self.backends.iter().map(|backend| (backend.weighted_load(mean_load), backend.weight)).collect();
+        let mut loads_and_weights: Vec<_> = self
+            .backends
+            .iter()
+            .map(|backend| (backend.load_per_unit_weight(mean_load), backend.weight))
+            .collect();
         loads_and_weights.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
         let mut filled_weight = 0.0;
         let mut filled_load = 0.0;
@@ -244,7 +247,8 @@ impl Picker {
         self.backends
             .iter()
             .map(|backend| {
-                (target_load - backend.weighted_load(mean_load)).max(0.0) * backend.weight / expected_requests
+                (target_load - backend.load_per_unit_weight(mean_load)).max(0.0) * backend.weight
+                    / expected_requests
             })
             .collect()
     }
@@ -278,11 +282,11 @@ impl Picker {
 
     fn pick_least_loaded(&mut self) -> usize {
         let mean_load = self.mean_load();
-        let weighted_loads = self.backends.iter().map(|backend| backend.weighted_load(mean_load));
+        let weighted_loads = self.backends.iter().map(|backend| backend.load_per_unit_weight(mean_load));
         let min_load = weighted_loads.fold(f64::INFINITY, f64::min);
         #[allow(clippy::float_cmp)] // `min_load` is one of these values, so exact comparison is correct.
         let least_loaded: Vec<_> = (0..self.backends.len())
-            .filter(|index| self.backends[*index].weighted_load(mean_load) == min_load)
+            .filter(|index| self.backends[*index].load_per_unit_weight(mean_load) == min_load)
             .collect();
         least_loaded[self.rng.random_below(least_loaded.len())]
     }
@@ -306,14 +310,14 @@ impl Picker {
 impl Backend {
     /// Returns the age of the backend's load report, capped at the maximum age that the report specifies
     /// ([`Load::holds`]). Returns `None` if there is no report.
-    fn load_age(&self, now: Moment) -> Option<Duration> {
+    fn load_report_age(&self, now: Moment) -> Option<Duration> {
         let since_received = now.since(self.load_received_at);
         self.load.map(|load| load.holds.map_or(since_received, |max_age| since_received.min(max_age)))
     }
 
     /// Estimates the backend's load per unit of weight: its reported load, or `mean_load` if it has none,
     /// plus the requests that this caller has sent since the report.
-    fn weighted_load(&self, mean_load: f64) -> f64 {
+    fn load_per_unit_weight(&self, mean_load: f64) -> f64 {
         let sent_since_report = f64::from(self.in_flight - self.in_flight_at_load_report.min(self.in_flight));
         self.load.map_or(mean_load, |load| load.requests / self.weight) + sent_since_report / self.weight
     }

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use tidings_core::{Member, NodeName, UnresponsiveNodes};
 
 use crate::node_description::NodeDescription;
-use crate::service_instance::{Instance, is_responsive, live_or_fallback_instances};
+use crate::service_instance::{Instance, is_responsive, live_or_else_doubtful_instances};
 
 /// A mapping from keys to the members that own them, by weighted rendezvous hashing.
 ///
@@ -106,8 +106,8 @@ impl<M> Ring<M> {
             let zone_index = zone_indices[&spec.zone];
             match classes.last_mut() {
                 #[allow(clippy::float_cmp)] // Weights are whole numbers.
-                Some(class) if (class.weight, class.zone_index) == (weight, zone_index) => {
-                    class.member_indices.end = index + 1;
+                Some(group) if (group.weight, group.zone_index) == (weight, zone_index) => {
+                    group.member_indices.end = index + 1;
                 }
                 _ => classes.push(WeightZoneGroup { member_indices: index..index + 1, weight, zone_index }),
             }
@@ -137,8 +137,8 @@ impl<M> Ring<M> {
 
     /// Returns the weight of the member at `index`.
     pub(crate) fn weight_at(&self, index: usize) -> f64 {
-        let class = self.weight_zone_groups.iter().find(|class| class.member_indices.contains(&index));
-        class.map_or(0.0, |class| class.weight)
+        let group = self.weight_zone_groups.iter().find(|group| group.member_indices.contains(&index));
+        group.map_or(0.0, |group| group.weight)
     }
 
     /// Returns the indices in `members` of up to `max_owners` owners of `key`, starting with the primary
@@ -147,8 +147,8 @@ impl<M> Ring<M> {
         let key_hash = hash64(key);
         let max_owners = max_owners.min(self.members.len());
         let mut candidates: Vec<OwnerCandidate> = Vec::new();
-        for class in &self.weight_zone_groups {
-            self.push_best_candidates(class, key_hash, max_owners, &mut candidates);
+        for group in &self.weight_zone_groups {
+            self.push_top_scoring_members(group, key_hash, max_owners, &mut candidates);
         }
         candidates.sort_unstable_by(OwnerCandidate::cmp_best_first);
         // The best member of each zone comes first.
@@ -163,20 +163,20 @@ impl<M> Ring<M> {
             .collect()
     }
 
-    /// Adds the `max_owners` highest-scoring members of `class`, a group with equal weight and zone, to
+    /// Adds the `max_owners` highest-scoring members of `group`, which share a weight and a zone, to
     /// `candidates`.
     ///
     /// Among members of equal weight, a higher hash means a higher score. So the members are ranked by hash,
     /// and the costly score is computed only for the winners.
-    fn push_best_candidates(
+    fn push_top_scoring_members(
         &self,
-        class: &WeightZoneGroup,
+        group: &WeightZoneGroup,
         key_hash: u64,
         max_owners: usize,
         candidates: &mut Vec<OwnerCandidate>,
     ) {
-        let mut best: Vec<(u64, usize)> = Vec::with_capacity(max_owners.min(class.member_indices.len()) + 1);
-        for index in class.member_indices.clone() {
+        let mut best: Vec<(u64, usize)> = Vec::with_capacity(max_owners.min(group.member_indices.len()) + 1);
+        for index in group.member_indices.clone() {
             let hash = murmur3_finalize(self.name_hashes[index] ^ key_hash);
             if best.len() == max_owners && best.last().is_none_or(|(lowest_hash, _)| hash <= *lowest_hash) {
                 continue; // Most members do not beat the best ones so far.
@@ -186,10 +186,10 @@ impl<M> Ring<M> {
             best.truncate(max_owners);
         }
         let to_candidate = |(hash, index)| OwnerCandidate {
-            score: rendezvous_score(hash, class.weight),
+            score: rendezvous_score(hash, group.weight),
             member_key_hash: hash,
             member_index: index,
-            zone_index: class.zone_index,
+            zone_index: group.zone_index,
         };
         candidates.extend(best.into_iter().map(to_candidate));
     }
@@ -222,7 +222,7 @@ impl Ring<Instance> {
     /// and zones.
     #[must_use]
     pub fn from_instances<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> Self {
-        Self::new(live_or_fallback_instances(instances).map(|instance| {
+        Self::new(live_or_else_doubtful_instances(instances).map(|instance| {
             let name = format!("{}/{}/{}", instance.node, instance.service, instance.id);
             let spec = RingMemberSpec {
                 zone: instance.zone.clone(),

@@ -196,7 +196,7 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
 
 /// Returns the live `instances`. If none is live, returns the doubtful ones instead: those that were last
 /// known to be healthy, but cannot be confirmed.
-pub(crate) fn live_or_fallback_instances<'a>(
+pub(crate) fn live_or_else_doubtful_instances<'a>(
     instances: impl IntoIterator<Item = &'a Instance>,
 ) -> impl Iterator<Item = &'a Instance> {
     let candidates: Vec<_> = instances.into_iter().collect();

@@ -33,8 +33,8 @@ pub struct SpreadModel {
 pub struct SpreadEstimate {
     /// The number of nodes that have the write, including the writer.
     pub nodes: usize,
-    /// The median time over all runs of the model. There are 100 runs, or fewer for clusters of thousands of
-    /// nodes.
+    /// The median time that the write needed to reach `nodes` nodes, over all Monte Carlo runs of the model.
+    /// There are 100 runs, or fewer for clusters of thousands of nodes.
     pub after: Duration,
     /// The shortest time that the write needed to reach this many nodes in any run of the model.
     pub least: Duration,
@@ -46,7 +46,7 @@ pub struct SpreadEstimate {
 const MAX_SIMULATION_RUNS: usize = 100;
 /// The upper limit on the number of nodes multiplied by the number of Monte Carlo runs. Large clusters
 /// therefore get fewer runs.
-const MAX_NODES_IN_ALL_RUNS: usize = 200_000;
+const MAX_TOTAL_SIMULATED_NODES: usize = 200_000;
 /// The maximum number of points (a node count and its time) on the curve that [`SpreadModel::estimate`]
 /// returns.
 const MAX_CURVE_POINTS: usize = 64;
@@ -60,7 +60,7 @@ impl SpreadModel {
     #[must_use]
     pub fn estimate(&self, seed: u64) -> Vec<SpreadEstimate> {
         let mut rng = Rng::new(seed);
-        let runs = MAX_SIMULATION_RUNS.min(MAX_NODES_IN_ALL_RUNS / self.nodes.max(1)).max(5);
+        let runs = MAX_SIMULATION_RUNS.min(MAX_TOTAL_SIMULATED_NODES / self.nodes.max(1)).max(5);
         let arrivals_by_run: Vec<Vec<u64>> =
             (0..runs).map(|_| SpreadSimulationRun::new(self, &mut rng).arrival_times()).collect();
         let points = MAX_CURVE_POINTS.min(self.nodes);
@@ -80,7 +80,8 @@ impl SpreadModel {
     }
 }
 
-/// The state of one random run of the model. All times are in microseconds since the write.
+/// The state of one Monte Carlo run that simulates how a write spreads through a cluster. All times are in
+/// microseconds since the write.
 struct SpreadSimulationRun<'a> {
     model: &'a SpreadModel,
     rng: &'a mut Rng,
@@ -94,7 +95,7 @@ struct SpreadSimulationRun<'a> {
     unreached_node_count: usize,
 }
 
-/// An event that is scheduled for one node in a run of the model.
+/// An event that is scheduled for one node while simulating how a write spreads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SpreadEvent {
     /// The node receives the write.

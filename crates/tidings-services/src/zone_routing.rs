@@ -106,7 +106,7 @@ pub(crate) fn split_by_zone<'a>(
     instances_by_zone.into_iter().filter_map(to_share).collect()
 }
 
-/// Returns one share that contains all `instances` and receives all requests.
+/// Returns a single [`TrafficShare`] that contains all `instances` and receives all requests.
 pub(crate) fn single_traffic_share(instances: Vec<&Instance>, callers: usize) -> TrafficShare<'_> {
     TrafficShare { zone: None, odds: 1.0, callers, instances }
 }

@@ -327,7 +327,7 @@ impl QueryReplyReceiver {
 
 /// Returns the live nodes that are missing from `responders`, in two lists. The first has the nodes that
 /// support queries, and the second has the nodes whose release is too old for queries.
-pub(crate) fn classify_non_responders(
+pub(crate) fn split_non_responders_by_query_support(
     core: &Gossiper,
     now: Time,
     responders: &BTreeSet<NodeName>,

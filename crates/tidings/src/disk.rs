@@ -268,18 +268,23 @@ impl Disk {
         let Some(text) =
             file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
         else {
-            self.discard_node_list(MEMBER_NAMES_FILE, &io::ErrorKind::InvalidData.into(), damage);
+            self.on_node_list_read_error(MEMBER_NAMES_FILE, &io::ErrorKind::InvalidData.into(), damage);
             return Vec::new();
         };
         text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
     }
 
-    /// Reads the file `peers` or `members`. Returns `None` if the file is missing or unreadable.
+    /// Reads a saved list of other nodes: the file `peers` (their addresses) or `members` (their names).
+    /// Returns `None` if the file is missing or unreadable.
     fn read_node_list(&self, file: &'static str, damage: &mut DamageReport) -> Option<Vec<u8>> {
-        self.files.read(file).inspect_err(|error| self.discard_node_list(file, error, damage)).ok().flatten()
+        self.files
+            .read(file)
+            .inspect_err(|error| self.on_node_list_read_error(file, error, damage))
+            .ok()
+            .flatten()
     }
 
-    fn discard_node_list(&self, file: &'static str, error: &io::Error, damage: &mut DamageReport) {
+    fn on_node_list_read_error(&self, file: &'static str, error: &io::Error, damage: &mut DamageReport) {
         if indicates_damaged_file(error) {
             // If the rename fails, the file is reported again at the next start, unless a new list has
             // replaced it by then.
@@ -335,7 +340,8 @@ impl Disk {
             for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
             }
-            journal::clear_if_stale(&*self.files, journal, 0).map_err(add_file_name_context(JOURNAL_FILE))?;
+            journal::zero_if_from_other_snapshot(&*self.files, journal, 0)
+                .map_err(add_file_name_context(JOURNAL_FILE))?;
             return Ok(None);
         };
         if slot_scan.intact_slot_count < STATE_SLOT_FILES.len() {
@@ -354,7 +360,7 @@ impl Disk {
                 damage.recoverable_damage.push(RecoverableDamage::LostJournalRecords);
             }
         }
-        journal::clear_if_stale(&*self.files, journal, sequence)
+        journal::zero_if_from_other_snapshot(&*self.files, journal, sequence)
             .map_err(add_file_name_context(JOURNAL_FILE))?;
         Ok(Some(saved))
     }
@@ -395,8 +401,8 @@ impl Disk {
         Ok(intact.unwrap_or(StateSlotContent::Damaged))
     }
 
-    /// Creates the slot files and the journal if they are missing, so that no later save needs to sync the
-    /// directory.
+    /// Creates the two state files (slots) and the journal if they are missing, so that no later save needs
+    /// to sync the directory.
     fn create_missing_files(&self) -> io::Result<()> {
         for file in STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
             self.files.write(file, 0, b"").map_err(add_file_name_context(file))?;

@@ -82,7 +82,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
 
     let resolved_seeds: Vec<_> = resolved_seeds
         .into_iter()
-        .map(|(seed, addresses)| (seed, addresses.map(cap_address_count)))
+        .map(|(seed, addresses)| (seed, addresses.map(truncate_seed_addresses)))
         .collect();
     let addresses: BTreeSet<_> =
         resolved_seeds.iter().flat_map(|(_, addresses)| addresses.iter().flatten()).copied().collect();
@@ -150,7 +150,7 @@ fn diagnose_seed(
     }
 }
 
-fn cap_address_count(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn truncate_seed_addresses(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     addresses.truncate(MAX_ADDRESSES_PER_SEED);
     addresses
 }
@@ -162,6 +162,6 @@ async fn default_listen_address(resolved_seeds: &[(String, io::Result<Vec<Socket
         .filter_map(|(seed, addresses)| Some((seed.clone(), addresses.as_ref().ok()?.clone())));
     let usable_seeds = usable_seeds.filter(|(_, addresses)| !addresses.is_empty()).collect();
     let (_sender, mut receiver) =
-        watch::channel(ResolvedSeeds { seeds: usable_seeds, has_looked_up_all: true });
+        watch::channel(ResolvedSeeds { seeds: usable_seeds, has_looked_up_all_seeds: true });
     seeds::default_listen_address(&mut receiver, false).await
 }

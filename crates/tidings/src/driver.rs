@@ -33,7 +33,7 @@ use crate::change_request_handler::{ChangeRequestHandler, DecidedChangeRequest};
 use crate::clock::Clock;
 use crate::cluster_queries::{PendingQueries, QueryReplyReceiver};
 use crate::disk::{DamageReport, Disk};
-use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
+use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::Error;
 use crate::fault_injection::FaultInjector;
 use crate::gossip_exchange_log::{Exchange, ExchangeLog};
@@ -112,7 +112,7 @@ pub(crate) enum Command {
     /// Runs a closure that changes a setting of the running core.
     Reconfigure(Box<dyn FnOnce(&mut Gossiper) + Send>),
     /// Starts a reload of the key file. The reply is `None` if the node has no key file.
-    BeginKeyReload(oneshot::Sender<Option<KeyReload>>),
+    BeginKeyReload(oneshot::Sender<Option<KeyFileReload>>),
     /// Applies the keys that a reload read from the key file. The reply says whether the keys changed.
     FinishKeyReload(ReloadedKeys, oneshot::Sender<bool>),
     /// Changes the encryption keys of the cluster. If the flag is true, the change is made even if some nodes
@@ -185,7 +185,7 @@ pub(crate) struct Driver {
     ///
     /// A node's published metadata disappears when the node leaves, but the node will restart with these
     /// keys. The driver therefore keeps its own copy.
-    saved_fingerprints_by_node: BTreeMap<NodeName, Vec<String>>,
+    saved_key_fingerprints_by_node: BTreeMap<NodeName, Vec<String>>,
     clock: Clock,
     // Fields are dropped in declaration order. The socket comes before `commands`, so that the port is free
     // by the time callers see that the node has stopped.
@@ -303,7 +303,7 @@ impl Driver {
             encryptor: None,
             own_description: NodeDescription::default(),
             keyring_save_task: None,
-            saved_fingerprints_by_node: BTreeMap::new(),
+            saved_key_fingerprints_by_node: BTreeMap::new(),
             clock,
             _port_reservation: bound_port_resource(&socket).map(ExclusiveResource::reserve),
             socket,
@@ -369,7 +369,7 @@ impl Driver {
         self.encryptor = encryption;
         self.own_description = description;
         self.keyring_manager().set_accept_plaintext(accepts_plaintext);
-        self.keyring_manager().apply_current_keys();
+        self.keyring_manager().apply_current_encryption_keys();
         self
     }
 
@@ -422,7 +422,7 @@ impl Driver {
             if self.should_shut_down() {
                 return;
             }
-            self.stats.sample_drops_and_log_rejections(&self.core);
+            self.stats.sample_drops_and_log_rejected_updates(&self.core);
             let encryption_deadline = self.encryptor.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
             let protocol_deadline = self.clock.to_instant(self.core.poll_timeout().min(encryption_deadline));
             let wake_at = self
@@ -470,8 +470,8 @@ impl Driver {
     }
 
     /// Saves the known peers for the next start, and logs a warning if the seeds do not answer. Does nothing
-    /// until the refresh is due.
-    fn refresh_saved_peers(&mut self) {
+    /// until this periodic work is due (see [`PEER_SAVE_INTERVAL`]).
+    fn save_peers_and_check_seeds_if_due(&mut self) {
         let now = Instant::now();
         if now + PEER_SAVE_TIMER_SLACK < self.peer_save_deadline {
             return;
@@ -500,7 +500,7 @@ impl Driver {
         self.transmitter().send_delayed_datagrams().await;
         self.core.handle_timeout(now);
         self.address_updater().check_local_address().await;
-        self.refresh_saved_peers();
+        self.save_peers_and_check_seeds_if_due();
         self.unresponsive_node_waiters.check_and_notify(&self.core, now.moment);
     }
 
@@ -538,7 +538,7 @@ impl Driver {
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
         self.pending_queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
-        self.retry_self_routed_seeds().await;
+        self.retry_seeds_that_reached_self().await;
         while let Some(transmit) = self.core.poll_transmit() {
             match transmit {
                 Transmit::Datagram { to, message } => self.transmitter().send_message(to, &message).await,
@@ -560,7 +560,7 @@ impl Driver {
                 self.stats.service_change_signal.send_replace(());
             }
             if matches!(event.kind, EventKind::Forgotten { .. }) {
-                self.saved_fingerprints_by_node.remove(&event.node);
+                self.saved_key_fingerprints_by_node.remove(&event.node);
             }
             // The event is sent while the snapshot is locked, so that a reader of both never sees one ahead
             // of the other. Sending fails only if there is no reader.
@@ -596,7 +596,7 @@ impl Driver {
 
     /// Retries the seeds whose address turned out to reach this node itself, from a new source port. If such
     /// a seed is a load balancer, it may route the new port to another node.
-    async fn retry_self_routed_seeds(&mut self) {
+    async fn retry_seeds_that_reached_self(&mut self) {
         while let Some(seed) = self.core.poll_self_seed() {
             // When all nodes share one seed list, one seed really is this node, and another port would not
             // help.
@@ -672,8 +672,8 @@ impl Driver {
         self.core.handle_stream_closed(self.clock.now(), stream, stream_end);
     }
 
-    /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the main socket or the seed socket. A socket error
-    /// is counted and starts a short backoff, but does not stop the node.
+    /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the gossip socket or from the [`SeedRetrySocket`].
+    /// A socket error is counted and starts a short backoff, but does not stop the node.
     async fn receive_datagram_batch(
         &mut self,
         readable: io::Result<()>,
@@ -868,7 +868,8 @@ impl Driver {
         Ok(result?)
     }
 
-    /// Expires values and emits all pending events.
+    /// Runs the protocol core's timers, which expire the values whose TTL has passed, and then sends all
+    /// pending events to their readers.
     ///
     /// Call this before a read. The read then returns no expired value, and no later event repeats a change
     /// that the read already showed.

@@ -1,13 +1,14 @@
 //! Encryption of the traffic between nodes, behind the Cargo feature `encryption`.
 //!
-//! `enabled` and `disabled` export the same items, so that the rest of the crate needs few `cfg` attributes.
+//! `encryptor` (with the feature) and `stubs_without_feature` export the same items, so that the rest of the
+//! crate needs few `cfg` attributes.
 
-#[cfg(not(feature = "encryption"))]
-mod disabled;
 #[cfg(feature = "encryption")]
-mod enabled;
+mod encryptor;
+#[cfg(not(feature = "encryption"))]
+mod stubs_without_feature;
 
-#[cfg(not(feature = "encryption"))]
-pub(crate) use disabled::*;
 #[cfg(feature = "encryption")]
-pub(crate) use enabled::*;
+pub(crate) use encryptor::*;
+#[cfg(not(feature = "encryption"))]
+pub(crate) use stubs_without_feature::*;

@@ -135,7 +135,8 @@ pub enum Error {
     Keys {
         /// The path of the key file.
         path: PathBuf,
-        /// A description of the problem. It never quotes the file, whose content is secret.
+        /// Why the key file could not be read or parsed. The text never quotes the file, whose content is
+        /// secret.
         reason: String,
     },
     /// The node has no encryption keys, so there are none to change.

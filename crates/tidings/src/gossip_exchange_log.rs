@@ -47,7 +47,7 @@ impl ExchangeLog {
 
     /// Returns the recorded gossip exchanges, oldest first. Each call also restarts the timeout after which
     /// recording stops.
-    pub(crate) fn read_and_extend_recording(&mut self) -> Vec<Exchange> {
+    pub(crate) fn read_exchanges_and_keep_recording(&mut self) -> Vec<Exchange> {
         self.last_read_at = Instant::now();
         self.entries.iter().map(|(_, exchange)| *exchange).collect()
     }

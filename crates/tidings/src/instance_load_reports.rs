@@ -113,8 +113,8 @@ impl Node {
     }
 }
 
-/// Runs the background task that publishes the load of one service instance. It publishes changes that the
-/// rate limit held back, and deletes the key once the application stops reporting the load.
+/// Runs the background task that publishes the load of one service instance. It publishes changes that
+/// [`MIN_PUBLISH_INTERVAL`] held back, and deletes the key once the application stops reporting the load.
 async fn run_load_publisher(node: WeakNode, key: Key) {
     loop {
         let Some((deadline, changed)) = node

@@ -96,6 +96,7 @@ mod memory_network;
 pub mod net;
 mod node;
 mod peer_streams;
+mod reader_as_stream;
 mod recent_message_drops;
 mod resource_reservations;
 mod seeds;
@@ -108,7 +109,6 @@ mod socket_errors;
 mod state_watch;
 mod status;
 mod status_builder;
-mod stream_adapter;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,

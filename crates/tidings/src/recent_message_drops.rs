@@ -12,7 +12,7 @@ use tokio::time::Instant;
 pub(crate) type DropCounts = BTreeMap<&'static str, u64>;
 
 /// How long the status keeps warning about a dropped message.
-pub(crate) const WARNING_WINDOW: Duration = Duration::from_secs(300);
+pub(crate) const DROP_WARNING_WINDOW: Duration = Duration::from_secs(300);
 /// How often the drop counters are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -21,21 +21,23 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct RecentMessageDrops(VecDeque<(Instant, DropCounts)>);
 
 impl RecentMessageDrops {
-    /// Stores a sample from `read_counts`, unless the last sample is newer than [`SAMPLE_INTERVAL`].
+    /// Stores a sample of the dropped-message counters, which `read_counts` returns, unless the last sample
+    /// is newer than [`SAMPLE_INTERVAL`].
     pub(crate) fn sample_if_due(&mut self, read_counts: impl FnOnce() -> DropCounts) {
         let now = Instant::now();
         if self.0.back().is_some_and(|(sampled_at, _)| now - *sampled_at < SAMPLE_INTERVAL) {
             return;
         }
         self.0.push_back((now, read_counts()));
-        // Keep one sample from before the window, as the baseline for `recent_count`.
-        while self.0.get(1).is_some_and(|(sampled_at, _)| now - *sampled_at >= WARNING_WINDOW) {
+        // Keep one sample from before the window, as the baseline for `recent_drop_count`.
+        while self.0.get(1).is_some_and(|(sampled_at, _)| now - *sampled_at >= DROP_WARNING_WINDOW) {
             self.0.pop_front();
         }
     }
 
-    /// Returns the number of drops for `reason` within the warning window, given their current `total`.
-    pub(crate) fn recent_count(&self, reason: &str, total: u64) -> u64 {
+    /// Returns how many messages were dropped for `reason` within the last [`DROP_WARNING_WINDOW`]. `total`
+    /// is the current value of that reason's drop counter.
+    pub(crate) fn recent_drop_count(&self, reason: &str, total: u64) -> u64 {
         let earlier_total = self.0.front().and_then(|(_, counts)| counts.get(reason)).copied();
         total - earlier_total.unwrap_or_default()
     }
@@ -54,7 +56,7 @@ mod tests {
             recent.sample_if_due(|| BTreeMap::from([("cluster", total)]));
             let is_recent = (10..20).contains(&half_minutes);
             assert_eq!(
-                recent.recent_count("cluster", total) > 0,
+                recent.recent_drop_count("cluster", total) > 0,
                 is_recent,
                 "after {half_minutes} half minutes"
             );
@@ -62,6 +64,6 @@ mod tests {
             // The extra millisecond keeps the samples off the exact boundaries.
             tokio::time::advance(SAMPLE_INTERVAL + Duration::from_millis(1)).await;
         }
-        assert_eq!(recent.recent_count("version", 3), 3);
+        assert_eq!(recent.recent_drop_count("version", 3), 3);
     }
 }

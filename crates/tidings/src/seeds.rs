@@ -101,7 +101,7 @@ pub(crate) struct ResolvedSeeds {
     /// Each configured seed with its addresses. The list of addresses is empty while the name is unresolved.
     pub seeds: Vec<(String, Vec<SocketAddr>)>,
     /// Whether every seed has been looked up at least once, successfully or not.
-    pub has_looked_up_all: bool,
+    pub has_looked_up_all_seeds: bool,
 }
 
 impl ResolvedSeeds {
@@ -122,22 +122,22 @@ pub(crate) struct ContactPoints {
     pub are_neighbours: bool,
     /// The resolver's latest results. `None` if the node has neither seeds nor neighbours.
     pub resolved: Option<watch::Receiver<ResolvedSeeds>>,
-    pub is_node_isolated: IsolationFlag,
+    pub is_node_isolated: NoLivePeersFlag,
 }
 
 /// A flag, shared with the resolver task, that is true while the node knows no other live node.
 ///
 /// Names are then resolved more often, because other nodes may just be starting and appear in DNS one by one.
 #[derive(Debug, Clone)]
-pub(crate) struct IsolationFlag(Arc<AtomicBool>);
+pub(crate) struct NoLivePeersFlag(Arc<AtomicBool>);
 
-impl Default for IsolationFlag {
+impl Default for NoLivePeersFlag {
     fn default() -> Self {
         Self(Arc::new(AtomicBool::new(true)))
     }
 }
 
-impl IsolationFlag {
+impl NoLivePeersFlag {
     pub(crate) fn set(&self, is_alone: bool) {
         self.0.store(is_alone, Ordering::Relaxed);
     }
@@ -187,17 +187,21 @@ pub(crate) async fn wait_for_initial_addresses(
     resolved: &mut watch::Receiver<ResolvedSeeds>,
 ) -> Vec<SocketAddr> {
     let has_any_address = |seeds: &ResolvedSeeds| {
-        seeds.has_looked_up_all || seeds.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
+        seeds.has_looked_up_all_seeds || seeds.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
     };
     // A timeout is not an error: the node starts with the addresses that were found by then.
     let _ = timeout(FIRST_SEED_RESOLVE_TIMEOUT, resolved.wait_for(has_any_address)).await;
     let _ =
-        timeout(REMAINING_SEEDS_RESOLVE_TIMEOUT, resolved.wait_for(|seeds| seeds.has_looked_up_all)).await;
+        timeout(REMAINING_SEEDS_RESOLVE_TIMEOUT, resolved.wait_for(|seeds| seeds.has_looked_up_all_seeds))
+            .await;
     resolved.borrow_and_update().addresses()
 }
 
 /// Spawns a task that resolves `seeds` repeatedly, until the returned receiver is dropped.
-pub(crate) fn spawn_resolver(seeds: Vec<Seed>, isolation: &IsolationFlag) -> watch::Receiver<ResolvedSeeds> {
+pub(crate) fn spawn_resolver(
+    seeds: Vec<Seed>,
+    isolation: &NoLivePeersFlag,
+) -> watch::Receiver<ResolvedSeeds> {
     let (sender, receiver) = watch::channel(unresolved_seeds(&seeds));
     if !seeds.is_empty() {
         tokio::spawn(run_resolver(seeds, sender, isolation.clone(), resolve));
@@ -255,7 +259,7 @@ pub(crate) async fn resolve_once(
 async fn run_resolver<R>(
     seeds: Vec<Seed>,
     resolved: watch::Sender<ResolvedSeeds>,
-    isolation: IsolationFlag,
+    isolation: NoLivePeersFlag,
     resolve: impl Fn(String) -> R,
 ) where
     R: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
@@ -265,14 +269,14 @@ async fn run_resolver<R>(
         .map(|_| ResolveSchedule {
             next_lookup_at: Some(Instant::now()),
             retry_delay: MIN_RESOLVE_INTERVAL,
-            next_delay_while_alone: MIN_RESOLVE_INTERVAL,
+            next_lookup_delay_while_isolated: MIN_RESOLVE_INTERVAL,
             failure_logged_at: None,
         })
         .collect();
     let mut lookups = JoinSet::new();
     let has_hostnames = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
     loop {
-        if !has_hostnames && resolved.borrow().has_looked_up_all {
+        if !has_hostnames && resolved.borrow().has_looked_up_all_seeds {
             // IP addresses never change, so no timer needs to wake the node for them.
             resolved.closed().await;
             return;
@@ -303,7 +307,7 @@ async fn run_resolver<R>(
                         (Err(error), Some(addresses)) if error.kind() == io::ErrorKind::NotFound => addresses.clear(),
                         _ => {}
                     }
-                    current.has_looked_up_all |= is_complete;
+                    current.has_looked_up_all_seeds |= is_complete;
                     *current != previous
                 });
             }
@@ -318,8 +322,9 @@ struct ResolveSchedule {
     /// When the next lookup is due. `None` while a lookup is running.
     next_lookup_at: Option<Instant>,
     retry_delay: Duration,
-    /// The delay to use after the next successful lookup while the node is alone.
-    next_delay_while_alone: Duration,
+    /// How long to wait after the seed's next successful DNS lookup, if this node then knows no other live
+    /// node.
+    next_lookup_delay_while_isolated: Duration,
     failure_logged_at: Option<Instant>,
 }
 
@@ -328,13 +333,14 @@ impl ResolveSchedule {
         let now = Instant::now();
         match result {
             Ok(_) if is_alone => {
-                self.retry_delay = self.next_delay_while_alone;
-                self.next_delay_while_alone = (2 * self.next_delay_while_alone).min(MAX_RESOLVE_INTERVAL);
+                self.retry_delay = self.next_lookup_delay_while_isolated;
+                self.next_lookup_delay_while_isolated =
+                    (2 * self.next_lookup_delay_while_isolated).min(MAX_RESOLVE_INTERVAL);
                 self.failure_logged_at = None;
             }
             Ok(_) => {
                 self.retry_delay = MAX_RESOLVE_INTERVAL;
-                self.next_delay_while_alone = MIN_RESOLVE_INTERVAL;
+                self.next_lookup_delay_while_isolated = MIN_RESOLVE_INTERVAL;
                 self.failure_logged_at = None;
             }
             Err(error) => {
@@ -366,7 +372,7 @@ fn unresolved_seeds(seeds: &[Seed]) -> ResolvedSeeds {
     let with_literal_address = |Seed(seed): &Seed| {
         (seed.clone(), seed.parse().into_iter().map(canonical_address).collect::<Vec<_>>())
     };
-    ResolvedSeeds { seeds: seeds.iter().map(with_literal_address).collect(), has_looked_up_all: false }
+    ResolvedSeeds { seeds: seeds.iter().map(with_literal_address).collect(), has_looked_up_all_seeds: false }
 }
 
 /// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to plain IPv4. Other addresses
@@ -489,7 +495,7 @@ mod tests {
             }
         };
         let (sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
-        tokio::spawn(run_resolver(seeds, sender, IsolationFlag::default(), resolve));
+        tokio::spawn(run_resolver(seeds, sender, NoLivePeersFlag::default(), resolve));
         let started_at = Instant::now();
         assert!(!wait_for_initial_addresses(&mut resolved).await.is_empty());
         assert!(started_at.elapsed() < Duration::from_secs(1), "a silent name delays nobody");
@@ -510,7 +516,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_isolated_node_resolves_seeds_more_often() {
         let started_at = Instant::now();
-        let isolation = IsolationFlag::default();
+        let isolation = NoLivePeersFlag::default();
         let lookup_times = Arc::new(std::sync::Mutex::new(Vec::new()));
         let recorded_times = Arc::clone(&lookup_times);
         let resolve = move |_| {
@@ -538,7 +544,7 @@ mod tests {
                 async { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]) }
             };
             let (sender, resolved) = watch::channel(unresolved_seeds(&seeds));
-            let isolation = IsolationFlag::default();
+            let isolation = NoLivePeersFlag::default();
             isolation.set(false);
             let mut task = tokio::spawn(run_resolver(seeds, sender, isolation, resolve));
             assert!(
@@ -546,7 +552,7 @@ mod tests {
                 "it lasts as long as the receiver"
             );
             assert_eq!(
-                (lookup_count.load(Ordering::SeqCst), resolved.borrow().has_looked_up_all),
+                (lookup_count.load(Ordering::SeqCst), resolved.borrow().has_looked_up_all_seeds),
                 (expected_lookups, true)
             );
             drop(resolved);

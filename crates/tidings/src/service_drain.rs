@@ -97,7 +97,7 @@ impl Node {
         let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
         let (silent, older) = self
             .inspect_state(move |view| {
-                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
             })
             .await?;
         Ok(DrainReport { known_by, silent, older })

@@ -75,13 +75,13 @@ pub struct Services {
     refreshed_at: Instant,
     /// The instances that `next` or `changed` last returned, or the initial ones. `changed` compares against
     /// them.
-    last_returned: Arc<[Instance]>,
+    last_returned_instances: Arc<[Instance]>,
     /// Whether `next` or `changed` has returned a list of instances at least once.
     has_returned_instances: bool,
 }
 
-/// The maximum age of the cached directory. Events usually invalidate it sooner, but no event reports that a
-/// live node has stopped responding.
+/// The maximum age of the cached service directory (the list of all instances). Events usually invalidate it
+/// sooner, but no event reports that a live node has stopped responding.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 impl Node {
@@ -117,7 +117,7 @@ impl Services {
             change_signal: changes,
             cached_directory: directory,
             refreshed_at: Instant::now(),
-            last_returned: instances,
+            last_returned_instances: instances,
             has_returned_instances: false,
         })
     }
@@ -160,7 +160,7 @@ impl Services {
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn directory(&mut self) -> Result<Arc<Directory>, Error> {
         // No event reports that the node has joined, so the cache is bypassed until then.
-        if self.take_change_flag()
+        if self.take_instances_changed_flag()
             || self.refreshed_at.elapsed() > CACHE_TTL
             || !self.cached_directory.has_joined()
         {
@@ -200,7 +200,7 @@ impl Services {
             return self.changed().await;
         }
         let instances = self.current().await?;
-        self.last_returned = Arc::clone(&instances);
+        self.last_returned_instances = Arc::clone(&instances);
         self.has_returned_instances = true;
         Ok(instances)
     }
@@ -219,19 +219,20 @@ impl Services {
     /// # Cancel safety
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
-        let previous = Arc::clone(&self.last_returned);
+        let previous = Arc::clone(&self.last_returned_instances);
         let instances = self
             .wait_for_directory(|directory| {
                 let instances = directory.instances();
                 if eq_ignoring_loads(instances, &previous) { None } else { Some(Arc::clone(instances)) }
             })
             .await?;
-        self.last_returned = Arc::clone(&instances);
+        self.last_returned_instances = Arc::clone(&instances);
         self.has_returned_instances = true;
         Ok(instances)
     }
 
-    /// Calls `extract` on the directory now and after every refresh, until it returns a value.
+    /// Calls `extract` on the service directory (the list of all instances) now and after every refresh,
+    /// until it returns a value.
     pub(crate) async fn wait_for_directory<T>(
         &mut self,
         extract: impl Fn(&Directory) -> Option<T>,
@@ -247,7 +248,8 @@ impl Services {
         }
     }
 
-    /// Fetches a new directory from the node. The caller stores it in the cache.
+    /// Fetches the current service directory (the list of all instances) from the node. The caller stores it
+    /// in the cache.
     async fn refresh_directory(&mut self) -> Result<Arc<Directory>, Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
         let directory = node.build_directory(self.cached_directory.has_joined()).await?;
@@ -257,7 +259,7 @@ impl Services {
     }
 
     /// Returns whether an event since the last call may have changed the instances, and clears that flag.
-    fn take_change_flag(&mut self) -> bool {
+    fn take_instances_changed_flag(&mut self) -> bool {
         // If the node has stopped, the cache is invalid, and the refresh reports the error.
         self.change_signal.has_changed().is_err() || self.change_signal.borrow_and_update().has_changed()
     }

@@ -20,7 +20,7 @@ const MAX_LOSS_RATE: f64 = 0.9;
 const MILLION: usize = 1_000_000;
 
 impl PacketLossSimulator {
-    /// Creates a source of loss that drops the fraction `loss_rate` of all datagrams. `rng_seed` determines
+    /// Creates a simulator that drops the fraction `loss_rate` of all datagrams. `rng_seed` determines
     /// which ones.
     ///
     /// # Errors

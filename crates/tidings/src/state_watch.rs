@@ -113,13 +113,14 @@ impl Watch {
     }
 
     /// Returns all unread events that describe the initial state, without waiting. After that,
-    /// [`next`](Self::next) returns only changes, unless there is a gap.
+    /// [`next`](Self::next) returns only changes, unless the watch falls behind and has to start again with
+    /// the whole state.
     pub fn take_state(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.initial_events).into()
     }
 
-    /// Returns how many of the node's events this watch has passed, including those that its prefix filtered
-    /// out.
+    /// Returns this watch's position in the node's event sequence: the number of events up to that point,
+    /// including those that its prefix filtered out.
     ///
     /// Positions are comparable between all watches of a node, and with
     /// [`Node::event_position`](crate::Node::event_position). The events of the initial state all have the

@@ -16,7 +16,7 @@ use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use crate::recent_message_drops::{DropCounts, RecentMessageDrops, WARNING_WINDOW};
+use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
 use crate::seeds::ResolvedSeeds;
 use crate::seeds::contact_attempts::SeedContactAttempts;
 use crate::socket_errors::SocketErrors;
@@ -24,7 +24,7 @@ use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
 
 /// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the
 /// status warns about former members that are still missing.
-const ROUNDS_BEFORE_MISSING_WARNING: u64 = 10;
+const ROUNDS_BEFORE_MISSING_NODES_WARNING: u64 = 10;
 /// The number of consecutive late gossip rounds that triggers a warning.
 const LATE_ROUNDS_BEFORE_WARNING: u32 = 5;
 /// The number of gossip intervals without contact after which a node counts as silent.
@@ -96,13 +96,14 @@ pub(crate) struct DriverStats {
     pub(crate) key_fingerprints: Vec<String>,
     /// The error of the last save of the key file. `None` if that save succeeded.
     pub(crate) keyring_save_error: Option<String>,
-    /// Whether the keys changed during the running save, so that they must be saved again.
+    /// Whether the encryption keys changed while the key file was being written, so that they must be saved
+    /// again.
     pub(crate) keys_changed_during_save: bool,
     /// Whether the node exchanges unencrypted traffic although it has keys.
     pub(crate) accepts_plaintext: bool,
     /// The fingerprint of a key that another node claims to use and this node lacks, if any.
     pub(crate) unknown_peer_key_fingerprint: Option<String>,
-    /// The nodes whose updates this node rejects, and for which that has already been logged.
+    /// The peers for which this node has already logged that it rejects their gossip updates.
     pub(crate) rejected_update_log: state_transfer_warnings::RejectedUpdateLog,
 }
 
@@ -133,13 +134,13 @@ impl DriverStats {
         let last_sender = self
             .last_rejected_senders
             .get(reason)
-            .filter(|(_, rejected_at)| rejected_at.elapsed() < WARNING_WINDOW);
+            .filter(|(_, rejected_at)| rejected_at.elapsed() < DROP_WARNING_WINDOW);
         last_sender.map(|(from, _)| format!(" (most recently from {from})")).unwrap_or_default()
     }
 
     /// Samples the dropped-message counters, and logs when this node starts or stops rejecting another node's
     /// updates. The driver calls this in every iteration of its event loop.
-    pub(crate) fn sample_drops_and_log_rejections(&mut self, core: &Gossiper) {
+    pub(crate) fn sample_drops_and_log_rejected_updates(&mut self, core: &Gossiper) {
         let mut recent_drops = std::mem::take(&mut self.recent_message_drops);
         recent_drops.sample_if_due(|| self.total_drop_counts(core));
         self.recent_message_drops = recent_drops;
@@ -346,7 +347,7 @@ impl DriverStateView<'_> {
     /// because they did not come back after a power cut.
     fn missing_nodes_warning(&self) -> Option<String> {
         if self.stats.missing_previous_members.is_empty()
-            || self.core.heartbeat().0 < ROUNDS_BEFORE_MISSING_WARNING
+            || self.core.heartbeat().0 < ROUNDS_BEFORE_MISSING_NODES_WARNING
         {
             return None;
         }
@@ -414,15 +415,17 @@ impl DriverStateView<'_> {
     /// Returns a warning if this node and its peers disagree about encryption: a peer uses a key that this
     /// node lacks, or only one side encrypts.
     fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
-        let recent_count = |reason| {
-            self.stats.recent_message_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0))
+        let recent_drop_count = |reason| {
+            self.stats
+                .recent_message_drops
+                .recent_drop_count(reason, dropped.get(reason).copied().unwrap_or(0))
         };
         let own_keys = self.stats.key_fingerprints.join(", ");
         // This node may have received the key since the other node reported it.
         let peer_key = self.stats.unknown_peer_key_fingerprint.as_deref();
         let has_peer_key =
             peer_key.is_some_and(|key| self.stats.key_fingerprints.iter().any(|own_key| own_key == key));
-        if recent_count("encrypted") > 0 {
+        if recent_drop_count("encrypted") > 0 {
             let key_suffix = peer_key
                 .map(|key| format!(" (fingerprint of their encryption key: {key})"))
                 .unwrap_or_default();
@@ -431,14 +434,14 @@ impl DriverStateView<'_> {
                  node with a copy of their key file{key_suffix}"
             ));
         }
-        if !has_peer_key && (peer_key.is_some() || recent_count("key") > 0) {
+        if !has_peer_key && (peer_key.is_some() || recent_drop_count("key") > 0) {
             let peer_key = peer_key.unwrap_or("unknown");
             return Some(format!(
                 "other nodes use an encryption key that this node does not have (their fingerprint: \
                  {peer_key}; this node's: {own_keys}): give all nodes the same key file"
             ));
         }
-        (recent_count("plain") > 0).then(|| {
+        (recent_drop_count("plain") > 0).then(|| {
             let sender_suffix = self.stats.format_last_rejected_sender("plain");
             format!(
                 "rejected unencrypted datagrams{sender_suffix}: if the sender belongs to this cluster, \
@@ -451,14 +454,16 @@ impl DriverStateView<'_> {
     /// nodes that reject this one.
     fn rejected_datagram_warnings(&self, dropped: &BTreeMap<&'static str, u64>) -> Vec<String> {
         let cluster = &self.core.config().cluster;
-        let recent_count = |reason| {
-            self.stats.recent_message_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0))
+        let recent_drop_count = |reason| {
+            self.stats
+                .recent_message_drops
+                .recent_drop_count(reason, dropped.get(reason).copied().unwrap_or(0))
         };
         let mut warnings = Vec::new();
         let mut warn_if_dropped = |reason, format_warning: &dyn Fn(u64, String) -> String| {
-            if recent_count(reason) > 0 {
+            if recent_drop_count(reason) > 0 {
                 warnings.push(format_warning(
-                    recent_count(reason),
+                    recent_drop_count(reason),
                     self.stats.format_last_rejected_sender(reason),
                 ));
             }
@@ -487,7 +492,7 @@ impl DriverStateView<'_> {
                  check why the sender is sending so many"
             )
         });
-        if self.core.has_seen_duplicate_name() && recent_count("own_name") > 0 {
+        if self.core.has_seen_duplicate_name() && recent_drop_count("own_name") > 0 {
             warnings.push(format!(
                 "another process is using the node name {}: give each node a unique name",
                 self.core.name()

@@ -108,8 +108,9 @@ const MAX_BUFFERED_MESSAGES: usize = 256;
 /// The number of buffered bytes at which a subscription stops fetching. Each subscription has its own copy of
 /// the buffered messages.
 const MAX_BUFFERED_BYTES: usize = 128 << 10;
-/// Sets the minimum size of one fetch: it may take a publisher's backlog divided by this number, even if that
-/// exceeds the byte limit. Each fetch decodes the whole backlog again, so small fetches would be slow.
+/// Limits how many fetches a subscription needs for a publisher's backlog (its unread messages). One fetch
+/// may take the backlog's size divided by this number, even if that exceeds [`MAX_BUFFERED_BYTES`]. Each
+/// fetch decodes the whole backlog again, so small fetches would be slow.
 const MAX_FETCHES_PER_BACKLOG: usize = 16;
 /// The maximum number of queries that wait for a subscription. Further ones are dropped, and go unanswered.
 const MAX_QUEUED_QUERIES: usize = 64;
@@ -209,7 +210,8 @@ impl SubscriptionInbox {
         }
     }
 
-    /// Fetches messages from the unread publishers until the buffer is full.
+    /// Copies unread topic messages from the protocol core into this inbox, one publisher at a time, until
+    /// the inbox's buffer is full.
     fn refill(&mut self, core: &Gossiper, now: Time) {
         let mut buffered_bytes: usize = self.buffered_deliveries.iter().map(approximate_delivery_bytes).sum();
         while self.buffered_deliveries.len() < MAX_BUFFERED_MESSAGES

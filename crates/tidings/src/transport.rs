@@ -19,7 +19,7 @@ use futures_core::Stream as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
-use crate::stream_adapter::ReaderStream;
+use crate::reader_as_stream::ReaderAsStream;
 
 /// A custom way to carry a node's traffic instead of UDP and TCP, such as a relay, Unix sockets or a
 /// simulated network.
@@ -246,7 +246,7 @@ type TransportAndReceiveFn<T> = (Arc<dyn DynTransport>, ReceiveFn<T>);
 
 #[derive(Debug)]
 struct TransportReceiverState<T> {
-    results: ReaderStream<TransportAndReceiveFn<T>, io::Result<T>>,
+    results: ReaderAsStream<TransportAndReceiveFn<T>, io::Result<T>>,
     /// A result that has arrived but has not been taken yet.
     ready_result: Option<io::Result<T>>,
 }
@@ -256,7 +256,7 @@ const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
 impl<T: Send + 'static> TransportReceiver<T> {
     pub(crate) fn new(transport: &Arc<dyn DynTransport>, receive: ReceiveFn<T>) -> Self {
-        let results = ReaderStream::new((Arc::clone(transport), receive), |(transport, receive)| {
+        let results = ReaderAsStream::new((Arc::clone(transport), receive), |(transport, receive)| {
             Box::pin(async move {
                 let result = receive(&*transport).await;
                 if result.is_err() {

@@ -14,7 +14,7 @@ use crate::observer::connected_observer;
 use crate::simulated_ring::node_address;
 
 /// Drains the observer's outgoing messages, and returns their total size in bytes when framed.
-fn drain_sent_bytes(observer: &mut Observer) -> usize {
+fn drain_outbox_and_count_bytes(observer: &mut Observer) -> usize {
     std::iter::from_fn(|| observer.poll_send())
         .map(|(_, message)| encode_frame(&message.encode(13)).len())
         .sum()
@@ -47,13 +47,13 @@ proptest! {
         let framed = encode_frame(&bytes);
         let mut observer = connected_observer();
         observer.handle_timeout(Duration::from_secs(1));
-        drain_sent_bytes(&mut observer);
+        drain_outbox_and_count_bytes(&mut observer);
         for message in decode_messages(Framing::Crc, &framed).unwrap_or_default() {
             let round_tripped = decode_messages(Framing::Crc, &encode_frame(&message.encode(13))).expect("an encoded message can be decoded");
             prop_assert_eq!(&round_tripped[..], std::slice::from_ref(&message));
             observer.handle_message(Duration::from_secs(1), node_address(sender), message);
         }
-        prop_assert_eq!(drain_sent_bytes(&mut observer), 0);
+        prop_assert_eq!(drain_outbox_and_count_bytes(&mut observer), 0);
         prop_assert!(observer.members().len() <= MAX_MEMBERS);
     }
 }

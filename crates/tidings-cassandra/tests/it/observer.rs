@@ -208,7 +208,7 @@ fn reports_replica_lag_for_a_node_with_outdated_state() {
 #[test]
 fn down_node_remains_a_ring_member_after_a_cluster_restart() {
     let mut ring = SimulatedRing::new(3, 4);
-    ring.replace_with_placeholder(3);
+    ring.stop_node_with_placeholder_state(3);
     ring.run_for_secs(5);
     assert_eq!((ring.member(3).status(), ring.member(3).token_count()), (Status::Normal, 4));
     assert_eq!(ring.is_up(3), None);
@@ -264,7 +264,7 @@ fn the_observer_reconnects_after_the_whole_ring_was_stopped() {
     }
     ring.run_for_secs(2);
     for node_number in 1..=3 {
-        ring.replace_with_placeholder(node_number);
+        ring.stop_node_with_placeholder_state(node_number);
     }
     assert_eq!(ring.run_for_secs(600), []);
 

@@ -148,7 +148,7 @@ impl SimulatedRing {
 
     /// Stops a node and replaces its state with a placeholder. Cassandra nodes gossip such a stub for a peer
     /// that has been down since before they restarted.
-    pub(crate) fn replace_with_placeholder(&mut self, node_number: u16) {
+    pub(crate) fn stop_node_with_placeholder_state(&mut self, node_number: u16) {
         self.kill_node(node_number);
         *self.state_mut(node_number) = self.placeholder_state(node_number);
     }

@@ -13,20 +13,20 @@ use tidings_core::Moment;
 #[derive(Debug, Clone)]
 pub(super) struct DemandEstimator {
     /// The sum of the request costs since `sampled_at`, and the sum of their squares.
-    pending_cost_sums: [f64; 2],
+    unsampled_cost_and_square_sums: [f64; 2],
     sampled_at: Moment,
     /// One moving average for each of the [`AVERAGING_WINDOW_SECONDS`], shortest first.
     moving_averages: [MovingAverage; AVERAGING_WINDOW_SECONDS.len()],
     /// The current per-second estimates of two sums: the request costs, and the squares of the request costs.
-    estimated_cost_sums: [f64; 2],
-    /// The time of the latest sample that contained at least one request.
+    estimated_cost_and_square_rates: [f64; 2],
+    /// When the estimator last sampled the demand and found that at least one request had arrived.
     last_request_at: Moment,
 }
 
 /// A moving average, over the last `window_seconds`, of the request costs per second and of their squares.
 #[derive(Debug, Clone, Copy, Default)]
 struct MovingAverage {
-    cost_sums_per_second: [f64; 2],
+    cost_and_square_rates: [f64; 2],
     window_seconds: f64,
 }
 
@@ -46,23 +46,23 @@ impl DemandEstimator {
         let moving_averages = [MovingAverage::default(); AVERAGING_WINDOW_SECONDS.len()];
         let estimated_sums = [0.0; 2];
         Self {
-            pending_cost_sums: pending_sums,
+            unsampled_cost_and_square_sums: pending_sums,
             sampled_at: now,
             moving_averages,
-            estimated_cost_sums: estimated_sums,
+            estimated_cost_and_square_rates: estimated_sums,
             last_request_at: now,
         }
     }
 
     /// Records a request that counts as `cost` requests.
     pub(super) fn record_request(&mut self, cost: f64) {
-        self.pending_cost_sums[0] += cost;
-        self.pending_cost_sums[1] += cost * cost;
+        self.unsampled_cost_and_square_sums[0] += cost;
+        self.unsampled_cost_and_square_sums[1] += cost * cost;
     }
 
     /// Returns whether no request has arrived for [`IDLE_TIMEOUT`].
     pub(super) fn is_idle(&self, now: Moment) -> bool {
-        self.pending_cost_sums[0] <= 0.0 && now.since(self.last_request_at) > IDLE_TIMEOUT
+        self.unsampled_cost_and_square_sums[0] <= 0.0 && now.since(self.last_request_at) > IDLE_TIMEOUT
     }
 
     /// Updates and returns the estimated demand in requests per second. It includes half a standard deviation
@@ -70,27 +70,27 @@ impl DemandEstimator {
     pub(super) fn estimate_rate(&mut self, now: Moment) -> f64 {
         let elapsed = now.since(self.sampled_at);
         if elapsed >= MIN_SAMPLE_INTERVAL {
-            if self.pending_cost_sums[0] > 0.0 {
+            if self.unsampled_cost_and_square_sums[0] > 0.0 {
                 self.last_request_at = now;
             }
             let seconds = elapsed.as_secs_f64();
-            let sample = self.pending_cost_sums.map(|sum| sum / seconds);
+            let sample = self.unsampled_cost_and_square_sums.map(|sum| sum / seconds);
             for (average, max_window_seconds) in self.moving_averages.iter_mut().zip(AVERAGING_WINDOW_SECONDS)
             {
                 average.add_sample(sample, seconds, max_window_seconds);
             }
-            self.pending_cost_sums = [0.0; 2];
+            self.unsampled_cost_and_square_sums = [0.0; 2];
             self.sampled_at = now;
-            if let Some(index) = (0..AVERAGING_WINDOW_SECONDS.len())
-                .find(|index| self.moving_averages[*index].differs_significantly(self.estimated_cost_sums))
-            {
-                self.estimated_cost_sums = self.moving_averages[index].cost_sums_per_second;
+            if let Some(index) = (0..AVERAGING_WINDOW_SECONDS.len()).find(|index| {
+                self.moving_averages[*index].differs_significantly(self.estimated_cost_and_square_rates)
+            }) {
+                self.estimated_cost_and_square_rates = self.moving_averages[index].cost_and_square_rates;
                 // Restart the longer averages, because they mostly reflect the demand before the change.
                 let shortest = self.moving_averages[0];
                 self.moving_averages.fill(shortest);
             }
         }
-        let [requests, squares] = self.estimated_cost_sums;
+        let [requests, squares] = self.estimated_cost_and_square_rates;
         requests + squares.sqrt() / 2.0
     }
 }
@@ -99,7 +99,7 @@ impl MovingAverage {
     fn add_sample(&mut self, sample: [f64; 2], seconds: f64, max_window_seconds: f64) {
         self.window_seconds = (self.window_seconds + seconds).min(max_window_seconds.max(seconds));
         let sample_weight = seconds / self.window_seconds;
-        for (mean, value) in self.cost_sums_per_second.iter_mut().zip(sample) {
+        for (mean, value) in self.cost_and_square_rates.iter_mut().zip(sample) {
             *mean += sample_weight * (value - *mean);
         }
     }
@@ -107,8 +107,8 @@ impl MovingAverage {
     /// Returns whether this average differs from `estimate` by more than [`SIGNIFICANT_STD_DEVS`] standard
     /// deviations.
     fn differs_significantly(&self, estimate: [f64; 2]) -> bool {
-        let deviation = (self.cost_sums_per_second[1].max(estimate[1]) / self.window_seconds).sqrt();
-        (self.cost_sums_per_second[0] - estimate[0]).abs() > SIGNIFICANT_STD_DEVS * deviation
+        let deviation = (self.cost_and_square_rates[1].max(estimate[1]) / self.window_seconds).sqrt();
+        (self.cost_and_square_rates[0] - estimate[0]).abs() > SIGNIFICANT_STD_DEVS * deviation
     }
 }
 
@@ -129,12 +129,12 @@ mod tests {
                     estimator.record_request(1.0);
                 }
                 if step % 50 == 0 {
-                    let previous_sums = estimator.estimated_cost_sums;
+                    let previous_sums = estimator.estimated_cost_and_square_rates;
                     estimator.estimate_rate(now);
-                    changes += u32::from(estimator.estimated_cost_sums != previous_sums);
+                    changes += u32::from(estimator.estimated_cost_and_square_rates != previous_sums);
                 }
             }
-            (estimator.estimated_cost_sums[0], changes)
+            (estimator.estimated_cost_and_square_rates[0], changes)
         };
         run_at_rate(60, 20_000);
         let (estimate, changes) = run_at_rate(60, 120_000);

@@ -154,7 +154,8 @@ impl Quota {
 }
 
 impl FastStartState {
-    /// Gives up as much of the `excess` capacity as possible, and returns the amount given up.
+    /// Gives up as much capacity as possible out of `excess`, the amount by which all nodes' shares
+    /// exceed the rate limit, and returns the amount given up.
     ///
     /// The capacity that is claimed but not yet usable goes first. The provisional share goes next, but by no
     /// more than the node's current `share`.

@@ -15,8 +15,9 @@ pub(super) struct TokenBucket {
     /// The tokens that are available now. Negative after a request that cost more than the capacity.
     tokens: f64,
     refilled_at: Moment,
-    /// The most recent retry time that was given to a rejected caller.
-    latest_retry_at: Moment,
+    /// The retry time that this bucket suggested to the last caller whose request it rejected for
+    /// lack of tokens.
+    last_suggested_retry_at: Moment,
 }
 
 /// The longest retry delay that a caller is given, because the rate may change in the meantime.
@@ -25,7 +26,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 impl TokenBucket {
     /// Creates a bucket with one token and a rate of zero.
     pub(super) fn new(now: Moment) -> Self {
-        Self { rate: 0.0, capacity: 1.0, tokens: 1.0, refilled_at: now, latest_retry_at: now }
+        Self { rate: 0.0, capacity: 1.0, tokens: 1.0, refilled_at: now, last_suggested_retry_at: now }
     }
 
     pub(super) fn set_rate_and_capacity(&mut self, rate: f64, capacity: f64, now: Moment) {
@@ -51,10 +52,10 @@ impl TokenBucket {
         let time_to_refill = |tokens: f64| {
             Duration::try_from_secs_f64(tokens / self.rate).unwrap_or(MAX_RETRY_DELAY).min(MAX_RETRY_DELAY)
         };
-        let retry_at = (self.latest_retry_at + time_to_refill(cost))
+        let retry_at = (self.last_suggested_retry_at + time_to_refill(cost))
             .max(now + time_to_refill(missing_tokens))
             .min(now + MAX_RETRY_DELAY);
-        self.latest_retry_at = retry_at;
+        self.last_suggested_retry_at = retry_at;
         Err(retry_at.since(now).max(Duration::from_micros(1)))
     }
 

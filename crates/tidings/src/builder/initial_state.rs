@@ -84,7 +84,7 @@ impl Builder {
     ) -> Self {
         match parse_key_value_pairs(keys) {
             Ok(keys) => self.initial_key_batches.push((keys, lifetime)),
-            Err(error) => self.record_first_error(error.into()),
+            Err(error) => self.record_first_initial_state_error(error.into()),
         }
         self
     }
@@ -143,7 +143,7 @@ impl Builder {
     pub fn register(mut self, service: &str, id: &str, registration: Registration) -> Self {
         match validate_instance(service, id, &registration) {
             Ok((service, id)) => self.initial_instances.push((service, id, registration)),
-            Err(error) => self.record_first_error(error),
+            Err(error) => self.record_first_initial_state_error(error),
         }
         self
     }
@@ -195,7 +195,7 @@ impl Builder {
     }
 
     /// Stores `error` for `start` to return, unless an earlier error is already stored.
-    fn record_first_error(&mut self, error: InitialStateError) {
+    fn record_first_initial_state_error(&mut self, error: InitialStateError) {
         self.initial_state_error.get_or_insert(error);
     }
 }

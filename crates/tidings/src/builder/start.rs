@@ -23,7 +23,7 @@ use crate::event_reader;
 use crate::fault_injection::FaultInjector;
 use crate::node::Node;
 use crate::resource_reservations::{self, ExclusiveResource};
-use crate::seeds::{self, ContactPoints, IsolationFlag, Seed};
+use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::socket::{self, Sockets};
 use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
@@ -71,7 +71,7 @@ impl Builder {
         let are_neighbours = !self.neighbours.is_empty();
         let seeds = self.parse_seeds_or_neighbours()?;
         let has_seeds = !seeds.is_empty();
-        let isolation = IsolationFlag::default();
+        let isolation = NoLivePeersFlag::default();
         let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation);
         let (listen, sockets) = self.open_sockets(&mut resolved_seeds).await?;
         let bind_error = |source| Error::Bind { address: listen, source };

@@ -78,7 +78,8 @@ impl FakeDisk {
         state.capacity_bytes = free_bytes.map(|free_bytes| state.used_bytes() + free_bytes);
     }
 
-    /// Returns the disk images that a power cut could leave after the first `operation_count` operations.
+    /// Returns the possible contents of the disk (one [`DiskImage`] each) if power is cut after the first
+    /// `operation_count` operations.
     ///
     /// An unsynced write yields one image for each partial result from [`possible_torn_writes`]. Unsynced
     /// directory changes persist in order, up to an arbitrary point.
@@ -188,7 +189,9 @@ impl FileSystem for FakeDisk {
         Ok(())
     }
 
-    /// Makes the bytes durable at once. A test that needs them to be lost removes the file from the image.
+    /// Writes `bytes` at the start of `file`. Unlike a real disk, the fake makes even this unsynced write
+    /// durable at once. To simulate losing the write, a test removes the file from the [`DiskImage`] (the
+    /// copy of all files) that it restarts from.
     fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
         self.write(file, 0, bytes)
     }

@@ -92,8 +92,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes the record count to its file. A failure is only logged, because the records are already durable
-    /// and a count that is too low only makes damage harder to detect.
+    /// Saves the number of journal records in [`RECORD_COUNT_FILE`], so that recovery can detect lost
+    /// records. A failure is only logged, because the records are already durable and a count that is too low
+    /// only makes damage harder to detect.
     fn save_record_count(&self, files: &dyn FileSystem) {
         let count_bytes = file_formats::encode_checksummed_file(&file_formats::encode_record_count(
             self.snapshot_sequence,
@@ -120,7 +121,11 @@ fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
 ///
 /// Sequence numbers are reused after both state files were damaged or replaced by older copies. Leftover
 /// records could then be applied to the wrong snapshot.
-pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64) -> io::Result<()> {
+pub(super) fn zero_if_from_other_snapshot(
+    files: &dyn FileSystem,
+    bytes: &[u8],
+    sequence: u64,
+) -> io::Result<()> {
     let is_blank = bytes.chunks(BLOCK_BYTES).all(|block| *block == [0; BLOCK_BYTES][..block.len()]);
     if is_blank || file_formats::decode_journal_record(bytes, sequence, 0).is_some() {
         return Ok(());

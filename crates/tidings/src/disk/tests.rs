@@ -329,7 +329,8 @@ fn image_with_journal_records() -> DiskImage {
     fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap()
 }
 
-/// Opens `image`, and returns the version of the recovered state and the damage that was recovered from.
+/// Opens a fake disk that holds the files in `image`, and returns the version of the recovered state and the
+/// damage that was recovered from.
 fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<RecoverableDamage>) {
     let recovered = open_fake_disk(&FakeDisk::from_image(image)).1;
     (recovered.saved_state.unwrap().max.0, recovered.damage.recoverable_damage)

@@ -25,7 +25,7 @@ use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::seeds::{canonical_address, map_to_socket_family};
 use crate::socket::StreamConnector;
 
-/// The interval between two ticks. On each tick, unanswered probes are sent again.
+/// The interval at which unanswered diagnostic probes are sent again. Each such retry is called a tick.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of retry intervals (ticks) after which the prober gives up.
 const MAX_RETRY_TICKS: u32 = 12;
@@ -44,7 +44,7 @@ pub(super) struct Prober {
     local_id: NodeId,
     /// A random sender ID, used for all probes except the check for a name conflict. It keeps peers from
     /// attributing those probes to the real node.
-    anonymous_sender_id: NodeId,
+    random_sender_id: NodeId,
     config: Config,
     /// The size of the largest datagram that the node sends, in bytes, including encryption.
     max_datagram_bytes: usize,
@@ -86,7 +86,7 @@ impl Prober {
         }
         Ok(Self {
             local_id: name.id(),
-            anonymous_sender_id: NodeId(rng.next_u64()),
+            random_sender_id: NodeId(rng.next_u64()),
             config: config.clone(),
             max_datagram_bytes,
             rng,
@@ -185,10 +185,10 @@ impl Prober {
         let process_id = ProcessId(self.rng.next_u64());
         let (sender_id, body) = match kind {
             ProbeKind::IdentifyNode | ProbeKind::IdentifyNodeInPlaintext => {
-                (self.anonymous_sender_id, Body::Who(process_id))
+                (self.random_sender_id, Body::Who(process_id))
             }
             ProbeKind::CheckNameConflict => (self.local_id, Body::Who(process_id)),
-            ProbeKind::CheckDatagramSize(_) => (self.anonymous_sender_id, Body::Check(Padding(0))),
+            ProbeKind::CheckDatagramSize(_) => (self.random_sender_id, Body::Check(Padding(0))),
         };
         let mut message = Message { sender: probe_sender_header(sender_id), exchange: exchange_id, body };
         if let ProbeKind::CheckDatagramSize(len) = kind {
@@ -315,10 +315,8 @@ impl Prober {
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
         let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
-        self.streams.send(
-            stream,
-            &Message { sender: probe_sender_header(self.anonymous_sender_id), exchange: 0, body },
-        );
+        self.streams
+            .send(stream, &Message { sender: probe_sender_header(self.random_sender_id), exchange: 0, body });
     }
 
     fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {

@@ -13,7 +13,7 @@ use tidings_services::NodeDescription;
 
 use super::Driver;
 use crate::clock::Clock;
-use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
+use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
 use crate::key_file::KeyChange;
 use crate::peer_streams::PeerStreams;
@@ -36,7 +36,7 @@ impl Driver {
             encryptor: &mut self.encryptor,
             own_description: &mut self.own_description,
             keyring_save_task: &mut self.keyring_save_task,
-            saved_fingerprints_by_node: &mut self.saved_fingerprints_by_node,
+            saved_key_fingerprints_by_node: &mut self.saved_key_fingerprints_by_node,
             streams: &mut self.streams,
             stats: &mut self.stats,
         }
@@ -81,7 +81,7 @@ pub(super) struct KeyringManager<'a> {
     encryptor: &'a mut Option<Encryptor>,
     own_description: &'a mut NodeDescription,
     keyring_save_task: &'a mut Option<JoinHandle<io::Result<()>>>,
-    saved_fingerprints_by_node: &'a mut BTreeMap<NodeName, Vec<String>>,
+    saved_key_fingerprints_by_node: &'a mut BTreeMap<NodeName, Vec<String>>,
     streams: &'a mut PeerStreams,
     stats: &'a mut DriverStats,
 }
@@ -106,7 +106,7 @@ impl KeyringManager<'_> {
         locked_out
     }
 
-    pub(super) fn begin_key_file_reload(&self) -> Option<KeyReload> {
+    pub(super) fn begin_key_file_reload(&self) -> Option<KeyFileReload> {
         self.encryptor.as_ref().map(Encryptor::begin_reload)
     }
 
@@ -114,14 +114,14 @@ impl KeyringManager<'_> {
     pub(super) fn finish_key_file_reload(&mut self, keys: ReloadedKeys) -> bool {
         let has_changed = self.encryptor.as_mut().is_some_and(|encryption| encryption.finish_reload(keys));
         if has_changed {
-            self.apply_current_keys();
+            self.apply_current_encryption_keys();
         }
         has_changed
     }
 
     /// Makes new streams use the current encryption keys. Also updates the key fingerprints in the status and
     /// in this node's published metadata.
-    pub(super) fn apply_current_keys(&mut self) {
+    pub(super) fn apply_current_encryption_keys(&mut self) {
         if let Some(encryption) = &self.encryptor {
             self.streams.set_cipher_factory(encryption.cipher_factory());
             self.stats.key_fingerprints = encryption.fingerprints();
@@ -162,7 +162,7 @@ impl KeyringManager<'_> {
             );
         }
         self.save_keys();
-        self.apply_current_keys();
+        self.apply_current_encryption_keys();
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl KeyringManager<'_> {
                     .get(&member.name)
                     .is_some_and(|description| change.would_lock_out_node(&description.keys));
             }
-            match self.saved_fingerprints_by_node.get(&member.name) {
+            match self.saved_key_fingerprints_by_node.get(&member.name) {
                 Some(fingerprints) => change.would_lock_out_node(fingerprints),
                 None => change.may_lock_out_unknown_node(&self.stats.key_fingerprints),
             }
@@ -202,12 +202,12 @@ impl KeyringManager<'_> {
             }
             let Some(encryption) = &mut self.encryptor else { continue };
             if !keys_unsaved {
-                self.saved_fingerprints_by_node.insert(node.clone(), keys);
+                self.saved_key_fingerprints_by_node.insert(node.clone(), keys);
             }
             if keyring.is_some_and(|keyring| encryption.adopt_keyring_if_newer(&keyring)) {
                 tracing::info!(by = %node, "received new encryption keys from another node");
                 self.save_keys();
-                self.apply_current_keys();
+                self.apply_current_encryption_keys();
             }
         }
     }
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
     use crate::driver::DriverParams;
     use crate::encryption;
-    use crate::seeds::{ContactPoints, IsolationFlag};
+    use crate::seeds::{ContactPoints, NoLivePeersFlag};
     use crate::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
 
     async fn driver_with_keys(keys: &Keyring) -> Driver {
@@ -290,7 +290,7 @@ mod tests {
             contact_points: ContactPoints {
                 are_neighbours: false,
                 resolved: None,
-                is_node_isolated: IsolationFlag::default(),
+                is_node_isolated: NoLivePeersFlag::default(),
             },
             startup_result_sender: oneshot::channel().0,
             name_conflict: Arc::default(),

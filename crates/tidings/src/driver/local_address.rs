@@ -100,7 +100,7 @@ impl LocalAddressState {
 }
 
 impl Driver {
-    /// Returns a [`AddressUpdater`] that borrows the driver fields that an address change needs.
+    /// Returns an [`AddressUpdater`] that borrows the driver fields that an address change needs.
     pub(super) fn address_updater(&mut self) -> AddressUpdater<'_> {
         AddressUpdater {
             contact_points: &self.contact_points,

@@ -26,8 +26,8 @@ use tokio::task::JoinHandle;
 /// How long a save may take before it counts as overdue. Writes that need not be durable wait behind a save
 /// for at most this long.
 const SLOW_SAVE_THRESHOLD: Duration = Duration::from_millis(250);
-/// How long a save may take before it releases the callers that wait for already readable writes to reach the
-/// disk.
+/// How long a save of the node's state may run before the callers of `Command::WaitUntilSaved` get their
+/// reply anyway, although their writes are only readable and not yet on disk.
 const SAVE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a save may take before the status warns that the disk is not responding.
 const HUNG_DISK_THRESHOLD: Duration = Duration::from_secs(3);

@@ -22,8 +22,8 @@ pub(super) struct SeedRetrySocket {
 }
 
 impl SeedRetrySocket {
-    /// Returns the seed socket if datagrams to `to` must be sent from it, or `None` if the main socket
-    /// applies.
+    /// Returns this extra socket if datagrams to `to` must be sent from it, or `None` if they go through the
+    /// node's gossip socket.
     pub(super) fn socket_for(&self, to: SocketAddr) -> Option<&DatagramSocket> {
         let socket = self.socket.as_ref()?;
         self.self_contact_counts_by_seed.contains_key(&to).then_some(socket)

@@ -66,7 +66,9 @@ impl Driver {
     /// Returns the recent gossip exchanges. The call also turns on the exchange log, which stays on for a
     /// while.
     pub(super) fn recent_exchanges(&mut self) -> Vec<Exchange> {
-        self.exchange_log.get_or_insert_with(|| Box::new(ExchangeLog::new())).read_and_extend_recording()
+        self.exchange_log
+            .get_or_insert_with(|| Box::new(ExchangeLog::new()))
+            .read_exchanges_and_keep_recording()
     }
 }
 

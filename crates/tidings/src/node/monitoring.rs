@@ -111,8 +111,8 @@ impl Node {
         self.call_driver(Command::ListExchanges).await
     }
 
-    /// Returns which node's report showed that the node `name` was reachable again, after it had been
-    /// unreachable.
+    /// Returns the node from which this node learned that `name`, previously unreachable, was reachable
+    /// again.
     ///
     /// The result is `name` itself if that node responded directly, and `None` if it has not recovered
     /// recently.
@@ -145,7 +145,7 @@ impl Node {
         let responders = views.iter().map(|view| view.node.clone()).collect();
         let (silent, older) = self
             .inspect_state(move |view| {
-                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
             })
             .await?;
         Ok(ClusterViews { views, silent, older })
@@ -190,7 +190,7 @@ impl Node {
             arrivals.iter().map(|arrival| arrival.node.clone()).chain(not_understood.clone()).collect();
         let (silent, mut older) = self
             .inspect_state(move |view| {
-                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
             })
             .await?;
         older.extend(not_understood);

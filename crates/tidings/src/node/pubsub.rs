@@ -169,7 +169,7 @@ impl Node {
         let (answers, responders) = replies.collect_answers().await;
         let (silent, older) = self
             .inspect_state(move |view| {
-                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
             })
             .await?;
         Ok(Answers { silent, older, ..answers })

@@ -29,7 +29,8 @@ pub(super) struct ShareConfirmationQuery {
 }
 
 impl ShareConfirmationQuery {
-    /// Starts the query to all nodes. This node must already have published its claimed shares of `limits`.
+    /// Asks all nodes for their view of the cluster, to learn whether they have this node's latest writes.
+    /// This node must already have published its claimed shares of `limits`.
     pub(super) async fn begin(node: &Node, limits: &[Arc<SharedRateLimit>]) -> Result<Self, Error> {
         let replies = node.call_driver(|reply| Command::QueryViews(CONFIRMATION_TIMEOUT, reply)).await??;
         let limits = limits.iter().map(Arc::downgrade).collect();
@@ -52,7 +53,7 @@ impl ShareConfirmationQuery {
         let responders = up_to_date.map(|view| view.node).collect();
         let (silent_nodes, older_nodes) = node
             .inspect_state(move |view| {
-                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
             })
             .await?;
         if silent_nodes.is_empty() && older_nodes.is_empty() {

@@ -49,7 +49,7 @@ struct RateLimitSyncTask {
 
 /// The result of counting the nodes among which a new rate limit is initially divided.
 #[derive(Clone, Copy)]
-enum ClusterSizeOutcome {
+enum NodeCountForNewLimits {
     /// The nodes were not counted, because there is no new limit.
     NotNeeded,
     /// This node has not yet fetched the state of all live nodes.
@@ -123,15 +123,15 @@ impl RateLimitSyncTask {
     async fn cluster_size_for_new_limits(
         &mut self,
         limits: &RateLimitRegistry,
-    ) -> Result<ClusterSizeOutcome, Error> {
+    ) -> Result<NodeCountForNewLimits, Error> {
         if !self.has_joined {
             self.has_joined = self.upgrade_node()?.status().await?.joined;
         }
         if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_initial_share) {
-            return Ok(ClusterSizeOutcome::NotNeeded);
+            return Ok(NodeCountForNewLimits::NotNeeded);
         }
         if !self.has_joined {
-            return Ok(ClusterSizeOutcome::NotYetKnown);
+            return Ok(NodeCountForNewLimits::NotYetKnown);
         }
         let node = self.upgrade_node()?;
         node.inspect_state(|view| {
@@ -143,9 +143,9 @@ impl RateLimitSyncTask {
                 member.standing != MemberState::Live || descriptions.contains_key(&member.name)
             });
             if is_complete {
-                ClusterSizeOutcome::Known(members.len())
+                NodeCountForNewLimits::Known(members.len())
             } else {
-                ClusterSizeOutcome::NotYetKnown
+                NodeCountForNewLimits::NotYetKnown
             }
         })
         .await
@@ -242,7 +242,7 @@ impl RateLimitSyncTask {
     async fn update_limits(
         &mut self,
         limits: &RateLimitRegistry,
-        cluster_size: ClusterSizeOutcome,
+        cluster_size: NodeCountForNewLimits,
         now: Moment,
     ) -> Result<bool, Error> {
         let mut is_busy = false;
@@ -269,11 +269,11 @@ impl RateLimitSyncTask {
             }
             match cluster_size {
                 // The limit was created during this step, and has already woken the task for another step.
-                ClusterSizeOutcome::NotNeeded if is_new => continue,
-                ClusterSizeOutcome::Known(node_count) if is_new => quota.enable_fast_start(node_count),
-                ClusterSizeOutcome::NotNeeded
-                | ClusterSizeOutcome::NotYetKnown
-                | ClusterSizeOutcome::Known(_) => {}
+                NodeCountForNewLimits::NotNeeded if is_new => continue,
+                NodeCountForNewLimits::Known(node_count) if is_new => quota.enable_fast_start(node_count),
+                NodeCountForNewLimits::NotNeeded
+                | NodeCountForNewLimits::NotYetKnown
+                | NodeCountForNewLimits::Known(_) => {}
             }
             if let Some(ledger) = quota.update(&peer_share_ledgers, unreachable_share_ttl, now) {
                 self.unpublished_share_ledgers.insert(key, Some(ledger.to_value()));
@@ -350,7 +350,8 @@ impl RateLimitSyncTask {
     }
 }
 
-/// Waits for the answers to the running `confirmation`. Never completes if there is none.
+/// Waits for the answers to `confirmation`, the query that checks whether all nodes have seen this node's
+/// claimed rate limit shares. Never completes if no such query is running.
 async fn wait_for_confirmation_answers(confirmation: &mut Option<ShareConfirmationQuery>) -> Vec<NodeView> {
     match confirmation {
         Some(confirmation) => confirmation.wait_for_answers().await,

@@ -68,7 +68,7 @@ impl DriverStateView<'_> {
     /// Returns whether every seed has resolved, and only to this node's own addresses.
     fn is_the_only_seed(&self, seeds: &ResolvedSeeds) -> bool {
         let mut address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
-        seeds.has_looked_up_all
+        seeds.has_looked_up_all_seeds
             && address_lists.all(|addresses| {
                 !addresses.is_empty() && addresses.iter().all(|address| self.is_own_address(*address))
             })
@@ -163,7 +163,7 @@ impl DriverStateView<'_> {
             let address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
             let affected = address_lists
                 .filter(|addresses| are_all_silent(addresses) && has_answered(addresses) == answered_before);
-            loopback_hint(affected.flat_map(|addresses| contactable_addresses(addresses)))
+            loopback_only_seed_hint(affected.flat_map(|addresses| contactable_addresses(addresses)))
         };
         let never_answered = seeds_where(&|addresses| are_all_silent(addresses) && !has_answered(addresses));
         let stopped_answering =
@@ -211,7 +211,7 @@ impl DriverStateView<'_> {
 /// Returns a hint that a seed on another machine may be listening on loopback only, which is the most common
 /// reason why a running seed does not answer. The hint is empty if all `silent_addresses` are loopback
 /// addresses.
-fn loopback_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
+fn loopback_only_seed_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
     let remote_addresses: Vec<_> = silent_addresses.filter(|address| !address.ip().is_loopback()).collect();
     let advice = match remote_addresses[..] {
         [] => return String::new(),
@@ -225,16 +225,16 @@ fn loopback_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
 mod tests {
     use super::*;
 
-    fn hint_for(addresses: &[&str]) -> String {
-        loopback_hint(addresses.iter().map(|address| address.parse().unwrap()))
+    fn loopback_hint_for(addresses: &[&str]) -> String {
+        loopback_only_seed_hint(addresses.iter().map(|address| address.parse().unwrap()))
     }
 
     #[test]
     fn loopback_hint_shows_a_flag_value_only_for_a_single_remote_seed() {
-        assert_eq!(hint_for(&["127.0.0.1:8434"]), "");
-        assert!(hint_for(&["10.0.0.7:8434"]).ends_with("with --listen 10.0.0.7"));
+        assert_eq!(loopback_hint_for(&["127.0.0.1:8434"]), "");
+        assert!(loopback_hint_for(&["10.0.0.7:8434"]).ends_with("with --listen 10.0.0.7"));
         assert!(
-            hint_for(&["10.0.0.7:8434", "10.0.0.8:8434"])
+            loopback_hint_for(&["10.0.0.7:8434", "10.0.0.8:8434"])
                 .ends_with("with --listen set to the IP address of its machine")
         );
     }

@@ -15,7 +15,8 @@ pub(super) struct SystemDnsConfig {
 }
 
 impl SystemDnsConfig {
-    /// Reads both files with blocking I/O. An unreadable file counts as empty, as it does for the C library.
+    /// Reads `resolv.conf` and the hosts file with blocking I/O. An unreadable file counts as empty, as it
+    /// does for the C library.
     pub(super) fn read() -> Self {
         let read_text = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
         Self {

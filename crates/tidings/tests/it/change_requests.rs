@@ -16,7 +16,8 @@ fn key(key: &str) -> Key {
     Key::new(key).unwrap()
 }
 
-/// Starts the owner and a second node, and waits until the second node knows the owner.
+/// Starts a node that owns keys and a node that requests changes to them, and waits until the requester knows
+/// the owner.
 async fn start_owner_and_requester(owner_builder: Builder) -> (Node, Node) {
     let owner = owner_builder.start().await.unwrap();
     let requester_node = node_builder("other").seeds([owner.address().to_string()]).start().await.unwrap();

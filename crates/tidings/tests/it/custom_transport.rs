@@ -108,7 +108,7 @@ impl Transport for LossyNetworkTransport {
 }
 
 /// Starts three nodes, replicates a value of the maximum size, and then crashes the third node. Returns the
-/// two survivors and the hub.
+/// two remaining nodes and the network that connects them.
 async fn replicate_large_value_and_crash_a_node(has_streams: bool) -> (Vec<Node>, Arc<Mutex<LossyNetwork>>) {
     let hub = Arc::default();
     let mut nodes = Vec::new();
@@ -312,7 +312,8 @@ impl Transport for ThrottledTransport {
     }
 }
 
-/// Joins bob to ann, who has a 64 KiB value, over throttled streams. Returns bob's status once he has joined.
+/// Makes a new node join, over throttled streams, a node that has a 64 KiB value. Returns the new node's
+/// status once it has joined.
 async fn join_over_throttled_streams(pause: Duration) -> tidings::diagnostics::Status {
     let hub = Arc::default();
     let ann =

@@ -26,7 +26,7 @@ async fn wait_for_fifo_reader(path: &Path) -> File {
 
 /// Starts a node with `FIRST_KEY`, and then a reload that hangs. Returns the node, the reload's task and the
 /// FIFO's write end.
-async fn start_with_hung_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Error>>, File) {
+async fn start_node_with_hung_key_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Error>>, File) {
     let path = write_key_file(dir, "ann", &[FIRST_KEY]);
     let node = node_builder("ann", &[]).key_file(&path).start().await.unwrap();
     replace_with_fifo(&path);
@@ -38,7 +38,7 @@ async fn start_with_hung_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Er
 #[tokio::test]
 async fn a_hung_key_file_blocks_neither_gossip_nor_leaving() {
     let dir = tempfile::tempdir().unwrap();
-    let (ann, reload_task, _writer) = start_with_hung_reload(dir.path()).await;
+    let (ann, reload_task, _writer) = start_node_with_hung_key_reload(dir.path()).await;
     let bob = node_builder("bob", &[ann.address()]).key_file(write_key_file(dir.path(), "bob", &[FIRST_KEY]));
     let bob = bob.start().await.unwrap();
     bob.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
@@ -49,7 +49,7 @@ async fn a_hung_key_file_blocks_neither_gossip_nor_leaving() {
 #[tokio::test]
 async fn a_hung_reload_times_out_and_can_be_retried() {
     let dir = tempfile::tempdir().unwrap();
-    let (ann, reload_task, _writer) = start_with_hung_reload(dir.path()).await;
+    let (ann, reload_task, _writer) = start_node_with_hung_key_reload(dir.path()).await;
     let error = reload_task.await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Keys { .. }) && error.to_string().contains("timed out"), "{error}");
     fs::remove_file(dir.path().join("ann")).unwrap();
@@ -60,7 +60,7 @@ async fn a_hung_reload_times_out_and_can_be_retried() {
 #[tokio::test]
 async fn a_slow_reload_preserves_a_concurrent_key_change() {
     let dir = tempfile::tempdir().unwrap();
-    let (ann, reload_task, mut writer) = start_with_hung_reload(dir.path()).await;
+    let (ann, reload_task, mut writer) = start_node_with_hung_key_reload(dir.path()).await;
     ann.install_keys(SECOND_KEY).await.unwrap();
     writer.write_all(FIRST_KEY.as_bytes()).unwrap();
     drop(writer);

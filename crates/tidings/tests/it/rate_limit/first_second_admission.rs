@@ -35,7 +35,12 @@ struct NodeWorkload {
 
 /// Runs the workload for three seconds, and asserts that no second exceeds the limit's tolerance. Returns how
 /// many requests all nodes together admitted in the first second.
-async fn admitted_in_first_second(nodes: &[Node], name: &str, rate: u32, users: &[NodeWorkload]) -> usize {
+async fn count_admitted_in_first_second(
+    nodes: &[Node],
+    name: &str,
+    rate: u32,
+    users: &[NodeWorkload],
+) -> usize {
     let mut limits: Vec<Option<RateLimit>> = vec![None; users.len()];
     let mut admitted_per_ms = vec![0; 3_000];
     for (elapsed_ms, admitted) in (0..).zip(&mut admitted_per_ms) {
@@ -65,7 +70,7 @@ async fn a_simultaneously_created_limit_admits_requests_immediately() {
     for stagger_ms in [0, 10, 40] {
         let users = [0, 1, 2, 3]
             .map(|index| NodeWorkload { limit_created_at_ms: index * stagger_ms, requests_per_second: 250 });
-        let admitted = admitted_in_first_second(
+        let admitted = count_admitted_in_first_second(
             &nodes,
             &format!("{stagger_ms} ms apart"),
             RATE_LIMIT_PER_SECOND,
@@ -81,8 +86,8 @@ async fn a_low_request_rate_at_one_node_is_admitted() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
     let users =
         [20, 0, 0, 0].map(|demand| NodeWorkload { limit_created_at_ms: 0, requests_per_second: demand });
-    assert_eq!(admitted_in_first_second(&nodes, "all create it", 100, &users).await, 20);
-    assert_eq!(admitted_in_first_second(&nodes, "one creates it", 100, &users[..1]).await, 20);
+    assert_eq!(count_admitted_in_first_second(&nodes, "all create it", 100, &users).await, 20);
+    assert_eq!(count_admitted_in_first_second(&nodes, "one creates it", 100, &users[..1]).await, 20);
 }
 
 #[tokio::test(start_paused = true)]
@@ -90,7 +95,8 @@ async fn a_high_request_rate_at_one_node_is_mostly_admitted() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
     let users =
         [400, 0, 0, 0].map(|demand| NodeWorkload { limit_created_at_ms: 0, requests_per_second: demand });
-    let admitted = admitted_in_first_second(&nodes, "all create it", RATE_LIMIT_PER_SECOND, &users).await;
+    let admitted =
+        count_admitted_in_first_second(&nodes, "all create it", RATE_LIMIT_PER_SECOND, &users).await;
     assert!(admitted >= 280, "{admitted} of 400");
 }
 
@@ -99,7 +105,7 @@ async fn nodes_without_the_limit_reserve_no_share() {
     let nodes = start_cluster(16, Duration::from_millis(1)).await;
     for (name, user_count) in [("one", 1), ("two", 2), ("five", 5)] {
         let users = vec![NodeWorkload { limit_created_at_ms: 0, requests_per_second: 1_000 }; user_count];
-        let admitted = admitted_in_first_second(&nodes, name, RATE_LIMIT_PER_SECOND, &users).await;
+        let admitted = count_admitted_in_first_second(&nodes, name, RATE_LIMIT_PER_SECOND, &users).await;
         assert!(admitted >= 330, "{name}: {admitted} of {RATE_LIMIT_PER_SECOND}");
     }
 }
@@ -118,7 +124,7 @@ async fn staggered_creation_does_not_exceed_the_rate_limit() {
                     other_count
                 ]);
                 let name = format!("{other_count} more after {start_ms} ms with a delay of {delay_ms} ms");
-                admitted_in_first_second(&nodes, &name, RATE_LIMIT_PER_SECOND, &users).await;
+                count_admitted_in_first_second(&nodes, &name, RATE_LIMIT_PER_SECOND, &users).await;
             }
         }
     }
@@ -133,7 +139,7 @@ async fn the_limit_is_never_exceeded_while_shares_are_transferred() {
         let users = [(0, 0), (start_ms / 2, 1_000), (start_ms, 1_000)].map(|(start_ms, demand)| {
             NodeWorkload { limit_created_at_ms: start_ms, requests_per_second: demand }
         });
-        admitted_in_first_second(
+        count_admitted_in_first_second(
             &nodes,
             &format!("the last after {start_ms} ms"),
             RATE_LIMIT_PER_SECOND,

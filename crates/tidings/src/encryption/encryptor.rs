@@ -14,7 +14,7 @@ use tidings_encryption::{DatagramCipher, Keyring};
 
 use crate::error::Error;
 use crate::key_file::{self, KeyChange};
-use crate::recent_message_drops::WARNING_WINDOW;
+use crate::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// How long a reload waits for the key file to be read.
 const KEY_FILE_RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,22 +28,22 @@ pub(crate) struct Encryptor {
     cipher_factory: StreamCipherFactory,
     /// When the keys last changed, in milliseconds since the Unix epoch.
     keys_changed_at_ms: u64,
-    /// The keyring from the latest key change command, encrypted for distribution to all nodes. `None` if the
-    /// current keys came from the key file.
+    /// The keyring that resulted from the latest [`KeyChange`] (installing, promoting or removing a key),
+    /// encrypted for distribution to all nodes. `None` if the current keys came from the key file.
     encrypted_keyring: Option<String>,
 }
 
 /// A key file reload that has started but not yet read the file. The read runs outside the driver, because it
 /// can hang.
 #[derive(Debug)]
-pub(crate) struct KeyReload {
+pub(crate) struct KeyFileReload {
     key_file: key_file::KeyFileReader,
     /// The encryptor's `encrypted_keyring` when the reload started, used to detect a key change during the
     /// read.
     encrypted_keyring_at_start: Option<String>,
 }
 
-/// The keys that a [`KeyReload`] read from the key file.
+/// The keys that a [`KeyFileReload`] read from the key file.
 #[derive(Debug)]
 pub(crate) struct ReloadedKeys {
     keys: Keyring,
@@ -51,7 +51,7 @@ pub(crate) struct ReloadedKeys {
     encrypted_keyring_at_start: Option<String>,
 }
 
-impl KeyReload {
+impl KeyFileReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
         let (keys, changed_at_ms) = self.key_file.read(KEY_FILE_RELOAD_TIMEOUT).await?;
         Ok(ReloadedKeys {
@@ -113,8 +113,8 @@ impl Encryptor {
 
     /// Starts a reload of the key file. Pass the keys that it reads to
     /// [`finish_reload`](Self::finish_reload).
-    pub(crate) fn begin_reload(&self) -> KeyReload {
-        KeyReload {
+    pub(crate) fn begin_reload(&self) -> KeyFileReload {
+        KeyFileReload {
             key_file: self.key_file.clone(),
             encrypted_keyring_at_start: self.encrypted_keyring.clone(),
         }
@@ -251,8 +251,8 @@ impl Encryptor {
         self.datagram_cipher.poll_datagram()
     }
 
-    /// Takes one count of dropped outgoing messages: the reason, and the number of messages dropped for that
-    /// reason since its count was last taken.
+    /// Returns one reason for which outgoing messages were dropped, with the number of such drops, and resets
+    /// that number.
     pub(crate) fn poll_dropped_message_count(&mut self) -> Option<(&'static str, u64)> {
         self.datagram_cipher.poll_dropped()
     }
@@ -279,7 +279,7 @@ impl Encryptor {
     /// Returns the fingerprint of a key that another node claims to use and this node lacks. The claim is
     /// unauthenticated, so it expires after the same time as other warnings.
     pub(crate) fn unknown_peer_key_fingerprint(&self, now: Moment) -> Option<String> {
-        let hint = self.datagram_cipher.key_hint().filter(|hint| now.since(hint.at) < WARNING_WINDOW)?;
+        let hint = self.datagram_cipher.key_hint().filter(|hint| now.since(hint.at) < DROP_WARNING_WINDOW)?;
         Some(hint.key.to_string())
     }
 

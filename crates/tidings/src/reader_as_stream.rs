@@ -18,19 +18,19 @@ use crate::topics::{Delivery, Subscription};
 type NextItemFuture<R, T> = Pin<Box<dyn Future<Output = Option<(T, R)>> + Send>>;
 
 /// A `Stream` of the items `T` of a reader `R`.
-pub(crate) struct ReaderStream<R, T> {
+pub(crate) struct ReaderAsStream<R, T> {
     read_next: fn(R) -> NextItemFuture<R, T>,
     /// The read in progress, which owns the reader. `None` once the reader has ended.
     pending_read: Option<NextItemFuture<R, T>>,
 }
 
-impl<R, T> ReaderStream<R, T> {
+impl<R, T> ReaderAsStream<R, T> {
     pub(crate) fn new(reader: R, read_next: fn(R) -> NextItemFuture<R, T>) -> Self {
         Self { read_next, pending_read: Some(read_next(reader)) }
     }
 }
 
-impl<R, T> Stream for ReaderStream<R, T> {
+impl<R, T> Stream for ReaderAsStream<R, T> {
     type Item = T;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
@@ -42,7 +42,7 @@ impl<R, T> Stream for ReaderStream<R, T> {
     }
 }
 
-impl<R, T> fmt::Debug for ReaderStream<R, T> {
+impl<R, T> fmt::Debug for ReaderAsStream<R, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Items").finish_non_exhaustive()
     }
@@ -54,7 +54,7 @@ macro_rules! impl_into_stream {
             /// Converts this reader into a `Stream` from `futures-core`. The stream ends when
             /// [`next`](Self::next) would return `None`.
             pub fn into_stream(self) -> impl Stream<Item = $item> + fmt::Debug + Send + Unpin + 'static {
-                ReaderStream::new(self, |mut reader| {
+                ReaderAsStream::new(self, |mut reader| {
                     Box::pin(async move { reader.next().await.map(|item| (item, reader)) })
                 })
             }

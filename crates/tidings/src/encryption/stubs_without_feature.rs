@@ -27,7 +27,7 @@ pub(crate) struct StreamCipher(Never);
 pub(crate) struct DecryptError(Never);
 
 #[derive(Debug)]
-pub(crate) struct KeyReload(Never);
+pub(crate) struct KeyFileReload(Never);
 
 #[derive(Debug)]
 pub(crate) struct ReloadedKeys(Never);
@@ -43,14 +43,14 @@ impl DecryptError {
     }
 }
 
-impl KeyReload {
+impl KeyFileReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
         match self.0 {}
     }
 }
 
 impl Encryptor {
-    pub(crate) fn begin_reload(&self) -> KeyReload {
+    pub(crate) fn begin_reload(&self) -> KeyFileReload {
         match self.0 {}
     }
 

@@ -436,7 +436,7 @@ fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul
 }
 
 /// How long leaving the cluster and stopping the HTTP server may take together, counted from the first
-/// signal.
+/// shutdown signal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(7_800);
 /// How long HTTP requests in progress may take to finish after the node has stopped.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -91,7 +91,8 @@ pub struct AgentConfig {
     pub topic_retention: Duration,
     pub max_topic_keys: usize,
     pub max_topic_bytes: usize,
-    /// The maximum number of datagrams per second for rumors about topic messages.
+    /// The maximum number of datagrams per second that this node sends to spread pub/sub messages by rumor
+    /// mongering.
     pub topic_datagrams_per_second: u32,
     pub topic_bytes_per_second: u32,
     pub is_flow_control_enabled: bool,

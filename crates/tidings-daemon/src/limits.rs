@@ -31,14 +31,14 @@ pub(crate) fn max_dns_connections() -> usize {
     (open_file_limit() / 16).clamp(1, 64)
 }
 
-/// Returns the maximum number of clients that may read events at once: half of the file descriptor limit, but
-/// at most 10,000.
+/// Returns the maximum number of concurrent event streams and blocking queries: half of the file descriptor
+/// limit, but at most 10,000.
 pub fn max_watchers() -> usize {
     (open_file_limit() / 2).min(MAX_WATCHERS)
 }
 
-/// The upper bound on event readers, however high the file descriptor limit is. It is low enough that all
-/// readers can be notified of a change at once.
+/// The upper bound on concurrent event streams and blocking queries, however high the file descriptor limit
+/// is. It is low enough that all of them can be notified of a change at once.
 const MAX_WATCHERS: usize = 10_000;
 /// The upper bound on API connections. It limits memory use, because each connection has buffers and
 /// containers often allow a million open files.

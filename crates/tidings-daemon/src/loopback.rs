@@ -42,8 +42,8 @@ impl GossipAddressSettings {
         }
     }
 
-    /// Returns a message that other machines cannot join, if the running agent that advertises
-    /// `gossip_address` is confined to loopback. Otherwise returns `None`.
+    /// Returns a message that tells the user that other machines cannot join, or `None` if the agent is not
+    /// confined to loopback. `gossip_address` is the address that the running agent advertises.
     pub fn loopback_notice(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
         self.build_loopback_notice(gossip_address, "restart", external_addresses)
     }

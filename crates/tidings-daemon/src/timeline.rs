@@ -43,7 +43,7 @@ const INITIAL_SYNC_WINDOW_MS: u64 = 5_000;
 #[derive(Debug)]
 pub(crate) struct Timeline {
     inner: Mutex<TimelineState>,
-    /// Signals that a node has changed, so that the history is saved.
+    /// Wakes the task that saves the history file whenever a node's membership state changes.
     node_change_sender: watch::Sender<()>,
     /// A channel that closes once the node has stopped and the last node change has been saved to the history
     /// file.
@@ -60,8 +60,8 @@ struct TimelineState {
     /// Whether the timeline is loading the snapshot of the cluster state that it starts from. Nothing in that
     /// snapshot counts as a change.
     is_loading_initial_state: bool,
-    /// The time at which the node joined its cluster, or `None` until then. States learned up to that time
-    /// count as existing rather than as changes.
+    /// The time at which the local node joined its cluster, or `None` until then. Node and instance states
+    /// learned up to that time are recorded as initial states, not as changes.
     joined_at: Option<WallClock>,
     /// The nodes that this agent discovered recently, and that started before this agent did.
     recently_discovered_nodes: HashMap<NodeName, DiscoveredNode>,
@@ -209,7 +209,8 @@ impl Timeline {
         while history_saver_done.changed().await.is_ok() {}
     }
 
-    /// Builds the JSON body with the changes and counts of the last `period`.
+    /// Builds the response to `GET /v1/timeline` for the last `period`: the state changes of nodes and
+    /// instances, and the numbers of key writes and of nodes over time.
     pub(crate) fn to_body(&self, period: Duration) -> TimelineBody {
         let mut inner = self.lock();
         let at = timestamp_now();
@@ -339,7 +340,8 @@ impl TimelineState {
         )
     }
 
-    /// Stores a node change, and updates the log and the counts.
+    /// Stores a change of a node's membership state, and updates the node counts. Unless the change is a
+    /// suspected node's recovery, also passes it to the metrics counters and the logging task.
     fn record_node_change(&mut self, change: TimelineChange) {
         let TimelineChange {
             changed_at, subject, state, previous_state, liveness_evidence: evidence, ..
@@ -426,7 +428,8 @@ impl TimelineState {
         self.activity_counts.record_node_counts(NodeCounts { live, suspected, unreachable });
     }
 
-    /// Records nodes that are missing from `snapshot` as forgotten, and missing instances as deregistered.
+    /// Records each known node that is missing from `snapshot` as forgotten (removed from the member list),
+    /// and each missing service instance as deregistered.
     fn remove_absent_nodes_and_instances(&mut self, snapshot: &[Event]) {
         let now = WallClock(tidings_api::timestamps::unix_time_ms());
         let event_key = |event: &Event| {

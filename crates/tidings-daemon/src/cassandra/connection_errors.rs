@@ -18,7 +18,8 @@ use crate::config::cassandra::CassandraConfig;
 
 /// The partitioners to try when a Cassandra node ignores gossip that names the configured partitioner.
 const KNOWN_PARTITIONERS: [&str; 3] = ["Murmur3Partitioner", "RandomPartitioner", "ByteOrderedPartitioner"];
-/// How long to wait for a node's reply to a poll with one of the [`KNOWN_PARTITIONERS`].
+/// How long to wait for a Cassandra node's reply to a gossip SYN that tests whether the node uses one of the
+/// [`KNOWN_PARTITIONERS`].
 const DIAGNOSTIC_SYN_TIMEOUT: Duration = Duration::from_secs(2);
 const SUPPORTED_RELEASES_HINT: &str =
     "connect to a cluster that runs Cassandra 4.0 to 5.0; Tidings supports no other releases";
@@ -105,7 +106,8 @@ pub(super) fn no_reply_error(
     )
 }
 
-/// Returns the error for a node that answers polls, but whose full member list does not arrive in time.
+/// Returns the error for a Cassandra node that answers gossip SYNs, but whose full member list does not
+/// arrive in time.
 pub(super) fn member_list_timeout_error() -> CliError {
     CliError::new(
         ExitKind::TimedOut,

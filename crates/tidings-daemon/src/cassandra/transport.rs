@@ -145,8 +145,8 @@ impl Transport {
         let _ = queue.try_send(message);
     }
 
-    /// Closes all outbound connections. After an outage, a new connection does not have to wait out TCP's
-    /// backoff.
+    /// Closes all outbound connections, so that the next message opens a new one. After a network outage,
+    /// reconnecting is faster than waiting for TCP's retransmission backoff on the old connection.
     pub(super) fn close_outbound(&mut self) {
         self.outbound_queues.clear();
         self.writer_tasks.abort_all();

@@ -3,10 +3,11 @@
 /// The ID of the `--config` flag, which is listed among the settings although it is not one.
 pub(super) const CONFIG_FLAG_ID: &str = "config";
 
-/// The groups of options in display order, each as its heading and the keys of its settings. The usual options
-/// have no heading, so that clap lists them first, under "Options".
+/// The sections of `tidings agent --help` in display order, each as its heading and the keys of its settings.
+/// The most commonly used options have no heading, so that clap lists them first, under "Options".
 ///
-/// A setting gets its flag only if it is listed here. Keys of settings that this build lacks are ignored.
+/// A setting has a command-line flag only if it is listed here. Keys of settings that are not compiled into
+/// this build are ignored.
 pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
     (None, &["name", "listen", "seed", "data_dir", CONFIG_FLAG_ID, "api"]),
     (Some("Cluster membership"), &["cluster", "advertise", "neighbour", "renamed_from", "wait_for_name"]),

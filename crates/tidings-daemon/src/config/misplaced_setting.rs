@@ -14,7 +14,7 @@ use crate::config::settings_table::SETTINGS;
 /// The top-level settings whose keys are also fields of a `[[service]]` table.
 const KEYS_SHARED_WITH_SERVICES: [&str; 4] = ["name", "service", "weight", "zone"];
 
-/// A top-level setting that the file has inside a table.
+/// A setting that belongs at the top level of the configuration file, but was written inside a TOML table.
 #[derive(Debug)]
 pub(super) struct MisplacedSetting {
     pub(super) key: String,

@@ -173,8 +173,8 @@ impl ResolvedConfig {
 }
 
 impl ResolvedConfig {
-    /// Describes where the seeds or neighbours were configured, for example `the flag --seed`. Returns `None`
-    /// if they were not configured.
+    /// Describes where the `seed` setting came from, for example `the flag --seed`. If the `neighbour`
+    /// setting is not empty, describes that setting instead. Returns `None` if the setting was not given.
     pub(crate) fn describe_seeds_origin(&self) -> Option<String> {
         let key = if self.config.neighbours.is_empty() { "seed" } else { "neighbour" };
         self.origins.get(key).map(|origin| match origin {

@@ -57,7 +57,8 @@ impl SettingSpec {
         }
     }
 
-    /// Returns whether the setting can only be given in the file, because its value consists of tables.
+    /// Returns whether the setting can only be given in the configuration file, because its value consists of
+    /// TOML tables, such as `[[service]]`.
     pub(super) fn is_file_only(&self) -> bool {
         self.key == "service"
     }

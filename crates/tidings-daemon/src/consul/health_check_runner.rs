@@ -289,8 +289,10 @@ const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
 /// registered, for example because it is in maintenance.
 const DEREGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Marks a TTL check as critical after `timeout`. Records that result again when the instance is due for
-/// deregistration, which triggers the deregistration. Each TTL heartbeat replaces this task with a new one.
+/// Marks a TTL check as critical after `timeout`. Each TTL heartbeat replaces this task with a new one.
+///
+/// If the check limits how long its instance may stay critical, the task then sleeps until that limit and
+/// reports the critical status again. That second report deregisters the instance.
 async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, mut timeout: Duration) {
     loop {
         sleep_for_unpaused_duration(timeout).await;

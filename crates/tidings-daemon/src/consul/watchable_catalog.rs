@@ -173,7 +173,8 @@ impl CatalogView {
         Registration::parse_key(self.lock().directory.local_instance_key(id)?)
     }
 
-    /// Reloads all instances and hosts from the node, and returns a watch for later changes.
+    /// Rebuilds the catalog's service instances and node list from the local node's copy of the cluster
+    /// state. Returns a watch for later changes to service registrations.
     async fn resync(&self) -> Result<Watch, tidings::Error> {
         let mut watch = self.node.watch(Registration::PREFIX).await?;
         self.replace_directory_from_snapshot(watch.take_state());

@@ -10,8 +10,8 @@ use if_addrs::{IfAddr, Interface};
 
 /// The maximum response size for a client on this machine.
 const MAX_SAME_HOST_RESPONSE_BYTES: u16 = 65_000;
-/// The maximum response size for a client in a private subnet of this machine. HAProxy accepts nothing
-/// larger.
+/// The maximum UDP response size for a client that shares a private subnet with this machine. This is the
+/// largest DNS response that HAProxy accepts.
 const MAX_LAN_RESPONSE_BYTES: u16 = 8_192;
 /// The maximum response size for all other clients. Nearly all networks carry datagrams of this size without
 /// fragmenting them.

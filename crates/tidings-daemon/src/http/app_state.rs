@@ -124,8 +124,8 @@ impl AppState {
         }
     }
 
-    /// If the node gossips on loopback only, returns a message for the user that other machines cannot join
-    /// it.
+    /// Returns a message that tells the user that other machines cannot join this node, because it gossips on
+    /// loopback only. Returns `None` if that warning does not apply.
     pub(crate) fn loopback_notice(&self) -> Option<LoopbackNotice> {
         self.gossip_address_settings.as_ref()?.loopback_notice(self.node.address())
     }

@@ -12,8 +12,8 @@ pub(super) fn is_ui_path(path: &str) -> bool {
     path == "/" || path.starts_with(UI_ASSET_PREFIX)
 }
 
-/// The routes for supervisors and monitoring, which are served under any hostname. They report the node's
-/// health and expose no keys.
+/// The paths of the health probes and metrics, which are exempt from the `Host` header allowlist. They report
+/// the node's health and expose no key-value data.
 pub(super) const MONITORING_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
 /// Returns whether `path` is one of the [`MONITORING_PATHS`].

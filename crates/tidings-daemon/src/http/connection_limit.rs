@@ -51,7 +51,8 @@ pub(crate) struct ConnectionPermit {
 const MAX_CLOSING_CONNECTIONS: usize = 4;
 /// The maximum time to wait for evicted connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// The number of connections that are reserved for monitoring while all others are busy.
+/// The number of connection slots reserved for health probes and metrics scrapes, so that these are still
+/// served when all other slots are busy.
 const RESERVED_MONITORING_CONNECTIONS: usize = 8;
 /// The minimum time that a connection has to send a request before it may be evicted.
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(200);
@@ -66,7 +67,8 @@ impl ConnectionLimiter {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether so many connections are busy that only those reserved for monitoring are left.
+    /// Returns whether so many connections are serving requests that only the slots reserved for health
+    /// probes and metrics scrapes are left.
     pub(super) fn has_only_monitoring_capacity(&self) -> bool {
         self.lock().busy_count >= self.max_unreserved_connections()
     }
@@ -182,8 +184,8 @@ impl Drop for ConnectionPermit {
 /// A guard that keeps a connection marked as busy while a request is being answered.
 pub(crate) struct BusyConnectionGuard {
     permit: Arc<ConnectionPermit>,
-    /// Whether the request uses the capacity reserved for monitoring. If so, only monitoring requests are
-    /// served.
+    /// Whether the request occupies a connection slot reserved for monitoring. If so, it is refused unless it
+    /// is a health probe or a metrics scrape.
     pub(super) uses_monitoring_capacity: bool,
 }
 

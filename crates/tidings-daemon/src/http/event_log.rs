@@ -39,10 +39,12 @@ pub struct EventLog {
     /// another run are recognised.
     event_id_prefix: String,
     ring: Mutex<EventRing>,
-    /// The sequence number of the last event in the ring. The channel closes when the node stops.
+    /// The sequence number of the newest event in the ring buffer of recent events. The channel closes when
+    /// the node stops.
     pub(super) last_seq: watch::Receiver<u64>,
-    /// The pieces of state snapshots, shared between readers to save memory. The lock also ensures that only
-    /// one full copy of the state is being processed at a time.
+    /// Chunks of the cluster state snapshots that are being sent to event stream clients. Clients share
+    /// identical chunks to save memory. The lock also ensures that only one full copy of the state is being
+    /// processed at a time.
     snapshot_chunks: tokio::sync::Mutex<SharedSnapshotChunks>,
     /// The last write of each key. Used to detect renewals (writes that repeat a key's existing value), and
     /// to report when a write arrived.
@@ -176,8 +178,8 @@ impl EventLog {
         Ok(StateSnapshot { seq: watch.position(), taken_at, generation, events })
     }
 
-    /// Builds the snapshot that starts the event stream of a client that reads the keys under `prefix`. Waits
-    /// while the memory `budget` is exceeded.
+    /// Builds the snapshot of the cluster state that a client receives at the start of its event stream. Keys
+    /// that do not start with `prefix` are left out. Waits while the memory `budget` is exceeded.
     pub(super) async fn build_stream_start_snapshot(
         &self,
         prefix: &str,
@@ -206,8 +208,8 @@ impl EventLog {
         format!("{}-{seq}", self.event_id_prefix)
     }
 
-    /// Returns the SSE event ID of every event in the state snapshot that starts a stream. A reader that
-    /// reconnects with this ID gets the whole snapshot again.
+    /// Returns the SSE event ID that is shared by all events in a stream's initial state snapshot. A client
+    /// that reconnects with this ID gets the whole snapshot again.
     pub(super) fn snapshot_event_id(&self) -> String {
         format!("{}-begun", self.event_id_prefix)
     }

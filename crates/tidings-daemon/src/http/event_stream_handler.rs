@@ -114,8 +114,10 @@ impl EventStreamReader {
         Ok(reader)
     }
 
-    /// Restarts the stream from a snapshot of the current state. `gap` is `Some` if the client missed events,
-    /// and then holds the sequence number of the client's last event, if that is known.
+    /// Restarts the stream from a snapshot of the current state.
+    ///
+    /// `gap` is `None` if the client missed no events, `Some(Some(seq))` if it missed those after sequence
+    /// number `seq`, and `Some(None)` if it missed events since an unknown point.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
         let initial_state =
             self.event_log.build_stream_start_snapshot(&self.key_prefix, &self.memory_budget).await?;

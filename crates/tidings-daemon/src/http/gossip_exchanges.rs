@@ -44,7 +44,7 @@ impl ExchangeBody {
     }
 }
 
-/// Handles `GET /v1/exchanges`.
+/// Handles `GET /v1/exchanges`: lists the gossip exchanges that this node initiated recently.
 pub(super) async fn list_recent_exchanges(
     State(state): State<Arc<AppState>>,
 ) -> Result<Json<Vec<ExchangeBody>>, Problem> {

@@ -107,7 +107,10 @@ async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> 
 }
 
 impl AppState {
-    /// Refuses a keyring change if a third party could have sent or read the request.
+    /// Refuses a change to the encryption keys if a third party could have read or sent the request.
+    ///
+    /// A request could be read if it came from another machine over plain HTTP. Anyone could have sent it if
+    /// it came over TCP while other machines can use the API without a token.
     fn authorize_keyring_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
         let access = self.access_control();
         if connection_kind == ConnectionKind::PlaintextRemote {

@@ -30,7 +30,7 @@ pub(super) struct WriteOptions {
     preconditions: Preconditions,
     /// How long to wait for the key's owner to reply.
     owner_reply_timeout: Duration,
-    /// The value's TTL, and whether the value is ephemeral.
+    /// The value's TTL, and whether the value is ephemeral (deleted when its owner restarts or leaves).
     lifetime: Lifetime,
 }
 
@@ -109,7 +109,7 @@ pub(super) async fn delete_key(
     state.write_key(key_path, None, options).await
 }
 
-/// The response to a successful write: the key's new `ETag` header, and a receipt.
+/// The response to a successful write: the key's new `ETag` header, and a JSON body that describes the write.
 type WriteResponse = ([(HeaderName, String); 1], Json<WriteReceiptBody>);
 
 impl AppState {

@@ -15,7 +15,8 @@ use crate::http::app_state::AppState;
 /// The number of consecutive unanswered gossip exchanges after which the status reports that a peer's replies
 /// do not arrive.
 const MIN_MISSED_REPLIES: usize = 3;
-/// The number of gossip intervals without contact after which a node is no longer known to be running.
+/// A peer that has been silent for this many gossip intervals may simply be down, so its missing replies are
+/// not reported as a one-way link.
 const MAX_INTERVALS_WITHOUT_CONTACT: u32 = 3;
 /// Gossip exchanges older than this are ignored. The node records exchanges only while an API client asks for
 /// them, so old ones may be left over from another client's earlier request.

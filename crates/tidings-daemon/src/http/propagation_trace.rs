@@ -57,7 +57,8 @@ pub(super) struct TraceParams {
     again: bool,
 }
 
-/// Handles `POST /v1/trace/{key}`.
+/// Handles `POST /v1/trace/{key}`: writes a key of this node, and reports how long the write takes to reach
+/// the other nodes.
 pub(super) async fn trace_write_propagation(
     State(state): State<Arc<AppState>>,
     headers: HeaderMap,

@@ -128,7 +128,7 @@ pub(super) async fn serve(
 /// Accepts connections forever, and serves each with `routes` in its own task.
 ///
 /// `tls_config` returns the current TLS configuration, or `None` for plain HTTP. If a client sends plain HTTP
-/// while TLS is configured, the second router answers it with an error.
+/// while TLS is configured, the `plain_http_rejection` router answers it with an error.
 pub(super) async fn accept_loop(
     listeners: &Listeners,
     ConnectionTracker { graceful_shutdown, shutdown_sender, limits }: &ConnectionTracker,

@@ -277,8 +277,9 @@ fn instance_body(directory: &Directory, instance: &Instance) -> InstanceBody {
     InstanceBody { zone, ..InstanceBody::from(instance) }
 }
 
-/// Computes the `ETag` of a list of instances. Equal lists have the same ETag on all agents of a release. The
-/// field `since` is left out, because agents see a change at different times.
+/// Computes the `ETag` of a list of instances. Agents that run the same release compute the same ETag for
+/// equal lists. The `since` field (when an instance's health last changed) is not hashed, because agents see
+/// a change at different times.
 fn compute_etag(directory: &Directory, instances: &[&Instance]) -> String {
     let bodies: Vec<_> = instances.iter().map(|instance| instance_body(directory, instance)).collect();
     let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");

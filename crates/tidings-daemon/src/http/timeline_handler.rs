@@ -23,7 +23,8 @@ pub(super) struct TimelineParams {
 
 const QUERY_USAGE_HINT: &str = "set `since` to a duration of at most 24h, for example 10m or 1h";
 
-/// Handles `GET /v1/timeline`.
+/// Handles `GET /v1/timeline`: returns the recent state changes of nodes and service instances, and the
+/// numbers of key writes and of nodes over time.
 pub(super) async fn get_timeline(
     State(state): State<Arc<AppState>>,
     uri: Uri,

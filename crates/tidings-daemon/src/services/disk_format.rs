@@ -41,7 +41,8 @@ const SNAPSHOT_FOOTER: &[u8] = b"]}";
 /// How many times reading a file is attempted before the error counts as permanent.
 const MAX_READ_ATTEMPTS: usize = 3;
 
-/// The path of the `services` snapshot, from which the paths of its journal and count file are derived.
+/// The path of the snapshot file `services`, which holds the saved service instances. The paths of
+/// `services.journal` (later changes) and `services.count` (the journal's length) are derived from it.
 #[derive(Debug, Clone)]
 pub(crate) struct SavedServiceFiles(PathBuf);
 
@@ -183,7 +184,7 @@ pub(super) fn encode_journal_line(
     Ok(line)
 }
 
-/// Encodes the content of `services.count` for a journal of `len` bytes.
+/// Encodes the content of `services.count`, the file that records the journal's length, `len` bytes.
 ///
 /// The content never gets shorter as the journal grows, so the file can be overwritten without truncating it.
 pub(super) fn encode_journal_len_line(snapshot_written_at_micros: u128, len: u64) -> Vec<u8> {

@@ -130,8 +130,11 @@ impl LocalInstance {
         self.last_ttl_heartbeat.is_some_and(TtlHeartbeat::is_missed) || self.is_failing_consul_check()
     }
 
-    /// Ends the drain if the drained process is known to have exited, and returns whether it did so. Call
-    /// this when a check passes.
+    /// Ends the instance's drain if the process that was running when the drain began is known to have
+    /// exited. Returns whether the drain ended.
+    ///
+    /// Call this when a health check passes: after that exit, a passing check shows that a new process is
+    /// running.
     pub(super) fn end_drain_if_restarted(&mut self) -> bool {
         self.drain_state.take_if(|drain| drain.has_ended).is_some()
     }

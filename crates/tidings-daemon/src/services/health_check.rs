@@ -250,7 +250,8 @@ impl CheckError {
         Self { output: truncate_to_bytes(output.trim(), MAX_OUTPUT_BYTES).to_owned(), ..self }
     }
 
-    /// Returns the error message in the wording that users see. `Display` gives the gossiped wording.
+    /// Returns the error message, reworded for display to users. In contrast, `Display` keeps the failure
+    /// reason exactly as it is gossiped to other nodes.
     pub(super) fn describe(&self) -> String {
         reword_check_message(&self.to_string())
     }

@@ -148,9 +148,10 @@ impl HealthState {
         self.failing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Returns whether the next health check runs after the configured interval rather than sooner. That is
-    /// the case if the last result agrees with the instance's health, and the fast re-checks after startup
-    /// are over.
+    /// Returns whether the next health check can wait for the full configured interval.
+    ///
+    /// Checks run more often in two cases: while the last result contradicts the instance's passing or
+    /// failing state, and during the first few checks of an instance that has never passed.
     pub(super) fn can_use_normal_check_interval(&self) -> bool {
         let is_starting = !self.hysteresis.has_ever_passed && self.check_count <= STARTUP_RECHECK_COUNT;
         !is_starting && self.hysteresis.consecutive_contradicting_results == 0

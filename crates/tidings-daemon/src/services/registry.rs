@@ -163,8 +163,9 @@ impl LocalInstance {
         check_kind(self) == check_kind(other) && self.has_same_address(other)
     }
 
-    /// Copies the drain state, the maintenance mode and the last TTL heartbeat from `previous`, which is the
-    /// registration being replaced. State that no longer applies is not copied.
+    /// Copies state from `previous`, the registration being replaced. Maintenance mode is always kept. A
+    /// drain is kept only if the address is unchanged, and the last TTL heartbeat only if both the address
+    /// and the health check are unchanged.
     fn inherit_state_from(&mut self, previous: &Self) {
         self.inherit_drain_and_maintenance(previous);
         self.last_ttl_heartbeat =
@@ -712,8 +713,9 @@ impl LocalInstance {
 }
 
 impl RegistryEntry {
-    /// Returns whether the instance has been failing for at least its `remove_after`. An instance in
-    /// maintenance is exempt, because the operator intends to bring it back.
+    /// Returns whether the instance has been failing long enough to be deregistered, according to its
+    /// `remove_after` setting. An instance in maintenance is exempt, because the operator intends to bring it
+    /// back.
     fn has_failed_too_long(&self) -> bool {
         let remove_after =
             self.instance.check_schedule.as_ref().and_then(|schedule| schedule.deregister_after_failing_for);

@@ -30,8 +30,8 @@ pub(crate) struct DrainedProcessState {
     /// sockets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     nothing_listened: bool,
-    /// Whether the instance's check has shown that the process is gone. If so, the next passing check ends
-    /// the drain.
+    /// Whether a health check has shown that the process that ran when the drain began has exited. If so, the
+    /// next passing check implies a restart, and returns the instance to service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_ended: bool,
 }

@@ -10,10 +10,10 @@ use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
 use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms};
 use tokio::time::Instant;
 
-/// The bucket width of the fine series, which covers the last hour.
+/// The width of the time buckets that hold the last hour's write counts and node counts.
 pub(super) const FINE_BUCKET_WIDTH: Duration = Duration::from_secs(10);
 const MAX_FINE_BUCKETS: usize = 360;
-/// The bucket width of the coarse series, which covers the last day.
+/// The width of the time buckets that hold the last day's write counts and node counts.
 const COARSE_BUCKET_WIDTH: Duration = Duration::from_secs(300);
 const MAX_COARSE_BUCKETS: usize = 288;
 
@@ -102,8 +102,9 @@ impl ActivityCounts {
         }
     }
 
-    /// Returns the buckets of the last `period`, and the number of changes from that period that were
-    /// evicted. `now_ms` is the current Unix time in milliseconds.
+    /// Returns the write counts and node counts of the last `period` by time bucket, and how many state
+    /// changes from that period were evicted from the bounded change history. `now_ms` is the current Unix
+    /// time in milliseconds.
     pub(super) fn report_recent_counts(&mut self, period: Duration, now_ms: u64) -> (CountSeriesBody, u64) {
         self.update_current_buckets(|_| {});
         let elapsed = self.started_at.elapsed();

@@ -101,14 +101,14 @@ impl NodeOrInstanceState {
         matches!(self, Self::Joined | Self::Live | Self::Suspected | Self::Restarted)
     }
 
-    /// Returns whether the node is forgotten or the instance is deregistered.
+    /// Returns whether the node was removed from the member list, or the service instance was deregistered.
     pub(super) fn is_removed(self) -> bool {
         matches!(self, Self::Forgotten | Self::Deregistered)
     }
 
-    /// Returns whether a node or instance that moves from this state to `next` keeps the start time that is
-    /// reported for its state (`state_since`). For example, a live node that becomes suspected still counts
-    /// as live.
+    /// Returns whether a transition from this state to `next` leaves the `state_since` timestamp unchanged.
+    /// That is the case if the states are equal, or if a node that counts as live becomes `Live` or
+    /// `Suspected`.
     fn is_same_phase_as(self, next: Self) -> bool {
         self == next || self.is_live() && matches!(next, Self::Live | Self::Suspected)
     }
@@ -324,7 +324,8 @@ impl ChangeHistory {
         }
     }
 
-    /// Marks the instances of a forgotten node as removed. Their stored changes are kept.
+    /// Marks the service instances of `node` as removed, after that node was removed from the member list.
+    /// Their stored state changes are kept.
     pub(super) fn forget_node_instances(&mut self, node: &NodeName) {
         for subject in self.active_nodes_and_instances().filter(|subject| subject.node == *node) {
             let has_changes =

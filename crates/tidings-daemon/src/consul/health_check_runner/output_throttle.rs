@@ -13,7 +13,7 @@ use tokio::time::Instant;
 const MAX_OUTPUTS_PER_BURST: u32 = 3;
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A token bucket that limits how often the output of one check is published.
+/// A token bucket that limits how often the output text of one health check is gossiped to other nodes.
 #[derive(Debug)]
 pub(super) struct OutputThrottle {
     last_published_output: String,

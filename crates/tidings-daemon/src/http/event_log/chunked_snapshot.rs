@@ -15,7 +15,7 @@ use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 /// The average size of a chunk in bytes.
 const AVERAGE_CHUNK_BYTES: u64 = 32 << 10;
 
-/// The part of a snapshot that one reader has not been sent yet.
+/// The part of a cluster state snapshot that has not yet been sent to one event stream client.
 pub(crate) struct ChunkedSnapshot {
     chunks: VecDeque<Arc<SnapshotChunk>>,
     /// The index of the next event in the first chunk.
@@ -36,7 +36,8 @@ struct SnapshotChunk {
 pub(super) struct SharedSnapshotChunks(HashMap<(NodeName, Option<Key>), Weak<SnapshotChunk>>);
 
 impl SharedSnapshotChunks {
-    /// Builds a snapshot of `state`. Only the chunks that no other reader holds are charged to `budget`.
+    /// Splits `state` into chunks for one event stream client, reusing identical chunks that other clients
+    /// still hold. Only the new chunks count against the memory `budget`.
     pub(super) fn build_snapshot(&mut self, state: &[Event], budget: &Arc<MemoryBudget>) -> ChunkedSnapshot {
         budget.record_response_size(state.iter().map(event_memory_size).sum());
         self.0.retain(|_, chunk| chunk.strong_count() > 0);
@@ -70,7 +71,8 @@ impl SnapshotChunk {
 impl Iterator for ChunkedSnapshot {
     type Item = Event;
 
-    /// Returns the next event. Its `at` field may come from an earlier snapshot that shares the chunk.
+    /// Returns the next event. Its `at` timestamp may predate this snapshot, because unchanged chunks of
+    /// events are reused from earlier snapshots.
     fn next(&mut self) -> Option<Event> {
         let events = &self.chunks.front()?.events;
         let event = events[self.next_event_index].clone();
@@ -83,8 +85,10 @@ impl Iterator for ChunkedSnapshot {
     }
 }
 
-/// Returns whether two consecutive events belong to the same snapshot chunk. Each key entry alone determines
-/// whether a chunk ends after it, so writing one key does not move the other chunk boundaries.
+/// Returns whether two consecutive events belong to the same snapshot chunk.
+///
+/// This is content-defined chunking: whether a chunk ends after a key depends on that key's hash and its
+/// event's size, not on its position. Writing one key therefore does not move the other chunk boundaries.
 fn are_in_one_chunk(event: &Event, next: &Event) -> bool {
     let is_boundary = |key: &Key| {
         let mut hasher = DefaultHasher::new();

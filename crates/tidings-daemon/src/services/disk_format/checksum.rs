@@ -25,7 +25,8 @@ impl ChecksummedLineFormat {
         Self { closing_text: "}}", salt: snapshot_written_at_micros }
     }
 
-    /// Inserts the checksum field into `line`, which must end with this format's closing text.
+    /// Inserts a JSON checksum field into `line`, just before `closing_text`, the fixed suffix (such as `}`)
+    /// with which the line must end.
     pub(super) fn add_checksum(self, line: &[u8]) -> Vec<u8> {
         let body = line.strip_suffix(self.closing_text.as_bytes()).unwrap_or(line);
         [body, self.checksum_suffix(body).as_bytes()].concat()

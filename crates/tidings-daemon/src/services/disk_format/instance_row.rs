@@ -75,8 +75,8 @@ impl InstanceRow {
         }
     }
 
-    /// Converts the row back into an instance, or returns `None` if any part of it is unusable. An instance
-    /// is never restored without its check.
+    /// Converts the row back into a service instance, or returns `None` if any field is invalid. An invalid
+    /// health check rejects the whole row, so that the instance is never restored without its check.
     pub(super) fn into_instance(self) -> Option<LocalInstance> {
         let check = match self.check.as_deref().map(HealthCheck::parse).transpose().ok()? {
             Some(check) if check.is_allowed_via_api() => Some(check),

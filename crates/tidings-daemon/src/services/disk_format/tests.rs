@@ -34,7 +34,7 @@ fn to_registration_changes(instances: &[LocalInstance]) -> BTreeMap<(Label, Labe
     instances.iter().map(|instance| (instance.key(), Some(instance.clone()))).collect()
 }
 
-/// Saves two instances in `services`, and two more in the journal.
+/// Saves two service instances in the snapshot file `services`, and two more in its journal.
 fn save_four_instances(dir: &Path) -> (SavedServiceFiles, [LocalInstance; 4]) {
     let files = SavedServiceFiles::in_data_dir(dir);
     let instances = ["1", "2", "3", "4"].map(|id| instance_with_check(id, "tcp://:8080"));

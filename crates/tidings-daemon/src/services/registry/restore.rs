@@ -23,8 +23,8 @@ use crate::services::detached_tasks::DetachedTasks;
 use crate::services::remote_check_results::serve_check_queries;
 use crate::services::startup_instances::StartupInstances;
 
-/// How often to look up whether an instance is still published, after its health check definition was lost
-/// from disk.
+/// How often to poll the gossiped registration of an instance whose health check definition was lost from
+/// disk. The status warning about the loss is withdrawn once that registration is deleted or replaced.
 const LOST_CHECK_DEFINITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ServiceRegistry {
@@ -166,8 +166,11 @@ async fn report_damaged_files(
     node.set_warnings("damaged services", vec![warning]).await
 }
 
-/// Corrects the saved instances from the registrations in the node's gossiped state. Those registrations
-/// still reflect any changes that were lost from the journal of saved instances.
+/// Corrects `saved_instances` against the node's gossiped registrations, which still reflect any changes that
+/// were lost from the on-disk journal of instances.
+///
+/// Drops the instances that were deregistered or replaced, and restores the maintenance mode of the rest.
+/// Instances from the configuration file are left unchanged.
 async fn reconcile_with_published_registrations(
     node: &Node,
     saved_instances: Vec<LocalInstance>,

@@ -11,11 +11,13 @@ use syn::visit::{self, Visit};
 /// The maximum number of files in one import cycle.
 const MAX_FILES_PER_CYCLE: usize = 10;
 
-/// The top-level modules of the core, from the lowest layer up. Each string lists the modules of one layer.
+/// The top-level modules of `tidings-core`, from the lowest layer up. Each string lists the modules of one
+/// layer.
 const CORE_LAYERS: &[&str] =
     &["planted", "types", "wire", "state", "protocol", "programs gossiper", "compat serde_impls"];
 
-/// The top-level modules of the daemon, from the lowest layer up. Each string lists the modules of one layer.
+/// The top-level modules of `tidings-daemon`, from the lowest layer up. Each string lists the modules of one
+/// layer.
 const DAEMON_LAYERS: &[&str] = &[
     "disk limits log runtime",
     "services",

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// The time between two samples, and the read timeout of a status request.
+/// The time between two measurements of CPU use and of the agents' live node counts. It is also the read
+/// timeout of a status request to an agent.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the agents to converge and become idle.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -59,9 +60,10 @@ fn main() {
     drop(agents);
 }
 
-/// Waits until the sampled agents see all nodes as live and the machine is idle. Returns `false` on timeout.
+/// Waits until a sample of five agents sees all nodes as live and the machine is idle. Returns `false` on
+/// timeout.
 ///
-/// Prints how long that took. `start_event` describes the start of the wait in that message.
+/// Prints how long that took. In that message, `start_event` names the event from which the time is counted.
 fn wait_until_converged_and_idle(agent_count: u16, start_event: &str) -> bool {
     let started_at = Instant::now();
     while started_at.elapsed() < CONVERGENCE_TIMEOUT {

@@ -46,7 +46,8 @@ pub(crate) fn run(command: &CassandraCommand) -> Result<(), CliError> {
     result
 }
 
-/// Connects an observer to the Cassandra cluster, and warns on stderr about seeds that do not resolve.
+/// Connects an observer (a client that reads gossip without joining the ring) to the Cassandra cluster, and
+/// warns on stderr about seeds that do not resolve.
 async fn connect(config: &CassandraConfig) -> Result<ObserverDriver, CliError> {
     let driver = ObserverDriver::connect(config).await?;
     for error in driver.seed_lookup_errors() {

@@ -58,7 +58,8 @@ pub(crate) struct DemoArgs {
     pub(crate) output_args: OutputArgs,
 }
 
-/// Runs `tidings demo`: the walkthrough, followed by interactive mode if the cluster should keep running.
+/// Runs `tidings demo`: first the scripted walkthrough and then, if the cluster should keep running,
+/// interactive mode, in which the user controls the cluster from a web page.
 pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
     limits::raise_open_file_limit();
     build_runtime(usize::MAX)?.block_on(async {
@@ -146,8 +147,8 @@ async fn run_interactive(
     }
 }
 
-/// The scripted part of the demo, which drives the cluster through its phases and prints each step before a
-/// deadline.
+/// The scripted part of the demo. It takes the cluster through startup, a write, a crash, a restart and an
+/// idle period, and prints each step. The whole script must finish before a deadline.
 struct Walkthrough {
     cluster: DemoCluster,
     printer: DemoPrinter,
@@ -287,8 +288,8 @@ impl Walkthrough {
         self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
     }
 
-    /// Kills the last node, waits until all others mark it as unreachable, and checks that its key is still
-    /// readable.
+    /// Kills the last node, waits until all others mark it as unreachable, and checks that the key that the
+    /// killed node wrote is still readable.
     async fn run_crash_phase(&mut self) -> Result<(), CliError> {
         let victim = self.cluster.last_node_name().to_owned();
         self.begin_phase("kill", &web_actions::kill_announcement(&victim)).await?;
@@ -575,13 +576,15 @@ const ROUNDS_BEFORE_IDLE_MEASUREMENT: u32 = 20;
 /// The number of gossip rounds over which the idle cluster is measured.
 const IDLE_MEASUREMENT_ROUNDS: u32 = 10;
 
-/// The time between two background writes in interactive mode.
+/// The time between the automatic writes that give the web page traffic to show after the scripted
+/// walkthrough has ended.
 const BACKGROUND_WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// The key that a node writes periodically in interactive mode, so that the web page always has traffic to
 /// show.
 const BACKGROUND_WRITE_KEY: &str = "visits";
 
-/// The message shown on the web page and in the terminal when interactive mode begins.
+/// The message shown on the web page and in the terminal when the scripted walkthrough ends and the user
+/// takes control of the cluster.
 const INTERACTIVE_MODE_MESSAGE: &str =
     "You can now inject faults: kill nodes, split the network or drop datagrams.";
 

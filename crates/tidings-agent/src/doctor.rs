@@ -97,7 +97,8 @@ struct AddressReport {
     is_self: bool,
     /// The result of the UDP probe: `answered` or `silent`.
     udp: String,
-    /// The result of the TCP probe: `answered`, `opened`, `refused` or `silent`.
+    /// The result of the TCP probe: `answered`, `opened` (connected, but got no valid reply), `refused` or
+    /// `silent` (no response to the connection attempt).
     tcp: String,
     /// The size in bytes of the largest datagram that reached the seed and came back. Null if the seed did
     /// not report it, for example because it runs an older release.

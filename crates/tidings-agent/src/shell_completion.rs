@@ -17,11 +17,12 @@ use tidings_cli::client::{AgentClient, ClientArgs, RequestError, percent_encode}
 
 use crate::help;
 
-/// How long completion waits for the agent. If no response arrives in time, no names are offered.
+/// How long shell completion waits for the agent to list node, key or service names. If no response arrives
+/// in time, no names are offered.
 const AGENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The bash function that fetches names from the agent. It runs before the static completion of commands and
-/// options.
+/// The bash function that fetches node, key and service names from the agent. It runs before the static
+/// completion of commands and options.
 const BASH_COMPLETION_HOOK: &str = r#"_tidings_names() {
     local name
     COMPREPLY=()
@@ -52,8 +53,8 @@ for option in owner service
 end
 "#;
 
-/// Returns clap's completion `script` extended with a hook that completes names from the agent. Scripts for
-/// shells other than bash, zsh and fish are returned unchanged.
+/// Returns clap's completion `script` extended with a hook that completes node, key and service names by
+/// asking the agent. Scripts for shells other than bash, zsh and fish are returned unchanged.
 pub(crate) fn add_dynamic_completion(shell: Shell, script: &str) -> String {
     let hook = if shell == Shell::Bash {
         BASH_COMPLETION_HOOK
@@ -340,7 +341,8 @@ mod tests {
         }
     }
 
-    /// Bash replaces only the text after an open quote, or after the last `:` or `=`.
+    /// Checks that completion candidates are escaped to suit the quoting that the user has typed. Bash
+    /// replaces only the part of a word after an open quote, or after the last `:` or `=`.
     #[test]
     fn escapes_bash_candidates_to_match_the_typed_quoting() {
         for (line, replaced_suffix, name, expected) in [

@@ -76,8 +76,9 @@ impl HealthCheckResultBody {
     }
 }
 
-/// Pairs of a health check message's internal prefix and the text that users see in its place. The internal
-/// messages are gossiped, saved and compared, so they must not change.
+/// Replacements for the start of a health check's failure message, as `(internal prefix, text shown to
+/// users)`. Messages are reworded only for display, because the internal text is gossiped, saved and
+/// compared, and so must not change.
 const CHECK_MESSAGE_PREFIX_REWRITES: &[(&str, &str)] = &[
     ("it takes no connection", "the health check cannot connect"),
     ("it was not checked yet", "the health check has not run yet"),

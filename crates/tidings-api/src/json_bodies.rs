@@ -294,8 +294,8 @@ pub enum ValueBody {
     Base64(String),
 }
 
-/// The schema describes two optional fields, of which exactly one is present. It does not use `oneOf`,
-/// because client generators would then drop the other fields of the enclosing object.
+/// The schema describes two optional fields, `value` and `value_base64`, of which exactly one is present. It
+/// does not use `oneOf`, because client generators would then drop the other fields of the enclosing object.
 impl JsonSchema for ValueBody {
     fn schema_name() -> Cow<'static, str> {
         "ValueBody".into()

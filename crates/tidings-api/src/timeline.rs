@@ -147,7 +147,8 @@ impl EvidenceBody {
 
     /// Describes why the failure detector changed the state of `node`, as a list of phrases for the user.
     ///
-    /// The cause and phi are included if `verbose` is true, or if there is nothing else to report.
+    /// Phi and the cause (failed probes or missed heartbeats) are included if `verbose` is true, or if there
+    /// is nothing else to report.
     pub fn describe(&self, node: &str, verbose: bool) -> Vec<String> {
         let mut phrases = Vec::new();
         if !self.accusers.is_empty() {

@@ -154,7 +154,7 @@ fn publish_message(
 }
 
 /// Runs `tidings subscribe`. Prints messages until `--count` is reached, stdout is closed, or the agent stops
-/// and does not return soon.
+/// and is not back within about ten seconds.
 pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
     let since = args.since.map_or_else(String::new, |since| {
         format!("&since={}", percent_encode(&humantime::format_duration(since).to_string()))

@@ -298,11 +298,11 @@ pub(crate) fn instance_url_path(name: &str, id: &str) -> String {
     format!("/v1/services/{}/{}", percent_encode(name), percent_encode(id))
 }
 
-/// Rejects a `--tag` without `=`, such as Consul's plain tags. An empty tag, which an unset shell variable
-/// produces, is left to the agent.
+/// Rejects a `--tag` that is not `KEY=VALUE`, such as a Consul-style plain tag. An empty tag, which an unset
+/// shell variable produces, is passed on to the agent unchecked.
 ///
-/// This is not a clap value parser, because an invalid tag exits with 1 like other values that the agent
-/// refuses.
+/// This is not a clap value parser, because clap would exit with code 2. An invalid tag must exit with code
+/// 1, like the values that the agent refuses.
 fn validate_tags(tags: &[String]) -> Result<(), CliError> {
     let Some(tag) = tags.iter().find(|tag| !tag.trim().is_empty() && !tag.contains('=')) else {
         return Ok(());
@@ -506,7 +506,8 @@ pub fn parse_service_label(text: &str) -> Result<String, String> {
     Label::new(text).map(|label| label.to_string()).map_err(|error| error.to_string())
 }
 
-/// The line that explains the word "doubtful" when the instance table contains it.
+/// The legend printed when the instance table marks an instance as "doubtful": it was last reported as
+/// passing, but its current health cannot be confirmed.
 const DOUBTFUL_LEGEND: &str =
     "doubtful: the instance was passing at the last report, but its current health cannot be confirmed\n";
 

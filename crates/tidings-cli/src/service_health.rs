@@ -22,8 +22,9 @@ const INSTANCE_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// list.
 const MAX_LISTED_SERVICES: usize = 3;
 
-/// Returns the name that people see for an instance's `health`. The API reports an instance without a health
-/// check as passing, and a drained instance as in maintenance.
+/// Returns the label that the CLI shows for an instance's `health`. Two labels are more specific than the
+/// API's value: "no check" for a `passing` instance without a health check, and "draining" for an instance
+/// that is in `maintenance` because it was drained.
 pub(crate) fn health_label(health: &str, checked: Option<bool>, reason: Option<&str>) -> String {
     escape_for_terminal(match health {
         "passing" if checked == Some(false) => "no check",

@@ -10,7 +10,7 @@ use tidings_api::text_format::escape_for_terminal;
 
 use crate::output::{self, Column};
 
-/// The line below the table of suspicion levels that explains its last two columns.
+/// The line below the table of suspicion levels that explains its `PHI` and `THRESHOLD` columns.
 pub(crate) const LEGEND: &str = "PHI is the failure detector's suspicion level; a node that exceeds THRESHOLD can be declared unreachable";
 
 /// Formats a table of the nodes that have a phi of at least 1 or a failed probe. With `include_healthy`, the

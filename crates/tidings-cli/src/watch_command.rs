@@ -18,8 +18,8 @@ use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_
 use crate::key_and_status_commands::{REQUEST_TIMEOUT, format_value_preview};
 use crate::output::{self, OutputFormat};
 
-/// Runs `tidings watch`. Prints events until stdout is closed, or until the agent stops and does not return
-/// soon.
+/// Runs `tidings watch`. Prints events until stdout is closed, or until the agent stops and is not back
+/// within about ten seconds.
 pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result<(), CliError> {
     let path = format!("/v1/events?prefix={}", percent_encode(prefix));
     let client = AgentClient::new(client_args, REQUEST_TIMEOUT)?;

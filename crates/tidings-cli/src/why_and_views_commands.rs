@@ -51,8 +51,8 @@ pub fn run_why(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     })
 }
 
-/// Inserts the `live` entries that the JSON `history` of `node` only implies, because scripts look for these
-/// entries.
+/// Adds a `live` entry to `history`, the JSON array of `node`'s state changes, wherever the node became live
+/// without the agent recording one. Scripts that read `tidings why` look for these entries.
 ///
 /// When a node joins, or returns by restarting, the agent records only `joined` or `restarted`, and no `live`
 /// entry. It records nothing for a node that was already live when the agent started.
@@ -199,7 +199,7 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
 }
 
 /// Formats how one node sees the cluster. The table has a row for every other node, with that node's
-/// membership state and the number of its updates that are missing.
+/// membership state and the number of its updates that the reporting node lacks.
 fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     if view.state != VIEW_STATE_ANSWERED {
         return format!("{} {}", escape_for_terminal(&view.name), explain_missing_cluster_view(&view.state));
@@ -324,8 +324,8 @@ fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]
         .collect()
 }
 
-/// The label for a node that another node probably suspects. The label is vague because the responses to
-/// `/v1/views` do not distinguish live from suspected nodes.
+/// The state shown for a node that a peer reports as live but probably suspects. The label is vague because
+/// the responses to `/v1/views` do not distinguish live from suspected nodes.
 const LIVE_OR_SUSPECTED: &str = "live or suspected";
 
 /// The value of [`NodeViewBody::state`] for a node that reported how it sees the cluster.

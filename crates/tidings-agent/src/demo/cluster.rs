@@ -39,8 +39,9 @@ pub(super) struct DemoCluster {
     /// The most recent traffic totals and the time they were computed. They are reused during a burst of
     /// events, because querying every node's counters for each event would be too slow.
     cached_traffic: (Instant, TrafficTotals),
-    /// The index in `running_nodes` of the node at which [`Self::digest_if_all_agree`] last found a mismatch.
-    /// The next call checks that node first.
+    /// The index in `running_nodes` of the node at which [`Self::digest_if_all_agree`] last stopped, because
+    /// the node's state hash differed or its status failed the caller's condition. The next call checks that
+    /// node first.
     last_divergent_node_index: AtomicUsize,
     event_sender: mpsc::UnboundedSender<ObservedEvent>,
     event_receiver: mpsc::UnboundedReceiver<ObservedEvent>,
@@ -101,8 +102,8 @@ pub(super) const SERVICE_NAME: &str = "web";
 /// The port of each instance of the demo's service, which is also the instance's ID.
 pub(super) const SERVICE_PORT: u16 = 8080;
 
-/// The number of nodes that have an instance of the demo's service. The limit keeps a large demo cheap to
-/// start, and its service easy to read.
+/// The maximum number of nodes that register an instance of the demo's service. The limit keeps a large demo
+/// cheap to start, and the list of instances short enough to read.
 const MAX_SERVICE_INSTANCES: usize = 5;
 
 /// Derives a random seed from the system clock, for runs without `--seed-number`.
@@ -279,8 +280,8 @@ impl DemoCluster {
         states.iter().all(|state| matches!(state, Ok(Some(state)) if condition(state)))
     }
 
-    /// Returns whether every node sees all others as live and has received a key from each of them. Once all
-    /// digests are equal, it is enough to check the keys on one node.
+    /// Returns whether every node sees all others as live and has received a key from each of them. The keys
+    /// are checked on one node only, after equal state hashes have shown that all nodes hold the same state.
     pub(super) async fn is_fully_joined(&self) -> bool {
         if self.digest_if_all_agree(|status| status.live == self.node_count()).await.is_none() {
             return false;
@@ -290,14 +291,14 @@ impl DemoCluster {
     }
 
     /// Returns whether the cluster has converged: all nodes are running, each reports that gossip has nothing
-    /// more to send, and all have the same digest.
+    /// more to send, and all have the same state hash.
     pub(super) async fn is_converged(&self) -> bool {
         self.running_nodes.len() == self.node_count()
             && self.digest_if_all_agree(|status| status.converged).await.is_some()
     }
 
-    /// Returns the digest that all running nodes share. Returns `None` if the digests differ, or if any
-    /// node's status fails `condition`.
+    /// Returns the digest (a hash of the replicated state) that all running nodes share. Returns `None` if
+    /// the digests differ, or if any node's status fails `condition`.
     ///
     /// Computing a status costs more CPU in a larger cluster. The check therefore stops at the first node
     /// that fails, and the next call starts from that node.

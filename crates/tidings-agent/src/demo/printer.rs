@@ -97,7 +97,7 @@ pub(super) struct DemoPrinter {
     /// The current phase's traffic so far, as datagrams sent, bytes sent and datagrams lost. `None` until a
     /// step of the phase has been printed.
     phase_traffic: Option<(u64, u64, u64)>,
-    /// The text of the live table that is currently on the screen.
+    /// The text of the table of nodes, as last drawn at the bottom of the terminal.
     table_on_screen: String,
     /// The steps collected for `-o json`, which prints them as one array at the end.
     buffered_json_steps: Vec<DemoStep>,
@@ -160,10 +160,11 @@ impl DemoPrinter {
         self.emit_step(step, Some(line))
     }
 
-    /// Prints that one more node has reached a step, so that `reached_count` of `total_nodes` have now
-    /// reached it.
+    /// Prints that one more node has reached `step`, for example by receiving a write. `reached_count` of
+    /// `total_nodes` have now reached it.
     ///
-    /// In a large cluster, text output includes only the counts that are powers of two, and the last one.
+    /// In a large cluster, text output has a line only when `reached_count` is a power of two or equals
+    /// `total_nodes`.
     pub(super) fn print_node_progress(
         &mut self,
         step: DemoStep,
@@ -190,7 +191,8 @@ impl DemoPrinter {
         self.emit_step(step, Some(line))
     }
 
-    /// Redraws the live table with the nodes' current state. Does nothing if there is no live table.
+    /// Redraws the table of nodes at the bottom of the terminal. Does nothing unless the output is text and
+    /// goes to a terminal.
     pub(super) async fn draw_live_table(&mut self, cluster: &DemoCluster) -> Result<(), CliError> {
         if !self.has_live_table {
             return Ok(());
@@ -257,7 +259,7 @@ impl DemoPrinter {
         output::print_bytes(format!("{}{line}\n{}", self.ansi_erase_table(), self.table_on_screen).as_bytes())
     }
 
-    /// Returns the ANSI escape sequence that erases the live table from the screen.
+    /// Returns the ANSI escape sequence that erases the continuously redrawn table of nodes from the screen.
     fn ansi_erase_table(&self) -> String {
         match self.table_on_screen.lines().count() {
             0 => String::new(),
@@ -321,11 +323,13 @@ fn round_to_tenths(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
-/// The start of the countdown line that is shown below the live table during a measurement.
+/// The first words of the countdown that is shown below the terminal's table of nodes while the demo measures
+/// the idle cluster.
 const COUNTDOWN_PREFIX: &str = "measuring for another";
 
 /// The largest number of nodes for which a progress line is printed for every node.
 const MAX_NODES_LISTED_INDIVIDUALLY: usize = 16;
 
-/// The maximum number of rows in the live table, which leaves room on the screen for the text above it.
+/// The maximum number of rows in the terminal's table of nodes, which leaves room on the screen for the text
+/// above it.
 const MAX_TABLE_ROWS: usize = 10;

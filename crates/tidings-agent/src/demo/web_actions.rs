@@ -19,7 +19,8 @@ use tidings_daemon::http::problem_details::{Problem, ProblemKind};
 use crate::demo::cluster::{DemoCluster, SERVICE_NAME};
 use crate::demo::web_page_state::InjectedFaultsBody;
 
-/// An action requested by the web page. If `node` is `None`, the action applies to the last eligible node.
+/// An action requested by the demo's web page. If a variant's `node` is `None`, the demo picks the last of
+/// the nodes to which the action can apply.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "act", rename_all = "lowercase", deny_unknown_fields)]
 pub(super) enum DemoAction {
@@ -311,8 +312,8 @@ impl DemoCluster {
         self.injected_faults.partitioned_nodes.remove(name);
     }
 
-    /// Configures every responsive node with the current loss rate, delay and partition for its outgoing
-    /// traffic.
+    /// Configures every running, unpaused node with the current loss rate, delay and partition for its
+    /// outgoing traffic.
     async fn apply_faults(&self) -> Result<(), tidings::Error> {
         let InjectedFaults { slow_nodes, partitioned_nodes, .. } = &self.injected_faults;
         let addresses_on_side = |is_far_side: bool| -> Arc<BTreeSet<SocketAddr>> {

@@ -108,7 +108,7 @@ impl DemoPageState {
         lock(&self.snapshot).over = true;
     }
 
-    /// Copies the set of responsive nodes and the injected faults from `cluster`.
+    /// Copies the set of running, unpaused nodes and the injected faults from `cluster`.
     pub(super) fn update_from_cluster(&self, cluster: &DemoCluster) {
         *lock(&self.responsive_nodes) =
             cluster.responsive_nodes().map(|(name, node)| (name.clone(), node.clone())).collect();
@@ -155,7 +155,7 @@ impl DemoPageState {
         Ok(Json(lock(&self.snapshot).clone()))
     }
 
-    /// Returns the gossip exchanges of all responsive nodes within the last [`MAX_EXCHANGE_AGE`].
+    /// Returns the gossip exchanges of all running, unpaused nodes within the last [`MAX_EXCHANGE_AGE`].
     async fn recent_exchanges(&self) -> Vec<ExchangeBody> {
         let nodes = lock(&self.responsive_nodes).clone();
         let names_by_address = nodes.iter().map(|(name, node)| (node.address(), name.clone())).collect();

@@ -35,10 +35,10 @@ pub(super) struct DemoWebServer {
 }
 
 impl DemoWebServer {
-    /// Registers this node's instance of the demo's service.
+    /// Registers an instance of the demo's service on the node that serves the web page.
     ///
-    /// The registration goes through the HTTP API, because the page's maintenance button works only for
-    /// instances that the API manages, and not for those that are written as keys.
+    /// The other demo nodes register by writing a gossiped key directly. This node uses the HTTP API, because
+    /// the page's maintenance button works only for instances that were registered through the API.
     pub(super) async fn register_instance(&self, registration: &str) -> Result<(), CliError> {
         self.put(&format!("/v1/services/{SERVICE_NAME}/{SERVICE_PORT}"), registration).await.map_err(
             |error| {

@@ -82,7 +82,8 @@ impl HostCheckResults {
         is_same_node.then_some(status)
     }
 
-    /// Returns whether the node being diagnosed is running, according to the diagnosis or the local agent.
+    /// Returns whether the node being diagnosed is running: either `diagnosis` found it running, or the local
+    /// agent's HTTP API reports that it runs this node.
     pub(super) fn is_node_running(&self, diagnosis: &Diagnosis) -> bool {
         diagnosis.runs || self.running_agent_status(diagnosis).is_some()
     }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
-/// Returns a warning if the key file at `path` cannot be replaced. Returns `None` if it can, or if that is
-/// uncertain.
+/// Returns a warning if the agent cannot replace the encryption key file at `path`, as it must do to save
+/// keyring changes. Returns `None` if it can, or if that is uncertain.
 pub(super) fn unreplaceable_key_file_warning(path: &Path) -> Option<String> {
     // For a symbolic link, the agent replaces the link's target. A missing file is reported by another check.
     let real_path = path.canonicalize().ok()?;

@@ -38,7 +38,8 @@ fn parse_tolerance_percent(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "expected a percentage from 0 to 1000, such as 5".to_owned())
 }
 
-/// The contents of `baseline.toml`: each scenario's cost, keyed by its file name without the extension.
+/// The contents of `baseline.toml`: each scenario's simulated duration and traffic, keyed by its file name
+/// without the extension.
 type Baseline = BTreeMap<String, ScenarioCost>;
 
 /// The simulated time and the traffic that one run of a scenario takes.

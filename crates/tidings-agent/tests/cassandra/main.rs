@@ -191,7 +191,8 @@ const CREATE_KEYSPACE: &str =
     "CREATE KEYSPACE shop WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
 const GOSSIP_INFO_TABLE: &str = "system_views.gossip_info";
 
-/// Returns a node's view of the cluster's membership: both peers tables, and its gossip endpoints.
+/// Returns a Cassandra node's view of the membership: the rows of `system.peers`, the rows of
+/// `system.peers_v2`, and the endpoints in its gossip state.
 fn query_membership(client: &mut CqlConnection) -> [Vec<Value>; 3] {
     [
         client.select("peer, host_id, tokens, rpc_address, release_version", "system.peers"),
@@ -200,8 +201,8 @@ fn query_membership(client: &mut CqlConnection) -> [Vec<Value>; 3] {
     ]
 }
 
-/// Waits for five gossip rounds of node 1. In that time, anything that an observer has sent to one Cassandra
-/// node reaches all three nodes.
+/// Waits for five gossip rounds of Cassandra node 1. In that time, anything that Tidings has sent to one
+/// Cassandra node reaches all three nodes of the test ring.
 fn wait_for_gossip_rounds(client: &mut CqlConnection) {
     let mut read_heartbeat = || {
         let rows = client.select("address, heartbeat", GOSSIP_INFO_TABLE);
@@ -212,7 +213,7 @@ fn wait_for_gossip_rounds(client: &mut CqlConnection) {
     assert_eventually_eq("the node gossips", true, || read_heartbeat() >= target_heartbeat);
 }
 
-/// Waits until `nodetool status` shows `states`, such as `DN 3`, and then checks that
+/// Waits until `nodetool status` shows `states`, such as `DN 3` (node 3 is Down/Normal), and then checks that
 /// `tidings cassandra status` agrees.
 #[track_caller]
 fn assert_agrees_with_nodetool(ring: &CassandraRing, states: &[&str]) {

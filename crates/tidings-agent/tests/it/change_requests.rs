@@ -9,7 +9,8 @@ use serde_json::Value;
 use crate::event_stream::EventStream;
 use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, tidings_command};
 
-/// Three agents in a line. `requester` asks `owner` to change a key, and both gossip only with `middle`.
+/// Three agents connected in a chain: `requester` and `owner` each gossip only with `middle`. In the tests,
+/// `requester` asks `owner` to change one of `owner`'s keys.
 struct LineTopology {
     requester: Agent,
     middle: Agent,
@@ -215,9 +216,9 @@ fn restarted_key_owner_applies_a_pending_change_request_once() {
     assert_eq!(collect_color_key_values(&mut events), ["green", "black"]);
 }
 
-/// The key's owner is killed as soon as the requested change is visible, possibly before it has sent its
-/// response. The response is saved together with the change, so the restarted owner sends it without applying
-/// the request again.
+/// One node asks another, the key's owner, to change a key. The owner is killed as soon as the change is
+/// visible, possibly before it has sent its response. The response is saved together with the change, so the
+/// restarted owner sends it without applying the request again.
 #[test]
 fn granted_change_request_is_answered_despite_a_key_owner_crash() {
     let dir = tempfile::TempDir::new().expect("a directory");

@@ -128,8 +128,9 @@ fn leaving_agent_ignores_repeated_signals_and_logs_missing_acks() {
     assert!(log_contains("no other node confirmed that this node is leaving") && log_contains("left"));
 }
 
-/// In a new cluster, the agents see each other at once. However, an agent becomes ready only after it has
-/// finished searching for an existing cluster to join.
+/// `tidings wait --at-least` must not return before the agent is ready. The agents of a new cluster see each
+/// other at once, but each becomes ready only after it has finished searching for an existing cluster to
+/// join.
 #[test]
 fn waiting_for_a_member_count_also_waits_for_readiness() {
     let addresses = [reserve_address(), reserve_address()].map(|address| address.to_string());

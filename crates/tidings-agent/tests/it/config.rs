@@ -27,7 +27,8 @@ impl ConfigFile {
         show_config(&[&["--config", &self.path], args].concat(), environment)
     }
 
-    /// Returns the origin that `config show` prints for a setting on the given line of this file.
+    /// Returns `file PATH:LINE`, which `config show` prints as the source of a setting on line
+    /// `origin_of_line` of this file.
     fn setting_origin_for_line(&self, origin_of_line: usize) -> String {
         format!("file {}:{origin_of_line}", self.path)
     }

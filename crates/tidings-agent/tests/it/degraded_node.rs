@@ -46,7 +46,8 @@ fn break_disk(dir: &Path, should_hang: bool) {
     }
 }
 
-/// All operations on services must work without the disk, and their effects must reach the other nodes.
+/// Operations on services must succeed while writes to the data directory fail or hang, and their effects
+/// must reach the other nodes.
 #[test]
 fn health_changes_spread_while_the_disk_fails_or_hangs() {
     for should_hang in [false, true] {
@@ -80,7 +81,8 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
     }
 }
 
-/// The node's keys already fill its state size limit, the `max_bytes` setting.
+/// A failed health check must reach the other nodes even if the node's keys already fill its state size limit
+/// (`max_bytes`) and ordinary writes are rejected.
 #[test]
 fn state_size_limit_does_not_hide_a_failing_service() {
     let agent = Agent::start("one", &["--max-bytes", "2KiB"]);
@@ -138,7 +140,8 @@ fn file_descriptor_exhaustion_leaves_service_health_unchanged() {
 }
 
 /// Behind NAT, the advertised address is never assigned to the machine itself. The agent must not report that
-/// address as lost just because it could not check its addresses for a while.
+/// address as lost just because a shortage of file descriptors briefly kept it from checking the machine's
+/// addresses.
 #[cfg(target_os = "linux")]
 #[test]
 fn file_descriptor_exhaustion_is_not_reported_as_ip_address_loss() {

@@ -58,8 +58,8 @@ fn reply_source_address_matches_the_query_destination() {
     }
 }
 
-/// Another machine queries the agent at each of its addresses, including one that is assigned only to its
-/// loopback interface.
+/// The agent's DNS server must reply from the address that was queried. Another machine queries each address
+/// of the agent's host, including one that is assigned only to that host's loopback interface.
 #[test]
 #[ignore = "needs root, ip and dig"]
 fn replies_from_each_address_of_a_multihomed_host() {

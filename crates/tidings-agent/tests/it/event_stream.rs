@@ -45,7 +45,8 @@ impl EventStream {
         Self { stream, last_event_id: String::new() }
     }
 
-    /// Returns the next unnamed event as JSON, skipping named events. Returns `None` when the stream ends.
+    /// Returns the JSON data of the next server-sent event that has no `event:` field, skipping those that
+    /// have one. Returns `None` when the stream ends.
     pub(crate) fn next_event(&mut self) -> Option<Value> {
         loop {
             let (name, data) = self.next_sse_block()?;
@@ -55,7 +56,8 @@ impl EventStream {
         }
     }
 
-    /// Returns the event name and the data of the next block that has data, or `None` when the stream ends.
+    /// Returns the `event:` and `data:` fields of the next server-sent event that has data, or `None` when
+    /// the stream ends.
     fn next_sse_block(&mut self) -> Option<(String, String)> {
         let mut name = String::new();
         let mut id = None;
@@ -409,8 +411,8 @@ fn unknown_last_event_id_yields_a_gap_event() {
     }
 }
 
-/// A restarted agent sends the `gap` event and its snapshot only after it has joined the cluster. Otherwise a
-/// resuming client would replace its state with a nearly empty snapshot.
+/// A restarted agent sends the `gap` event (a notice of missed events) and a new snapshot only after it has
+/// joined the cluster. Otherwise a resuming client would replace its state with a nearly empty snapshot.
 #[test]
 fn gap_event_is_delayed_until_the_agent_has_joined() {
     let silent_seed = UdpSocket::bind("127.0.0.1:0").expect("a free port");
@@ -461,8 +463,8 @@ fn five_hundred_stalled_readers_do_not_delay_gossip() {
     drop(stalled_readers);
 }
 
-/// A limit of 64 file descriptors allows 32 readers. The 33rd gets status 503, and other requests are still
-/// served.
+/// A limit of 64 file descriptors allows 32 open event streams. The 33rd gets status 503, and other requests
+/// are still served.
 #[test]
 fn event_readers_cannot_exhaust_file_descriptors() {
     let agent = Agent::start_via_shell("ulimit -n 64; exec \"$0\" \"$@\"", "api-1", &[]);

@@ -109,7 +109,7 @@ pub(crate) fn run_failing_agent(args: &[&str]) -> CommandOutput {
 }
 
 impl Agent {
-    /// Starts an agent and waits until it has printed its ready line.
+    /// Starts an agent and waits until it has printed the JSON line that announces that it is ready.
     pub(crate) fn start(name: &str, args: &[&str]) -> Self {
         Self::spawn_with_default_flags(tidings_command(), name, args)
     }

@@ -136,7 +136,8 @@ fn srv_response_with_unconfirmed_instances_is_marked_stale() {
     assert_eq!((response.header_counts().ancount(), error), (4, Some(ExtendedErrorCode::STALE_ANSWER)));
 }
 
-/// A firewall blocks all gossip of one agent, while the services on the other machines stay reachable.
+/// An agent's lookups must still return working service instances while a firewall blocks all its gossip. The
+/// services on the other machines stay reachable throughout.
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn service_requests_succeed_while_gossip_is_blocked() {

@@ -283,7 +283,8 @@ fn node_reports_the_missing_key_after_a_missed_rotation() {
     assert_eq!(remaining_agent.run_cli_json(&["status"])["live"], 1);
 }
 
-/// An agent leaves the cluster whenever its machine reboots, so a departed node is likely to return.
+/// `tidings keyring use` must refuse to switch to an encryption key that a departed node lacks. An agent
+/// leaves the cluster whenever its machine reboots, so a departed node is likely to return.
 #[test]
 fn key_rotation_does_not_lock_out_a_departed_node() {
     let dir = TempDir::new().expect("a directory");

@@ -313,9 +313,9 @@ fn cluster_tracks_ip_address_changes_of_a_node() {
     }
 }
 
-/// A machine loses its IPv4 address, and later has only an IPv4 address. The node switches to the remaining
-/// address each time, because its peer is reachable over both IPv4 and IPv6. Its status reports the setting
-/// that still names the lost address.
+/// A dual-stack machine first becomes IPv6-only, and later IPv4-only. Its node switches to the remaining
+/// address each time, because its peer is reachable over both IPv4 and IPv6. The node's status reports a
+/// setting that still names the lost address.
 #[test]
 #[ignore = "needs root and ip"]
 fn cluster_tracks_a_node_switching_between_ipv4_and_ipv6() {

@@ -106,7 +106,8 @@ fn get_over_unix_socket(socket: &Path, path: &str) -> Option<String> {
     Some(response)
 }
 
-/// When an agent is replaced, the new agent starts before the old one with the same name exits.
+/// Starts a new agent while an old one with the same name and data directory is still running. The new agent
+/// must pass `/livez` but fail `/readyz` until the old one exits.
 #[test]
 fn replacement_agent_is_not_ready_until_the_old_agent_exits() {
     let dir = TempDir::new().expect("a directory");

@@ -209,7 +209,8 @@ fn blocking_lookup_returns_503_when_the_agent_leaves() {
     assert!(agent.wait_for_exit().success());
 }
 
-/// Registrations and maintenance mode survive a restart, and a TTL heartbeat stays valid.
+/// Service registrations and maintenance mode survive a restart of the agent. A heartbeat that was sent to a
+/// TTL health check before the restart still counts afterwards.
 #[test]
 fn services_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");

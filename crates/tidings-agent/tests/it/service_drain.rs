@@ -85,8 +85,8 @@ fn lookups_omit_a_drained_instance_until_process_replacement() {
     assert_eq!(health_and_reason(&owner.get_json("/v1/services/web")), IN_SERVICE_HEALTH);
 }
 
-/// The agent cannot see the socket of a service instance on another machine, so it detects the instance's
-/// restart from its TTL heartbeats.
+/// A drain keeps an instance out of service until its process has restarted. The agent cannot see the socket
+/// of a service instance on another machine, so it detects the instance's restart from its TTL heartbeats.
 #[test]
 fn drain_ends_when_ttl_heartbeats_stop_and_then_resume() {
     let agent = Agent::start("a", &[]);

@@ -65,8 +65,8 @@ fn assert_history_is_consistent(agent: &Agent, node: &str) {
     assert_eq!(timeline_rows, why_rows);
 }
 
-/// After a paused node resumes, the node `ann` learns that it is alive either directly or through the third
-/// node.
+/// Pauses and resumes the node `cid`. `tidings why` on the node `ann` must say how `ann` learned of the
+/// recovery: directly from `cid`, or through their peer `bob`.
 #[test]
 fn why_command_names_the_witness_of_a_node_recovery() {
     let ann = Agent::start("ann", &["--interval", "100ms"]);
@@ -101,8 +101,9 @@ fn why_command_names_the_witness_of_a_node_recovery() {
     );
 }
 
-/// A node that crashes soon after it has recovered stays suspected for 60 intervals, which leaves ample time
-/// for these checks.
+/// The CLI's tables must show a suspected node as suspected, not as live. The test pauses, resumes and then
+/// kills a node, because a node that crashes soon after a recovery stays suspected for 60 gossip intervals,
+/// which leaves ample time to run the commands.
 #[test]
 fn cli_tables_distinguish_suspected_from_live_nodes() {
     let args = ["--interval", "500ms"];

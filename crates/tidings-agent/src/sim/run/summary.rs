@@ -15,8 +15,8 @@ use tidings_sim::scenario::{
 
 use crate::sim::join_with_and;
 
-/// The maximum number of writes, change requests, crashes or disconnected groups of nodes that the summary
-/// describes one by one. If there are more, it gives an overview.
+/// The maximum number of writes, requests to change another node's key, crashes or disconnected groups of
+/// nodes that the summary describes one by one. If there are more, it gives an overview.
 const MAX_ITEMS_LISTED: usize = 3;
 
 /// Returns the sentences that describe what happened to the cluster, which form the report's first paragraph.

@@ -267,8 +267,9 @@ fn verifies_certificates_unless_tls_skip_verify_is_set() {
     assert!(output.contains("certificate"), "{output}");
 }
 
-/// The test's HTTP server delays its redirect response to the first health check until the agent has run out
-/// of file descriptors.
+/// A health check must not fail because the agent has no file descriptor left to follow a redirect. The
+/// test's HTTP server delays its redirect response to the first health check until the agent has run out of
+/// file descriptors.
 #[cfg(target_os = "linux")]
 #[test]
 fn running_out_of_file_descriptors_does_not_fail_a_check() {

@@ -42,7 +42,8 @@ fn agent_as_pid_1_reaps_orphaned_processes() {
     assert!(agent.wait_for_exit().success(), "it takes signals, and tells how the agent ended");
 }
 
-/// A file that is mounted into a container can be read, but not replaced.
+/// An encryption key file that is bind-mounted into a container can be read but not replaced, so the agent
+/// cannot save keyring changes. `tidings doctor` must warn about that.
 #[test]
 #[ignore = "needs root"]
 fn doctor_warns_about_a_bind_mounted_key_file() {

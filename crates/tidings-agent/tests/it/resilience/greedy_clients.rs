@@ -38,8 +38,8 @@ fn wait_for_readable_stream(streams: &[TcpStream]) -> &TcpStream {
         .expect("the agent answers in time")]
 }
 
-/// The agent has a limit of 64 file descriptors. After 35 busy connections, it has room only for the
-/// connections reserved for health probes.
+/// Opens 35 connections that each send half of a request body, and expects status 408. With the agent limited
+/// to 64 file descriptors, these use all its connection slots except those reserved for health probes.
 #[test]
 fn request_with_a_stalled_body_times_out_with_408() {
     let args: &[&str] = if cfg!(feature = "consul") { &["--consul", "127.0.0.1:0"] } else { &[] };

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::harness::{Agent, reserve_address};
 
+/// An instance that is drained after it has crashed must return to service once its port is open again.
 /// systemd runs a unit's `ExecStop` command, which drains the instance, even if the process has already
 /// crashed.
 #[cfg(target_os = "linux")]
@@ -22,8 +23,9 @@ fn draining_a_crashed_instance_ends_when_the_port_reopens() {
     agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE_HEALTH);
 }
 
-/// The agent cannot see the socket of an instance on another machine, so only the health check reveals the
-/// crash. In this test, the health check connects to a loopback address.
+/// A drained instance must return to service after its health check is refused once and then connects again.
+/// The agent cannot see the socket of an instance on another machine, so only the check reveals that the
+/// process exited. The test registers a remote address, but points the check at a loopback listener.
 #[test]
 fn one_refused_connection_marks_a_drained_process_as_exited() {
     let agent = Agent::start("a", &[]);

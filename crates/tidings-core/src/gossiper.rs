@@ -157,8 +157,8 @@ pub struct Gossiper {
     /// the full digest.
     needs_deep_digest: bool,
     /// The number of consecutive SYNs sent while a deep digest (one that covers more than the recent changes)
-    /// was needed. The count selects between a sketch and a digest window, and wraps to zero once every kind
-    /// has been tried.
+    /// was needed. The count selects between a sketch and a digest window, and wraps to zero after a small
+    /// sketch, a large sketch and three windows have been tried.
     deep_digest_attempts: u8,
     /// Whether an exchange has ever shown this node all its differences from a peer. From then on, this node
     /// treats each update that it receives as new to the cluster, and not as part of its initial sync.

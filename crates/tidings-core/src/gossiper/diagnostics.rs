@@ -100,8 +100,8 @@ impl Gossiper {
         Some(self.cluster.endpoint(reporter_id)?.name().clone())
     }
 
-    /// Returns the owners whose updates exceed this node's limits, sorted by name. This node's copies of
-    /// their keys are out of date.
+    /// Returns the nodes whose updates this node or its peers reject as over their limits, sorted by name.
+    /// This node's copies of their keys are out of date.
     #[must_use]
     pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
         let rejections = self.rejected_owners.active_rejections(&self.cluster, self.schedule.now);

@@ -546,9 +546,10 @@ impl Gossiper {
     }
 }
 
-/// Returns the cost that a message is charged against the rate limit of its source address. A full request,
-/// such as a SYN, costs 4. Responses are free, because otherwise an attacker could use up a node's budget by
-/// spoofing its address.
+/// Returns the cost that a message is charged against the rate limit of its source address. Rumors, rumor
+/// pulls and requests for pieces of a large delta cost 1. Other requests, such as SYNs, cost 4, as do
+/// responses to name queries and connectivity checks. All other responses are free, because otherwise an
+/// attacker could use up a node's budget by spoofing its address.
 fn rate_limit_cost(body: &Body) -> u32 {
     match body {
         Body::Syn(_) | Body::Push(_) | Body::Help(_) => 4,

@@ -140,7 +140,7 @@ impl Gossiper {
     }
 
     /// Handles a request to probe a suspected node on the sender's behalf (SWIM's ping-req). If this node has
-    /// had more recent contact with the suspect, it reports that contact instead of probing.
+    /// had contact with the suspect since the first failed probe, it reports that contact instead of probing.
     ///
     /// The request could be spoofed, so the probe may use only half of the bytes that a response to the
     /// request may use.

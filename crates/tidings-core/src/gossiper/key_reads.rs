@@ -73,7 +73,8 @@ impl Gossiper {
         self.cluster.own_endpoint().generation()
     }
 
-    /// Returns the version of this node's newest visible write.
+    /// Returns the version of this node's newest visible write. A write that still waits for the disk is not
+    /// visible yet.
     #[must_use]
     pub fn own_version(&self) -> Version {
         self.cluster.own_endpoint().max_version()

@@ -84,8 +84,8 @@ impl Gossiper {
     /// [`pending_persist_mark`](Self::pending_persist_mark). If the node restarts before that, it starts with
     /// the previously saved values. The write waits only for an earlier durable write of the same key.
     ///
-    /// Flow control never refuses an announcement, and an eighth of the node's key and byte limits is
-    /// reserved for announcements, beyond what [`set`](Self::set) may use.
+    /// Flow control never refuses an announcement (a write made with this method), and an eighth of the
+    /// node's key and byte limits is reserved for announcements, beyond what [`set`](Self::set) may use.
     ///
     /// # Errors
     /// Returns [`WriteError::Absent`] if the write only deletes keys that do not exist. Otherwise fails like

@@ -28,7 +28,7 @@ use crate::types::version::Version;
 use crate::wire::message::{Ack, Syn};
 use crate::wire::size;
 
-/// The number of nodes that each announcement of the departure is sent to.
+/// The number of nodes that each announcement of this node's departure is sent to.
 const LEAVE_FANOUT: usize = 4;
 /// How long a leaving node waits for its last writes to be saved.
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -163,7 +163,7 @@ impl LeaveHandler<'_> {
     }
 
     /// Chooses the addresses to announce the departure to, each with the node expected there. These are live
-    /// nodes or, if there are none, unreachable nodes plus seeds and remembered addresses.
+    /// nodes or, if there are none, unreachable nodes plus seeds and peer addresses saved before a restart.
     fn choose_leave_targets(&mut self) -> Vec<(SocketAddr, Option<NodeId>)> {
         let mut candidates = self.routes.gossip_partners().into_owned();
         let is_alone = candidates.is_empty();

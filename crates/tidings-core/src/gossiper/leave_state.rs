@@ -13,7 +13,8 @@ use crate::types::version::Version;
 pub(super) struct LeaveState {
     /// When the current phase times out: first the final save, then the wait for a confirmation.
     pub(super) deadline: Moment,
-    /// When the departure is next announced. [`Moment::NEVER`] until the departure has been written.
+    /// When the departure is next announced. [`Moment::NEVER`] until this node has written the reserved key
+    /// that marks it as departed.
     pub(super) next_announce_at: Moment,
     /// The minimum delay between the next announcement and the one after it. It grows with each attempt.
     pub(super) retry_delay: Duration,

@@ -67,9 +67,9 @@ impl Gossiper {
 
     /// Sets whether this node founds a cluster, so that new nodes may treat its state as complete.
     ///
-    /// By default, a node is a founder if it has no seeds, neighbours or remembered addresses. A driver may
-    /// know better, for example while the seeds' hostnames are still being resolved. This has no effect once
-    /// the node has joined.
+    /// By default, a node is a founder if it has no seeds, neighbours or peer addresses saved before a
+    /// restart. A driver may know better, for example while the seeds' hostnames are still being resolved.
+    /// This has no effect once the node has joined.
     pub fn set_founder(&mut self, is_founder: bool) {
         self.join_progress.starts_new_cluster = Some(is_founder);
     }

@@ -60,8 +60,8 @@ impl Gossiper {
         }
     }
 
-    /// Merges short (compactly encoded) heartbeats. They identify nodes by position, so they must come from a
-    /// peer that is in sync with this node.
+    /// Merges short (compactly encoded) heartbeats. They identify nodes by position in the sorted list of
+    /// node ids, so they must come from a peer with the same digest as this node.
     pub(super) fn merge_short_heartbeats(&mut self, now: Time, short_heartbeats: &ShortHeartbeats) {
         for (node_index, short_heartbeat) in (short_heartbeats.first as usize..).zip(&short_heartbeats.beats)
         {
@@ -89,8 +89,8 @@ impl Gossiper {
     }
 
     /// Handles the generation and heartbeat that a peer reports for this node. If the heartbeat is higher
-    /// than this node's own, this node continues above it. If the generation is higher, it is recorded so
-    /// that a new incarnation can refute it.
+    /// than this node's own, this node raises its own heartbeat above the reported one. If the generation is
+    /// higher, it is recorded so that a new incarnation can refute it.
     fn on_own_heartbeat_reported(&mut self, now: Time, claim: HeartbeatState) {
         let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
         if claim.generation > own_heartbeat.generation {

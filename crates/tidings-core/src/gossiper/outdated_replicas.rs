@@ -90,7 +90,7 @@ impl Gossiper {
     }
 
     /// Compares this node's replica of a message's sender with `digest_entry`, which the sender gave for its
-    /// own state. Call it after the message has been handled.
+    /// own state, and records whether the replica is up to date. Call it after the message has been handled.
     pub(super) fn compare_replica_with_owner(&mut self, now: Time, digest_entry: DigestEntry) {
         self.staleness_tracker().record_newer_peer_versions(now, digest_entry.id, [&digest_entry]);
         if self.stale_owners.is_tracked(digest_entry.id)
@@ -135,7 +135,7 @@ impl MissingUpdates<'_> {
     ///
     /// An owner that can send but not receive gossips only with the nodes that it already knows, so only
     /// these nodes see its version. All other nodes, new ones in particular, get only its relayed heartbeats,
-    /// and depend on these reports.
+    /// and depend on the returned entries to learn that their replicas are out of date.
     pub(super) fn missing_versions_to_report(
         &self,
         now: Moment,
@@ -157,9 +157,9 @@ impl MissingUpdates<'_> {
         self.address_book.wrong_address_hints(id).missed_answers >= ONE_WAY_LOSS_MIN_FAILED_PROBES
     }
 
-    /// Selects a few of `digest_entries` to report, a different few in each round. Returns the selection and
-    /// how many of `max_bytes` are left. Selects none if the entries would take more than a third of the
-    /// message.
+    /// Selects a few of `digest_entries` (updates that this node lacks) to list in an outgoing message, a
+    /// different few in each round. Returns the selection and how many of `max_bytes` are left. Selects none
+    /// if the entries would take more than a third of the message.
     pub(super) fn select_entries_to_report(
         &self,
         mut digest_entries: Vec<DigestEntry>,
@@ -200,7 +200,8 @@ impl MissingUpdates<'_> {
     /// Returns the owners to fetch over a stream after `ack`. These are the owners that are too large for a
     /// datagram, and the owners that exceeded this node's limits and whose delta was truncated.
     ///
-    /// Such an owner may fit the limits again only once all its updates are applied together. See
+    /// An owner that exceeded the limits may fit them again only once all its updates, including later
+    /// deletions, are applied together. See
     /// [`OverLimitDeltas`](crate::protocol::transfer::over_limit_deltas::OverLimitDeltas).
     pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
@@ -228,8 +229,8 @@ pub(super) struct StalenessTracker<'a> {
 }
 
 impl StalenessTracker<'_> {
-    /// Handles a peer's report of owner versions that the peer cannot get. Records the versions that this
-    /// node lacks too.
+    /// Handles a peer's report of other nodes' updates that the peer knows of but cannot fetch. Records the
+    /// updates that this node lacks too.
     pub(super) fn on_reported_missing_versions(&mut self, now: Time, reported: &[DigestEntry]) {
         self.mark_reconnected_replicas_stale(now);
         for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {

@@ -214,7 +214,8 @@ impl Gossiper {
         self.stage_write(now, StateChange::CollectTombstones);
     }
 
-    /// Tells the tombstone collector whether this node has tombstones, so that new ones start to age.
+    /// Tells the tombstone collector whether this node has tombstones, so that the grace period of new
+    /// tombstones starts.
     pub(super) fn track_tombstones(&mut self, now: Time) {
         let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
         self.tombstone_collector.track_tombstones(has_tombstones, now.moment);

@@ -136,7 +136,8 @@ impl<'a> RouteTable<'a> {
     }
 
     /// Counts the distinct addresses of live nodes, seeds and remembered peers, plus `extra_address`. The
-    /// result is at most 64. It shows how many peers could confirm that this node's generation is refused.
+    /// result is at most 64. When a peer refuses this node's generation as too high, the count shows whether
+    /// there is a second peer that could confirm the refusal.
     pub(super) fn count_known_addresses(&self, extra_address: SocketAddr) -> usize {
         let live_addresses =
             self.cluster.live_members().iter().filter_map(|&id| Some(self.cluster.endpoint(id)?.address()));

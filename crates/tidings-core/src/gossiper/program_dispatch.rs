@@ -53,8 +53,9 @@ impl<'a> ProgramKey<'a> {
     }
 }
 
-/// Updates the versions that request outcomes refer to, after a slow save has renumbered the writes of this
-/// `generation`. The outcomes are in `write`, which still waits for the disk.
+/// Corrects the versions in the request outcomes that the unsaved `write` contains. An outcome tells another
+/// node which version its requested change got. That version changes when status writes overtake a slow save.
+/// `renumbered_versions` maps the old versions of `generation` to the new ones.
 pub(super) fn remap_outcome_versions(
     write: &mut WriteBatch,
     generation: Generation,
@@ -70,7 +71,8 @@ pub(super) fn remap_outcome_versions(
 }
 
 impl Gossiper {
-    /// Reports changed keys of node `id`: user keys become events, and reserved keys go to their program.
+    /// Reports changed keys of node `id`: user keys become events, and reserved keys go to the feature that
+    /// uses them, such as topics or queries.
     pub(super) fn dispatch_changes(&mut self, now: Time, id: NodeId, changes: Vec<KeyChange>) {
         for (key, value, version) in changes {
             if !key.is_reserved() {
@@ -96,15 +98,15 @@ impl Gossiper {
         }
     }
 
-    /// Notifies the request and topic programs that node `id` is new or has restarted, with state up to
-    /// `max_version`.
+    /// Notifies the features that handle change requests and topics that node `id` is new or has restarted,
+    /// with state up to `max_version`.
     pub(super) fn notify_programs_of_incarnation(&mut self, id: NodeId, max_version: Version) {
         self.programs.topics.on_remote_incarnation(&self.cluster, id, max_version);
         let context = self.program_context::<RequestsState>();
         context.state.on_remote_incarnation(context.cluster, context.own_replica, id, max_version);
     }
 
-    /// Passes a query reply or receipt to the query program, and rejects any other message as unsolicited.
+    /// Passes a query reply or receipt to the query feature, and rejects any other message as unsolicited.
     pub(super) fn dispatch_program_message(
         &mut self,
         received: &DatagramMetadata,
@@ -126,8 +128,8 @@ impl Gossiper {
         context.state.on_writes_lost(context.cluster, context.own_replica, now.moment);
     }
 
-    /// Stops the programs because this node is leaving: withdraws requests, ends queries and records a clean
-    /// shutdown of its topics.
+    /// Stops the features built on gossip because this node is leaving: withdraws requests, ends queries and
+    /// records a clean shutdown of its topics.
     pub(super) fn shut_down_programs(&mut self, now: Time) {
         self.program_kernel(now).withdraw_all_requests();
         self.program_kernel(now).end_all_queries();

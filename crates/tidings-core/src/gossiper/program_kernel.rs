@@ -61,7 +61,8 @@ pub(crate) struct PeerRoute {
 }
 
 impl Gossiper {
-    /// Runs a program's `action` as one complete call, between `begin_call` and `end_call`.
+    /// Runs the `action` of a program (a feature built on gossip, such as topics) as one complete `Gossiper`
+    /// call, between `begin_call` and `end_call`.
     pub(crate) fn run_program<P, T>(
         &mut self,
         now: Time,
@@ -79,7 +80,8 @@ impl Gossiper {
         ProgramKernel { now, gossiper: self, program: PhantomData }
     }
 
-    /// Returns the state of program `P`, together with read access to the node.
+    /// Returns the state of program `P` (a feature built on gossip, such as topics), together with read
+    /// access to the node.
     pub(crate) fn program_context<P: ProgramState>(&mut self) -> ProgramContext<'_, P> {
         ProgramContext {
             now: self.schedule.now,
@@ -103,7 +105,8 @@ impl Gossiper {
 }
 
 impl<P: ProgramState> ProgramKernel<'_, P> {
-    /// Returns the program's own state, together with read access to the node.
+    /// Returns the state of the calling program (a feature built on gossip, such as topics), together with
+    /// read access to the node.
     pub(crate) fn context(&mut self) -> ProgramContext<'_, P> {
         self.gossiper.program_context()
     }
@@ -150,9 +153,9 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         self.gossiper.stage_write(self.now, StateChange::VolatileWrite(write));
     }
 
-    /// Deletes keys that the program no longer needs. Flow control does not apply, because deleting frees
-    /// space. Does nothing if the write is invalid, for example because a key is already gone or no version
-    /// is available.
+    /// Deletes keys that the calling feature, such as topics or queries, no longer needs. Flow control does
+    /// not apply, because deleting frees space. Does nothing if the write is invalid, for example because a
+    /// key is already gone or no version is available.
     pub(crate) fn delete_keys(&mut self, write: WriteBatch) {
         let own_state = self.gossiper.own_state();
         if own_state.check_write_limits(self.now, &write, WriteLimitHeadroom::None, false).is_err() {
@@ -211,7 +214,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
     }
 
     /// Tells the failure detector that the sender of `received` is running. Call it only for a message that
-    /// the program expected.
+    /// the calling feature, such as queries, expected.
     pub(crate) fn on_direct_contact(&mut self, received: &DatagramMetadata) {
         self.gossiper.on_direct_contact(self.now, received.sender);
     }
@@ -235,8 +238,9 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         self.gossiper.count_drop(reason);
     }
 
-    /// Schedules an exchange with node `id` at the end of the call, because that node is waiting for a write.
-    /// If the round's budget is used up, the write reaches the node through ordinary gossip instead.
+    /// Schedules an exchange with node `id` at the end of the call, because that node is waiting for one of
+    /// this node's writes. If the round's budget of extra exchanges is used up, the write reaches the node
+    /// through ordinary gossip instead.
     pub(crate) fn schedule_gossip_with(&mut self, id: NodeId) {
         self.gossiper.outbox.nodes_awaiting_writes.insert(id);
     }

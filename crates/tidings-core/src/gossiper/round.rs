@@ -157,14 +157,16 @@ impl Gossiper {
         own_endpoint.heartbeat_authored_at = now.moment;
     }
 
-    /// Gossips with the known node `id` in the configured mode, if its address is routable.
+    /// Gossips with the known node `id` in the configured gossip mode (push, pull or push-pull), if its
+    /// address is routable.
     pub(super) fn gossip_with(&mut self, now: Time, id: NodeId) {
         if let Some(address) = self.routes().address_to_try(id) {
             self.gossip_with_address(now, address, Some(id));
         }
     }
 
-    /// Gossips with `address` in the configured mode. `peer_id` is the node expected there, if one is known.
+    /// Gossips with `address` in the configured gossip mode (push, pull or push-pull). `peer_id` is the node
+    /// expected there, if one is known.
     fn gossip_with_address(&mut self, now: Time, address: SocketAddr, peer_id: Option<NodeId>) {
         // A push gets no response, but only a response shows whether the peer has joined or holds updates
         // that others reject.
@@ -184,7 +186,8 @@ impl Gossiper {
         self.owner.accepted_generation >= self.cluster.own_endpoint().generation()
     }
 
-    /// Probes node `id` with a SYN of at most `max_bytes`, whatever the configured mode.
+    /// Probes node `id` with a SYN of at most `max_bytes`, even if this node is configured for push-only
+    /// gossip.
     pub(super) fn send_probe(&mut self, now: Time, id: NodeId, max_bytes: usize) {
         if let Some(address) = self.routes().address_to_try(id) {
             self.send_syn(now, address, Some(id), None, max_bytes);
@@ -288,10 +291,10 @@ impl Gossiper {
     /// Chooses the kind of digest for the next SYN. A partner that is not live always gets a window (an id
     /// range) of the full digest.
     ///
-    /// Recently changed owners are tried first. If they do not explain the difference, a small sketch (an
-    /// invertible Bloom lookup table) follows. That suffices in the common case of few differences. Next
-    /// comes a sketch that fills a datagram. Larger differences are covered window by window, with sketches
-    /// in between.
+    /// With live partners, a SYN first lists only the recently changed owners. If these do not explain why
+    /// the two nodes' digests differ, a small sketch (an invertible Bloom lookup table) follows. That
+    /// suffices in the common case of few differences. Next comes a sketch that fills a datagram. Larger
+    /// differences are covered window by window, with sketches in between.
     fn choose_digest_scope(&mut self, is_live: bool) -> DigestScope {
         if !is_live {
             return DigestScope::Window(self.digest_window_start);
@@ -473,8 +476,8 @@ impl HeartbeatRelay<'_> {
     /// normally the current position plus `step`. The current message relayed the heartbeats of `sent_count`
     /// of the `live_count` live nodes.
     ///
-    /// About every fourth lap skips one extra position. Otherwise peers that gossip with this node in a fixed
-    /// order, such as the leaves of a star, could get the same few heartbeats forever.
+    /// About every fourth pass through the list skips one extra position. Otherwise peers that gossip with
+    /// this node in a fixed order, such as the leaves of a star, could get the same few heartbeats forever.
     fn next_heartbeat_cursor(&mut self, live_count: usize, sent_count: usize, step: usize) -> usize {
         let next_position = self.heartbeat_cursor.wrapping_add(step);
         if sent_count == live_count || *self.heartbeat_cursor % live_count + step < live_count {

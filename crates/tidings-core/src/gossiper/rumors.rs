@@ -44,11 +44,11 @@ const INITIAL_PULL_TIMEOUT: Duration = Duration::from_millis(100);
 const LATENESS_BACKOFF_FACTOR: u32 = 20;
 /// The maximum number of times that this node pulls an update that a rumor has advertised.
 const MAX_PULL_ATTEMPTS: u32 = 12;
-/// The upper and the lower bound on how many newly discovered nodes are announced by rumor per interval.
-/// Gossip rounds spread any further ones.
+/// The upper and the lower bound on the limit of newly discovered nodes that are announced by rumor per
+/// interval. The limit falls as the cluster grows. Gossip rounds spread the nodes beyond the limit.
 const JOIN_RUMOR_RATE_LIMITS: (u32, u32) = (16, 8);
-/// The budget for rumors about new nodes, as the total number of recipients per interval. The budget is
-/// fixed, so that such rumors cost a large cluster no more than a small one.
+/// The budget for rumors about new nodes, as the number of new nodes announced per interval times the cluster
+/// size. The budget is fixed, so that such rumors cost a large cluster no more than a small one.
 const JOIN_RUMOR_RECIPIENT_BUDGET: u32 = 4096;
 /// The maximum number of gossip intervals for which an owner's rumor stays queued while there is no budget to
 /// send it.
@@ -88,7 +88,8 @@ impl Gossiper {
     }
 
     /// Handles a rumor: applies its deltas, pulls the updates that it only advertises and that this node
-    /// lacks, and sends feedback if the sender asked for it.
+    /// lacks, and tells the sender which updates this node already had, if the sender asked for such
+    /// feedback.
     pub(super) fn receive_rumor(&mut self, received: &DatagramMetadata, rumor: &Rumor) {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id: offer_token, .. } = received;
         self.on_direct_contact(now, sender);
@@ -176,8 +177,8 @@ impl RumorStopRule {
         }
     }
 
-    /// Returns whether a node stops spreading a rumor after `count` sends. With feedback, only redundant
-    /// sends are counted.
+    /// Returns whether a node stops spreading a rumor after `count` sends. If receivers give feedback,
+    /// `count` includes only the sends to peers that already had the update.
     fn is_reached(self, count: u32, rng: &mut Rng) -> bool {
         match self {
             Self::Counter(threshold) => count >= threshold,
@@ -284,9 +285,9 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// Returns how long this node waits before it relays a rumor, in order to batch further updates. In the
-    /// random mode all nodes wait equally long, like the synchronous cycles in Demers et al.'s rumor
-    /// mongering.
+    /// Returns how long this node waits before it relays a rumor, in order to batch further updates. If
+    /// rumors go to random peers (`RumorSpread::Random`), all nodes wait equally long, like the synchronous
+    /// cycles in Demers et al.'s rumor mongering.
     fn relay_delay(&self) -> Duration {
         match self.config.mongering {
             RumorSpread::Random { .. } => self.config.hold.max(MIN_RELAY_DELAY),

@@ -100,9 +100,9 @@ impl Gossiper {
     /// Returns the time by which node `id` will be marked as unreachable at the latest, if no further
     /// heartbeat arrives.
     ///
-    /// The bound is conservative in three ways. This node may have expected only half as many heartbeats when
-    /// it last evaluated `id`. It may re-evaluate `id` only once in three heartbeat intervals. And it marks
-    /// no node as unreachable for a while after a local pause.
+    /// The bound is conservative in three ways. Heartbeats may have been arriving at only half the current
+    /// rate when this node last evaluated `id`. This node may re-evaluate `id` only once in three heartbeat
+    /// intervals. And it marks no node as unreachable for a while after a local pause.
     #[must_use]
     pub fn silence_deadline(&self, id: NodeId) -> Option<Moment> {
         self.detection_rules(self.schedule.now).silence_detection_deadline(id)

@@ -11,10 +11,12 @@ use crate::types::config::Config;
 use crate::types::time::Moment;
 use crate::wire::transport::RejectedMessageError;
 
-/// The longest pause, in intervals, after which queued heartbeats are still fresh enough to accept.
+/// The longest pause of this process, in gossip intervals, after which the heartbeats that waited in the
+/// socket are still fresh enough to accept.
 const MAX_HARMLESS_PAUSE_INTERVALS: u32 = 2;
 
-/// Tracks the time after a pause during which incoming datagrams may be old.
+/// Tracks the time after a pause of this process, when incoming datagrams may be old because they waited in
+/// the socket.
 #[derive(Debug, Default)]
 pub(super) struct SocketBacklog(Option<ProcessPause>);
 
@@ -40,8 +42,8 @@ impl SocketBacklog {
         self.recent_pause(now, config).is_some()
     }
 
-    /// Checks a datagram that arrives after a pause of this process, and clears the backlog if the datagram
-    /// proves that the socket has been drained.
+    /// Checks a datagram that arrives after a pause of this process, and stops treating datagrams as possibly
+    /// old if the datagram proves that the socket has been drained.
     ///
     /// Otherwise, rejects the datagram if it may be older than the lifetime of an exchange. Its sender has
     /// given up on it by then, and any new nodes that it mentions may be long gone.

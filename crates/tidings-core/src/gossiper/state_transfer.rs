@@ -194,8 +194,8 @@ impl Gossiper {
         true
     }
 
-    /// Sends the requested pieces of a delta. The response is much larger than the request, so only a
-    /// validated address gets it.
+    /// Sends the requested pieces (datagram-sized fragments) of a large delta. The response is much larger
+    /// than the request, so only a validated address gets it.
     pub(super) fn receive_fetch_pieces(
         &mut self,
         received: &DatagramMetadata,
@@ -379,12 +379,12 @@ impl TransferHandler<'_> {
         self.fetch_from_requester_if_behind(now, sender.id, fetch);
     }
 
-    /// Fetches the state of the node that sent `fetch`, if the request shows that this node lacks many
-    /// owners.
+    /// Fetches the state of the node that sent `fetch`, if the request shows that this node lacks the updates
+    /// of many nodes.
     ///
     /// This happens only if one of this node's own streams has recently failed. Otherwise this node is
-    /// already fetching from some peer. Also, while many nodes are joining, each has something that another
-    /// lacks, so they would all fetch from each other.
+    /// already fetching from some peer. The condition also keeps nodes that join together from all fetching
+    /// from each other, since each has something that another lacks.
     fn fetch_from_requester_if_behind(&mut self, now: Time, from: NodeId, fetch: &Fetch) {
         if self.streams.blocked_addresses(now.moment).next().is_none() {
             return;
@@ -440,7 +440,8 @@ impl TransferHandler<'_> {
         }
     }
 
-    /// Closes the streams that have timed out, and requests the overdue pieces of deltas again.
+    /// Closes the streams that have timed out, and requests the overdue pieces (datagram-sized fragments) of
+    /// large deltas again.
     pub(super) fn expire_streams(&mut self, now: Time) {
         if self.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
             return;
@@ -457,8 +458,8 @@ impl TransferHandler<'_> {
         }
     }
 
-    /// Records the failure of an outbound stream. If streams to that address now count as blocked, the
-    /// requested owners are fetched in pieces.
+    /// Records the failure of an outbound stream. If streams to that address now count as blocked, the deltas
+    /// requested on the stream are fetched over UDP instead, in datagram-sized pieces.
     pub(super) fn on_stream_failed(&mut self, now: Time, outbound: OutboundStream, end: StreamEnd) {
         let OutboundStream { peer_address, peer_id, requested_owners, .. } = outbound;
         self.outbox.count_dropped_message("stream_failed");
@@ -477,7 +478,8 @@ impl TransferHandler<'_> {
         }
     }
 
-    /// Returns how long to wait for the next piece of a delta before requesting the piece again.
+    /// Returns how long to wait for the next piece (datagram-sized fragment) of a large delta before
+    /// requesting the piece again.
     fn piece_timeout(&self) -> Duration {
         self.rtt_estimator.response_timeout(None, self.config.interval)
     }

@@ -57,9 +57,10 @@ pub(crate) struct SynOptions {
 pub(crate) enum DigestScope {
     /// Only the recently changed digest entries.
     RecentChanges,
-    /// Additionally a sketch of the whole digest, with at most this many cells.
+    /// The recently changed entries, plus a sketch (an invertible Bloom lookup table) of the whole digest,
+    /// with at most this many cells.
     Sketch(usize),
-    /// Additionally the complete digest for a range of node ids that starts at this id.
+    /// The recently changed entries, plus the complete digest for a range of node ids that starts at this id.
     Window(NodeId),
 }
 
@@ -132,7 +133,8 @@ pub(crate) fn build_syn(
     }
 }
 
-/// Returns the leading cells of this node's sketch: at most `max_cells`, and no more than fit in `max_bytes`.
+/// Returns the leading cells of this node's sketch (an invertible Bloom lookup table of its digest): at most
+/// `max_cells`, and no more than fit in `max_bytes`.
 fn sketch_cells_within_limits(cluster: &Cluster, max_cells: usize, max_bytes: usize) -> Vec<SketchCell> {
     let mut remaining_bytes = max_bytes.saturating_sub(size::LIST_OVERHEAD);
     let cells = cluster.sketch().map_or(&[][..], Sketch::cells);
@@ -200,8 +202,8 @@ pub(crate) fn build_push(
     }
 }
 
-/// Builds a digest window that starts at `first_id` and has as many consecutive entries as fit in
-/// `max_bytes`. Returns `None` if the header or the first entry does not fit.
+/// Builds a digest window (the digest for a range of node ids) that starts at `first_id` and has as many
+/// consecutive entries as fit in `max_bytes`. Returns `None` if the header or the first entry does not fit.
 pub(crate) fn build_window(cluster: &Cluster, first_id: NodeId, max_bytes: usize) -> Option<DigestWindow> {
     let mut remaining_bytes = max_bytes.checked_sub(size::DIGEST_WINDOW_OVERHEAD)?;
     let mut digest_entries = Vec::new();

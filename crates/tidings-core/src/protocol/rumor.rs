@@ -26,7 +26,8 @@ const MAX_INFORMED_PEERS: usize = 16;
 /// The maximum number of peers that are remembered as sources for one missing update, because their rumors
 /// announced it.
 const MAX_OFFERING_PEERS: usize = 4;
-/// The amount of send budget that may be spent in advance, as time at the configured rate.
+/// The burst size of the rumor rate limiters: a node may send at once as much as the configured rate allows
+/// in this time.
 const BURST_WINDOW: Duration = Duration::from_millis(250);
 
 /// The minimum time between two sends of relayed updates.
@@ -164,7 +165,8 @@ impl RumorQueue {
         self.last_sent_at = now;
     }
 
-    /// Raises the relay delay to `min_delay` or to `max_delay`, whichever is smaller. Never lowers the delay.
+    /// Raises the relay delay (the minimum time between two sends of rumors) to `min_delay` or to
+    /// `max_delay`, whichever is smaller. Never lowers the delay.
     pub(crate) fn raise_relay_delay(&mut self, min_delay: Duration, max_delay: Duration) {
         self.relay_delay = self.relay_delay.max(min_delay.min(max_delay));
     }
@@ -422,7 +424,8 @@ pub(crate) struct SendBudget {
     time_per_byte: Duration,
     /// The number of times that the rate is currently halved because of overload.
     backoff_level: u32,
-    /// The time up to which the budget is already spent.
+    /// The time up to which the budget is already spent. Each datagram moves this time forward by as long as
+    /// the datagram takes at the allowed rate.
     spent_until: Moment,
 }
 

@@ -62,8 +62,8 @@ pub(super) fn insert_if_absent(peer_digest: &mut PeerDigest, peer_entry: DigestE
 ///
 /// The candidates are the recent local changes that did not fit in the SYN, that is, the changes older than
 /// that of the node `last_listed`. Returns the digest entries that the sender presumably has for the changed
-/// nodes. Returns `None` if no consecutive candidates explain the difference between the two digest
-/// summaries.
+/// nodes. Returns `None` if no consecutive candidates explain the difference between this node's summary
+/// (digest hash) and the sender's.
 pub(crate) fn infer_unlisted_differences(
     cluster: &Cluster,
     sender_entry: &DigestEntry,
@@ -91,8 +91,8 @@ pub(crate) fn infer_unlisted_differences(
     )
 }
 
-/// Returns the difference between the local summary and `peer_summary` that the entries in `peer_digest` do
-/// not account for.
+/// Returns the difference between the local summary (digest hash) and `peer_summary` that the entries in
+/// `peer_digest` do not account for.
 fn unexplained_summary_difference(
     cluster: &Cluster,
     peer_summary: Summary,
@@ -104,8 +104,8 @@ fn unexplained_summary_difference(
     })
 }
 
-/// Returns how much one node contributes to the difference between the local digest summary and the peer's.
-/// `peer_entry` is the peer's digest entry for that node.
+/// Returns how much one node contributes to the difference between the local summary (digest hash) and the
+/// peer's. `peer_entry` is the peer's digest entry for that node.
 fn summary_difference_for_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> Summary {
     let local_entry = cluster.digest_entry(peer_entry.id);
     if local_entry == *peer_entry {
@@ -116,8 +116,8 @@ fn summary_difference_for_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> 
 }
 
 /// Searches `candidates` for consecutive entries that together account for exactly the difference
-/// `unexplained` between two digest summaries. Each candidate is a guess at one of the peer's digest entries.
-/// Returns `None` if there are no such entries.
+/// `unexplained` between this node's summary (digest hash) and a peer's. Each candidate is a guess at one of
+/// the peer's digest entries. Returns `None` if there are no such entries.
 fn find_entries_explaining_difference(
     cluster: &Cluster,
     unexplained: Summary,
@@ -139,8 +139,8 @@ fn find_entries_explaining_difference(
     }
 }
 
-/// The maximum number of recent changes that are searched to explain why two digest summaries differ. Larger
-/// differences are repaired over a TCP stream.
+/// The maximum number of recent changes that are searched to explain why this node's summary (digest hash)
+/// differs from a peer's. Larger differences are repaired over a TCP stream.
 const MAX_RECENT_CHANGES_SEARCHED: usize = 512;
 
 fn digest_entry_hash(digest_entry: &DigestEntry) -> Summary {
@@ -159,7 +159,7 @@ pub(super) struct DigestComparison {
     pub is_peer_certainly_behind: bool,
     /// The peer's digest entries that the SYN stated, or implied by omitting an owner.
     pub peer_digest: PeerDigest,
-    /// The fingerprints in the SYN that match no local digest entry.
+    /// The fingerprints (two-byte hashes of digest entries) in the SYN that match no local digest entry.
     pub missing_fingerprints: Vec<u16>,
 }
 
@@ -241,9 +241,9 @@ fn compare_window(
     }
 }
 
-/// Compares the owners in a decoded sketch difference that are not yet in `peer_digest`, and adds them to
-/// `local_lacks` or `peer_lacks`. If the sketch was decoded completely, an owner that appears only on the
-/// local side is unknown to the peer.
+/// Compares the owners on which the local and the peer's sketch (invertible Bloom lookup table) differ,
+/// except those already in `peer_digest`, and adds them to `local_lacks` or `peer_lacks`. If the sketch was
+/// decoded completely, an owner that appears only on the local side is unknown to the peer.
 fn compare_sketch(
     cluster: &Cluster,
     difference: &SketchDifference,

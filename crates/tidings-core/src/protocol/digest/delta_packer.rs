@@ -68,7 +68,7 @@ pub(super) struct UnsentUpdates {
     /// This node's digest entries for the owners whose next delta does not fit in any datagram.
     pub oversized_owners: Vec<DigestEntry>,
     /// The estimated number of bytes still to send, excluding oversized owners. Counting may stop once the
-    /// stream threshold is exceeded.
+    /// total is so large that the peer will be advised to fetch over TCP.
     pub remaining_bytes: usize,
     /// The estimated number of bytes still to send for each owner whose current incarnation the peer knows.
     pub remaining_bytes_by_known_owner: Vec<(NodeId, usize)>,

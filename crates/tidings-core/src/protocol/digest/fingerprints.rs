@@ -16,17 +16,18 @@ use crate::types::node_name::NodeId;
 use crate::wire::message::{Ack, DigestFingerprints};
 use crate::wire::size;
 
-/// The number of recently added nodes above which a SYN uses fingerprints instead of digest entries.
+/// The number of recently added nodes above which a SYN uses fingerprints (two-byte hashes of digest entries)
+/// instead of the entries themselves.
 const FINGERPRINT_NEW_NODE_THRESHOLD: usize = 16;
 /// The number of rounds for which an added node counts as new, for [`FINGERPRINT_NEW_NODE_THRESHOLD`]. A SYN
 /// uses fingerprints only if it can cover all changes of this many rounds, because fewer would tell the
 /// receiver too little.
 const NEW_NODE_WINDOW_ROUNDS: u64 = 4;
-/// The approximate size of a SYN without its fingerprints, in bytes.
+/// The approximate size of a SYN without its fingerprints (two-byte hashes of digest entries), in bytes.
 const TYPICAL_SYN_OVERHEAD: usize = 512;
 
 /// Returns whether so many nodes were added recently that a SYN of `datagram_size` bytes would use
-/// fingerprints.
+/// fingerprints (two-byte hashes of digest entries) instead of the entries themselves.
 pub(crate) fn syn_uses_fingerprints(cluster: &Cluster, datagram_size: usize) -> bool {
     should_use_fingerprints(
         cluster,
@@ -37,8 +38,9 @@ pub(crate) fn syn_uses_fingerprints(cluster: &Cluster, datagram_size: usize) -> 
 /// Returns whether many nodes were added in the last few rounds, and `max_fingerprints` is enough to cover
 /// all changes of those rounds.
 ///
-/// Fingerprints suit new nodes, because a peer usually has all or nothing of a new node's state. For other
-/// changes a peer may have some of the versions, which only a full digest entry reveals.
+/// Fingerprints (two-byte hashes of digest entries) suit new nodes, because a peer usually has all or nothing
+/// of a new node's state. For other changes a peer may have some of the versions, which only a full digest
+/// entry reveals.
 fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
     let recent_changes = cluster.recent_changes();
     if recent_changes.len() <= FINGERPRINT_NEW_NODE_THRESHOLD {
@@ -65,8 +67,8 @@ fn fingerprint(digest_entry: &DigestEntry, summary: Summary) -> u16 {
     (mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
 }
 
-/// Returns the fingerprints of the new nodes among the last `max_fingerprints` changes, newest first. Returns
-/// `None` if the SYN should use digest entries instead.
+/// Returns the fingerprints (two-byte hashes of the digest entries) of the new nodes among the last
+/// `max_fingerprints` changes, newest first. Returns `None` if the SYN should use digest entries instead.
 pub(super) fn recent_change_fingerprints(
     cluster: &Cluster,
     max_fingerprints: usize,
@@ -85,8 +87,9 @@ pub(super) fn recent_change_fingerprints(
     Some(DigestFingerprints { is_whole: recent_changes.len() <= max_fingerprints, marks: fingerprints })
 }
 
-/// Compares a peer's fingerprints with this node's recent changes, and adds the changes that the peer has to
-/// `peer_digest`. Returns the peer's fingerprints that match nothing here.
+/// Compares a peer's fingerprints (two-byte hashes of digest entries) with this node's recent changes, and
+/// adds the changes that the peer has to `peer_digest`. Returns the peer's fingerprints that match nothing
+/// here.
 pub(super) fn compare_fingerprints(
     cluster: &Cluster,
     summary: Summary,

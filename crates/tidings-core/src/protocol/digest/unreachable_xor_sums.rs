@@ -8,7 +8,8 @@
 use crate::types::node_name::NodeId;
 use crate::wire::message::MAX_UNREACHABLE_SUMS;
 
-/// Returns the XOR sums of `ids`. The number of sums is the number of ids rounded up to a power of two, at
+/// Encodes a set of node ids compactly: divides `ids` into buckets, and returns for each bucket the XOR sum
+/// of the lower 32 bits of its ids. The number of sums is the number of ids rounded up to a power of two, at
 /// most [`MAX_UNREACHABLE_SUMS`], and zero for no ids.
 pub(crate) fn xor_sums(ids: &[NodeId]) -> Vec<u32> {
     if ids.is_empty() {

@@ -56,8 +56,8 @@ impl FailureDetection<'_> {
         false
     }
 
-    /// Records that only flap damping keeps the node `id` from being marked as unreachable. If the node
-    /// responds after this, that counts as another recovery.
+    /// Records that only flap damping (extra time for a node that recovered recently) keeps the node `id`
+    /// from being marked as unreachable. If the node responds after this, that counts as another recovery.
     fn record_flap_damped_verdict(&mut self, id: NodeId) {
         if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         {

@@ -26,7 +26,8 @@ pub(crate) struct DetectionRules<'a> {
 
 /// The number of helpers that are asked at a time to probe a suspected node indirectly.
 pub(crate) const INDIRECT_PROBE_HELPERS: usize = 8;
-/// The number of failed probes after which retries slow down, and all helpers are asked again.
+/// The number of failed probes of one suspected node after which retries slow down, and all its helpers are
+/// asked again to probe it indirectly.
 pub(super) const MAX_FAST_PROBES: u32 = 16;
 /// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
 /// all other nodes are probing too.
@@ -37,7 +38,8 @@ pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
 /// The minimum and maximum number of extra probes per round with which a node searches for survivors after a
 /// mass failure. These probes go to live nodes without recent contact.
 pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
-/// The minimum and the normal maximum of the per-round budget of probe retries.
+/// The lower and upper bound of the per-round budget of probe retries. The upper bound is doubled while this
+/// node seems to be one of few survivors of a mass failure.
 const PROBE_RETRY_LIMITS: (usize, usize) = (8, 32);
 
 impl<'a> DetectionRules<'a> {
@@ -126,8 +128,8 @@ impl<'a> DetectionRules<'a> {
     }
 
     /// Returns when the suspected live node `id` should be probed again, or `None` if no retry is scheduled
-    /// or the budget is used up. Retries continue even when more failures would not raise the phi, because a
-    /// response would also refute the suspicion at other nodes.
+    /// or this round's retry budget is used up. Retries continue even when more failures would not raise the
+    /// phi, because a response would also refute the suspicion at other nodes.
     pub(super) fn probe_retry_due_at(&self, id: NodeId) -> Option<Moment> {
         if self.detector.probe_retries_left == 0 {
             return None; // This is the common case in a mass failure, and avoids a lookup.

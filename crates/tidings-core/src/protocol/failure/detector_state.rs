@@ -44,7 +44,7 @@ pub(crate) struct DetectorState {
     /// The number of probe responses received in the current round.
     pub(super) probe_responses_this_round: u32,
     /// The number of extra probes per round for live nodes without recent contact. Such probes find the
-    /// surviving nodes after a mass failure. This is the number that was last chosen.
+    /// surviving nodes after a mass failure. The number varies, and this field holds its most recent value.
     pub(super) quiet_node_probes_per_round: u32,
     /// The number of heartbeats received in the current round.
     pub(super) heartbeats_this_round: u32,

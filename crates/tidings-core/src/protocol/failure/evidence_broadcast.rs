@@ -133,7 +133,8 @@ impl DetectionRules<'_> {
     ///
     /// Even many failures are not broadcast until two fifths of the configured `patience` have passed. By
     /// then, most suspicions caused by packet loss have been refuted. The remaining time still lets a node
-    /// that reaches the suspect in its next round refute the others.
+    /// that reaches the suspect in its next round refute a false suspicion before the suspect is marked as
+    /// unreachable.
     fn due_broadcast_stage(&self, id: NodeId) -> BroadcastStage {
         match self.suspicion(id).filter(|_| self.has_strong_failure_evidence(id)) {
             Some(_) if self.has_conclusive_probe_failures(id) => BroadcastStage::Verdict,

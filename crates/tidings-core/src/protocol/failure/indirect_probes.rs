@@ -301,8 +301,8 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Returns a random selection of strong suspicions (with their failed probes) and refutations, to
-    /// piggyback on a gossip message.
+    /// Returns a random selection of refutations and of strong suspicions (failed probes whose phi is at
+    /// least half the threshold), to piggyback on a gossip message.
     pub(crate) fn evidence_to_piggyback(&mut self) -> Vec<Evidence> {
         let DetectorState { suspected, refutations, .. } = &*self.detector;
         if suspected.is_empty() && refutations.is_empty() {

@@ -128,7 +128,8 @@ impl RecentContacts {
     }
 
     /// Records that a stale heartbeat of the unreachable node `id` arrived at `now`. Returns the arrival time
-    /// of the first such heartbeat.
+    /// of the first such heartbeat. A stale heartbeat is new to this node, but too old to show that `id` is
+    /// still running.
     pub(crate) fn record_stale_heartbeat(&mut self, id: NodeId, now: Moment) -> Moment {
         *self.first_stale_heartbeat_at.entry(id).or_insert(now)
     }
@@ -157,15 +158,16 @@ impl RecentContacts {
         self.recoveries.get(&id).map(|(_, reporter)| *reporter)
     }
 
-    /// Removes the verdict and recovery history of the node `id`, because it has restarted, left or been
-    /// forgotten.
+    /// Removes the records of when the node `id` became unreachable and when it recovered, because it has
+    /// restarted, left or been forgotten.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.first_stale_heartbeat_at.remove(&id);
         self.unanswered_since.remove(&id);
         self.recoveries.remove(&id);
     }
 
-    /// Removes the recorded recovery of the node `id`, because the node restarted instead of coming back.
+    /// Removes the recorded recovery of the node `id`, because the node restarted and a restart does not
+    /// count as a recovery for flap damping.
     pub(crate) fn clear_recovery(&mut self, id: NodeId) {
         self.recoveries.remove(&id);
     }

@@ -184,7 +184,8 @@ impl FailureDetection<'_> {
     }
 
     /// Records that a message mentioned `unknown_count` unknown nodes, because the expected age of heartbeats
-    /// depends on the cluster size. If many more are expected, verdicts are suspended for two intervals.
+    /// depends on the cluster size. If many more are expected, no node is marked as unreachable for two
+    /// intervals.
     pub(crate) fn expect_unknown_nodes(&mut self, unknown_count: usize, are_many_more_expected: bool) {
         self.detector.unknown_nodes_in_last_message = unknown_count;
         if are_many_more_expected {
@@ -244,8 +245,8 @@ impl FailureDetection<'_> {
     /// Handles a new incarnation of the known node `id`. `is_unreachable` says whether the peer that reported
     /// the incarnation considers it unreachable.
     ///
-    /// The suspicion against the old incarnation ends. The heartbeat interval and lag are kept, because they
-    /// depend on the network path.
+    /// The suspicion against the old incarnation ends. The estimates of how often and how late the node's
+    /// heartbeats arrive are kept, because they depend on the network path.
     pub(crate) fn evaluate_restarted_node(&mut self, id: NodeId, is_unreachable: bool) {
         let Some(endpoint) = self.cluster.endpoint_mut(id) else { return };
         let authored_at = endpoint.heartbeat_authored_at;
@@ -280,8 +281,8 @@ impl FailureDetection<'_> {
     }
 
     /// Records that a message has arrived from another node. If that ends a period of isolation, all
-    /// suspicions are dropped and verdicts are suspended for two intervals, because the fault was probably
-    /// local.
+    /// suspicions are dropped and no node is marked as unreachable for two intervals, because the fault was
+    /// probably local.
     pub(crate) fn on_any_message(&mut self) {
         let now = self.now.moment;
         let interval = self.config.interval;

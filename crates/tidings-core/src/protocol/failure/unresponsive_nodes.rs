@@ -38,8 +38,8 @@ pub struct UnresponsiveNodes {
 }
 
 impl UnresponsiveNodes {
-    /// Returns whether the node `name` has been silent for longer than the configured `patience`, so that it
-    /// should get no requests.
+    /// Returns whether the node `name` has been silent for longer than the configured `patience`, in which
+    /// case it should get no requests.
     #[must_use]
     pub fn excludes(&self, name: &NodeName) -> bool {
         self.nodes.binary_search(name).is_ok() && self.within_patience.binary_search(name).is_err()
@@ -108,7 +108,8 @@ impl DetectionRules<'_> {
         names
     }
 
-    /// Returns whether the silent node `id` may only be stalled, for less than the configured `patience`.
+    /// Returns whether the silent node `id` could merely be stalled rather than down, because its silence or
+    /// its failed probes have not yet lasted for the configured `patience`.
     fn could_be_short_pause(&self, id: NodeId, is_alone: bool) -> bool {
         let patience = self.config.patience_duration();
         match self.suspicion(id).filter(|_| !is_alone) {
@@ -183,8 +184,8 @@ impl DetectionRules<'_> {
     }
 
     /// Returns the phi of the node `id` from missing heartbeats or from failed probes, whichever is larger.
-    /// Unlike for a verdict, the contribution of each probing node is not capped. The maximum heartbeat rate
-    /// is assumed, because a drop in that rate must not lower the phi.
+    /// Unlike in the phi that marks a node as unreachable, the contribution of each probing node is not
+    /// capped. The maximum heartbeat rate is assumed, because a drop in that rate must not lower the phi.
     fn uncapped_phi(&self, id: NodeId) -> f64 {
         let probe_phi = |suspicion: &Suspicion| {
             suspicion.total_phi(self.detector.probe_loss.phi_per_failure(), f64::INFINITY, |_| true)

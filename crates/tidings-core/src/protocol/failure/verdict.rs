@@ -54,8 +54,8 @@ pub(crate) struct VerdictInput {
     pub failed_probes: Option<FailedProbes>,
     /// Whether this node currently marks no node as unreachable, for example after a local pause.
     pub are_verdicts_suspended: bool,
-    /// The time of the last contact with any third node. `None` if there is no third node to have contact
-    /// with.
+    /// The time of the last contact with any third node: one other than this node and the node being
+    /// evaluated. `None` if there is no third node to have contact with.
     pub last_third_node_contact_at: Option<Moment>,
     /// Whether the node recovered so recently that flap damping still delays a verdict.
     pub is_flap_damped: bool,
@@ -66,8 +66,8 @@ pub(crate) struct VerdictInput {
 pub(crate) struct FailedProbes {
     /// The time at which the first failed probe was sent.
     pub first_failure_at: Moment,
-    /// The time after which a third node must have been running to count as a witness, that is, as a node
-    /// that could confirm the failures.
+    /// The time after which a third node (neither this node nor the suspect) must have been running to count
+    /// as a witness, that is, as a node that could confirm the failures.
     pub witness_window_start: Moment,
     /// Whether the first and the latest failed probe are at least the configured `patience` apart.
     pub have_outlasted_patience: bool,
@@ -78,8 +78,8 @@ pub(crate) struct FailedProbes {
     pub should_count_all_reporters: bool,
     /// Whether any of the failed probes were sent by this node.
     pub has_own_failures: bool,
-    /// Whether this node has no failed probes of its own yet, but its confirmation probe is scheduled or in
-    /// flight.
+    /// Whether this node has no failed probes of its own yet, but the probe with which it checks other nodes'
+    /// reports is scheduled or in flight.
     pub is_own_probe_pending: bool,
     /// Whether most of the suspected nodes have not failed any of this node's own probes.
     pub are_most_suspects_responsive: bool,
@@ -160,7 +160,7 @@ impl FailedProbes {
     }
 
     /// Returns the phi from failed probes as it is shown to users. The value reaches the threshold only if
-    /// the probes justify a verdict.
+    /// the probes justify marking the node as unreachable.
     pub(crate) fn displayed_phi(&self, threshold: f64) -> f64 {
         match self.reason_to_keep_live(threshold) {
             Some(Verdict::ProbeFailuresTooRecent) => 0.0,
@@ -182,7 +182,7 @@ fn reaches_threshold(phi: f64, threshold: f64) -> bool {
 /// marked as unreachable only once the failure has lasted equally long.
 pub(super) const FLAP_DAMPING_INTERVALS: u32 = 60;
 
-/// The methods that gather the input of the verdict.
+/// The methods that gather the facts for deciding whether a node is unreachable.
 impl DetectionRules<'_> {
     /// Gathers the facts for a verdict on the node `id`. Returns `None` if the node is not live.
     pub(super) fn verdict_input(&self, id: NodeId) -> Option<VerdictInput> {

@@ -56,12 +56,12 @@ pub(crate) struct WrongAddressHints {
 }
 
 impl AddressBook {
-    /// The maximum number of remembered addresses. The same limit applies to blocked addresses and to nodes
-    /// on the same host.
+    /// The maximum number of peer addresses remembered from before a restart. The same limit applies to
+    /// addresses that are blocked because they led back to this node, and to nodes on the same host.
     const MAX_REMEMBERED_ADDRESSES: usize = 256;
 
     /// Returns the addresses through which to find the cluster: the seeds, or the neighbours if those are
-    /// configured. Blocked addresses are omitted.
+    /// configured. Addresses that recently led back to this node are omitted.
     pub(crate) fn usable_seeds(&self) -> &[SocketAddr] {
         &self.usable_seeds
     }
@@ -162,7 +162,8 @@ impl AddressBook {
         }
     }
 
-    /// Drops expired blocks, and recomputes `usable_seeds` from the neighbours or the configured seeds.
+    /// Drops the expired blocks on addresses that led back to this node, and recomputes `usable_seeds` from
+    /// the neighbours or the configured seeds.
     fn refresh_usable_seeds(&mut self, now: Moment) {
         self.self_addresses_blocked_until.retain(|_, blocked_until| *blocked_until > now);
         let is_unblocked = |seed: &&SocketAddr| !self.self_addresses_blocked_until.contains_key(*seed);

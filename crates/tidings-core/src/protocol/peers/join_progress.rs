@@ -73,8 +73,8 @@ struct InitialSync {
     is_starting_new_cluster: bool,
     /// The peer that the state is fetched from, which is the one that responded most recently.
     source: InitialSyncPeer,
-    /// The stream that is fetching a source's whole state, with that source. `None` if no such stream was
-    /// opened.
+    /// The stream that is fetching a peer's whole state, together with that peer. `None` if no such stream
+    /// was opened.
     full_state_stream: Option<(StreamId, InitialSyncPeer)>,
     /// The versions that this node must reach to have joined, as first reported by a peer. They stay fixed,
     /// because this node might never reach a target that moves with every write.
@@ -219,8 +219,8 @@ impl JoinProgress {
         }
     }
 
-    /// Records that `stream` fetches the whole state of the node `id`, if that node is the source of the
-    /// initial fetch.
+    /// Records that `stream` fetches the whole state of the node `id`, if that is the peer from which this
+    /// joining node fetches the cluster state.
     pub(crate) fn on_full_state_stream_opened(&mut self, stream: StreamId, id: NodeId) {
         if let Some(sync) = self.initial_sync.as_mut().filter(|sync| sync.source.0 == id) {
             sync.full_state_stream = Some((stream, sync.source));

@@ -77,7 +77,8 @@ pub(crate) struct NameResponder {
     pub address: SocketAddr,
 }
 
-/// The maximum number of seeds and remembered addresses that are queried first at startup.
+/// The maximum number of seeds and saved peer addresses that are asked first, at startup, whether another
+/// process uses this node's name.
 const INITIAL_QUERY_ADDRESSES: usize = 4;
 /// The number of times that a name query is sent to an address that does not respond at startup.
 const ATTEMPTS_PER_ADDRESS: u32 = 4;
@@ -147,7 +148,7 @@ impl NameConflictDetector {
     }
 
     /// Returns when [`advance_startup_name_check`](Self::advance_startup_name_check) must be called next, or
-    /// `Moment::NEVER` once the search is over.
+    /// `Moment::NEVER` once the startup check for a duplicate node name is over.
     pub(crate) fn next_deadline(&self, now: Moment) -> Moment {
         match self.stage {
             NameAcquisitionStage::NotStarted => now,

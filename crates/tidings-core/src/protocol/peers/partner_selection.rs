@@ -90,7 +90,7 @@ pub(crate) fn choose_unreachable_favouring_recent(
 }
 
 /// Counters for the gossip rounds that a node has run, and for the kinds of partner that it chose. One round
-/// can contact all three kinds.
+/// can contact a live node, an unreachable node and a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RoundTargets {

@@ -30,7 +30,8 @@ const MAX_TRACKED_DELTAS: usize = 8;
 /// number of deltas that a node reassembles at a time.
 const MAX_TRACKED_PIECE_REQUESTS: usize = 4;
 
-/// The loss history and reduced datagram size for each peer that was sent deltas or pieces.
+/// The loss history and reduced datagram size for each peer that was sent deltas or pieces (datagram-sized
+/// fragments of a large delta).
 #[derive(Debug, Default)]
 pub(crate) struct PathMtus(BTreeMap<NodeId, PathMtuState>);
 
@@ -47,11 +48,13 @@ struct PathMtuState {
     /// The reduced datagram size in bytes, and the time at which it expires. `None` if the size was never
     /// reduced.
     reduced_mtu: Option<(usize, Moment)>,
-    /// The peer's most recent piece request for each owner, oldest first.
+    /// The peer's most recent request for pieces (datagram-sized fragments) of each owner's delta, oldest
+    /// first.
     piece_requests: Vec<TrackedPieceRequest>,
 }
 
-/// A peer's request for pieces, and the number of consecutive times that the peer has repeated it.
+/// A peer's request for pieces (datagram-sized fragments of a large delta), and the number of consecutive
+/// times that the peer has repeated it.
 #[derive(Debug)]
 struct TrackedPieceRequest {
     digest_entry: DigestEntry,
@@ -112,8 +115,9 @@ impl PathMtus {
         path.last_sent_at = now;
     }
 
-    /// Records a request for pieces from the node `id`, to be answered in datagrams of `datagram_len` bytes.
-    /// A repeated request for the same offset counts as a loss of that piece.
+    /// Records a request for pieces (datagram-sized fragments of a large delta) from the node `id`, to be
+    /// answered in datagrams of `datagram_len` bytes. A repeated request for the same offset counts as a loss
+    /// of that piece.
     pub(crate) fn on_piece_request(
         &mut self,
         id: NodeId,

@@ -15,10 +15,10 @@ use crate::types::time::Moment;
 use crate::wire;
 use crate::wire::message::{FetchPieces, Piece};
 
-/// The number of pieces requested at a time.
+/// The number of pieces (datagram-sized fragments of a large delta) requested at a time.
 const PIECES_PER_REQUEST: u32 = 16;
-/// The minimum length in bytes of every piece but the last. Even the smallest allowed datagram has space for
-/// more.
+/// The minimum length in bytes of every piece (fragment) of a large delta but the last. Even the smallest
+/// allowed datagram has space for more.
 const MIN_PIECE_LEN: usize = 256;
 /// The time without progress after which a transfer is abandoned. The total time is unlimited, because links
 /// can be slow.
@@ -26,7 +26,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum delay before pieces are requested again, unless the round-trip timeout is longer.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The receiving side of transfers in pieces, which reassembles one delta per owner.
+/// The receiving side of transfers that split a large delta into datagram-sized pieces. It reassembles one
+/// delta per owner.
 ///
 /// Invariant: it holds at most [`Self::MAX_CONCURRENT_DELTAS`] deltas, each of at most `max_delta_len` bytes.
 #[derive(Debug)]
@@ -55,14 +56,15 @@ struct PartialDelta {
     pieces_outstanding: usize,
 }
 
-/// A request for pieces, with the address and exchange id to send it with.
+/// A request for pieces (datagram-sized fragments of a large delta), with the address and exchange id to send
+/// it with.
 pub(crate) struct PieceRequest {
     pub peer_address: SocketAddr,
     pub exchange_id: u32,
     pub message_body: FetchPieces,
 }
 
-/// The result of handling a received piece.
+/// The result of handling a received piece (a datagram-sized fragment of a large delta).
 pub(crate) enum ReassemblyOutcome {
     /// The piece matches no pending request.
     Unsolicited,
@@ -270,8 +272,9 @@ impl DeltaReassembler {
     }
 }
 
-/// The sending side of transfers in pieces: a cache of encoded deltas, newest first. It ensures that all
-/// pieces of a transfer come from the same bytes, even if the owner writes in the meantime.
+/// The sending side of transfers that split a large delta into datagram-sized pieces: a cache of encoded
+/// deltas, newest first. It ensures that all pieces of a transfer come from the same bytes, even if the owner
+/// writes in the meantime.
 #[derive(Debug, Default)]
 pub(crate) struct EncodedDeltaCache(VecDeque<EncodedDelta>);
 

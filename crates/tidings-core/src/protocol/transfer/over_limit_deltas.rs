@@ -22,7 +22,7 @@ pub(crate) enum AppendOutcome {
     Partial(OverLimitDeltas),
     /// The merged delta has reached the owner's newest version, and can be applied as this single delta.
     Complete(Delta),
-    /// The merged delta alone exceeds the limits, so it was dropped.
+    /// The merged delta alone exceeds this node's size limits for one owner's state, so it was dropped.
     TooLarge,
 }
 

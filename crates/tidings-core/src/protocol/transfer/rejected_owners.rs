@@ -61,8 +61,8 @@ struct OwnerRejection {
     /// The digest entry of the rejected update. The owner counts as rejected until the local replica reaches
     /// this version.
     missing_entry: DigestEntry,
-    /// The time from which the rejection is reported. For a local rejection, this is the time of the most
-    /// recent one.
+    /// The time from which the owner is listed as rejected. If this node itself rejected the owner's updates,
+    /// this is the last time that it did so.
     reportable_since: Moment,
     /// The digest entry up to which the owner's state was last fetched, and the time of that fetch. `None`
     /// before the first fetch.

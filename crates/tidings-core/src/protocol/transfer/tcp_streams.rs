@@ -16,8 +16,8 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::transport::{StreamEnd, StreamId};
 
-/// The open streams of a node, their failure history, and the transfers in pieces that replace streams where
-/// those fail.
+/// The open streams of a node, their failure history, and the UDP transfers (deltas split into datagram-sized
+/// pieces) that replace streams where those fail.
 ///
 /// Invariant: at most [`Self::MAX_OUTBOUND_STREAMS`] outbound and [`Self::MAX_INBOUND_STREAMS`] inbound
 /// streams are open.
@@ -259,13 +259,13 @@ impl Streams {
     }
 
     /// Returns whether the state of `owner` was explicitly requested in a running transfer, on a stream or in
-    /// pieces.
+    /// datagram-sized pieces over UDP.
     pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
         self.reassembler.is_fetching(owner)
             || self.outbound.values().any(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
     }
 
-    /// Returns whether no fetch is in progress, on a stream or in pieces.
+    /// Returns whether no fetch is in progress, on a stream or in datagram-sized pieces over UDP.
     pub(crate) fn is_idle(&self) -> bool {
         self.outbound.is_empty() && self.reassembler.is_empty()
     }
@@ -282,7 +282,8 @@ impl Streams {
         outbound.chain(inbound).filter(|(_, deadline)| *deadline <= now).map(|(id, _)| id).collect()
     }
 
-    /// Returns the earliest time at which a stream times out or a request for pieces must be repeated.
+    /// Returns the earliest time at which a stream times out or a request for pieces (datagram-sized
+    /// fragments of a large delta) must be repeated.
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
         let outbound = self.outbound.values().map(|stream| stream.stall_deadline);
         let inbound = self.inbound.values().map(|stream| stream.close_deadline);

@@ -44,7 +44,8 @@ mod enabled {
         /// Restarts the sequence numbers of published messages at one in a new incarnation. Violates S12
         /// (subscribers get every message or a gap).
         ReusesSequenceNumbers,
-        /// Charges publications to the rumor budget of other updates. Violates B3 (bounded send rate).
+        /// Counts rumors about topic messages against the rate limit for ordinary rumors, instead of their
+        /// own limit. Violates B3 (bounded send rate).
         TopicsShareRumorBudget,
         /// Relays every entry with the replica's highest version instead of the entry's own. Violates S1 (no
         /// invented writes).
@@ -55,8 +56,8 @@ mod enabled {
         /// Applies a delta that ends below the replica's current version. Violates S2 (versions never
         /// decrease).
         AppliesStaleDelta,
-        /// Applies a reset delta (one that replaces the whole replica) although the replica is too recent to
-        /// need one. Violates S2 (versions never decrease).
+        /// Applies a reset delta (one that replaces the whole replica) although the replica has missed no
+        /// collected tombstone and so needs no reset. Violates S2 (versions never decrease).
         AppliesStaleReset,
         /// Gives two writes of an owner the same version. Violates S3 (one write per version).
         ReusesVersion,
@@ -97,8 +98,8 @@ mod enabled {
         /// Starts a new incarnation although no peer reported a newer state of this node. Violates S6 (a
         /// running node changes its generation only in response to peers).
         BumpsGenerationWithoutClaim,
-        /// Grants a node's write requests again each time the owner examines them. Violates S6 (a request is
-        /// granted at most once).
+        /// Grants another node's requests to change this node's keys again each time they are examined, even
+        /// if they were already answered. Violates S6 (a request is granted at most once).
         IgnoresRequestWatermark,
         /// Publishes the outcome of a write request one version before the change itself. Violates S6 (a
         /// requested change and its outcome are written together).
@@ -142,10 +143,10 @@ mod enabled {
         /// Delays announcements, such as service health, until they are saved to disk. Violates S13
         /// (announcements are visible within 300 ms).
         AnnouncementWaitsForDisk,
-        /// Makes a replacement process give up its node name when the process that it replaced comes back
-        /// soon. Violates S14 (replacement processes keep the name).
+        /// Makes a process that has just taken over the name of an unreachable or forgotten node give that
+        /// name up if the old process comes back. Violates S14 (replacement processes keep the name).
         YieldsNameToReplacedProcess,
-        /// Never relays the updates of one owner in four. Violates L1 (convergence).
+        /// Never relays the updates of owners whose node id is a multiple of four. Violates L1 (convergence).
         NeverRelaysSomeOwners,
         /// Stops updating the sketch (the invertible Bloom lookup table of the digest), and never falls back
         /// to sending the digest itself. Violates L1 (convergence).
@@ -161,7 +162,8 @@ mod enabled {
         KeepsRefutedEvidence,
         /// Does not reduce probes and rumors when the local node is overloaded. Violates L6 (overload ends).
         IgnoresLocalHealth,
-        /// Never marks one node in three as unreachable. Violates F1 (every crash is detected).
+        /// Never marks a node as unreachable if its id is a multiple of three. Violates F1 (every crash is
+        /// detected).
         NeverConvictsSomeNodes,
         /// Keeps waiting for crashed nodes to confirm a suspicion. Violates F1 (every crash is detected).
         WaitsForCrashedWitnesses,
@@ -193,7 +195,7 @@ mod enabled {
         /// Treats this node's departure as confirmed as soon as it is sent. Violates F6 (departures are
         /// confirmed).
         SkipsLeaveConfirmation,
-        /// Waits half an interval for every probe, regardless of the round-trip time. Violates L5 (no
+        /// Does not extend the probe timeout for a peer with a long measured round-trip time. Violates L5 (no
         /// leftover state).
         ProbeTimeoutIgnoresRtt,
         /// Adds another entry to the list of recent changes for each change of an owner. Violates B1 (bounded

@@ -33,14 +33,16 @@ pub(crate) struct ProgramStates {
 }
 
 impl ProgramStates {
-    /// Drops the programs' state for the forgotten node `id`. Notifies the readers of `unfinished_topics`, on
-    /// which that node may have published messages that never arrived.
+    /// Drops what the programs (features built on gossip, such as topics) store about the forgotten node
+    /// `id`. Notifies the readers of `unfinished_topics`, on which that node may have published messages that
+    /// never arrived.
     pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
         self.topics.forget_node(id, unfinished_topics);
         self.requests.forget_node(id);
     }
 
-    /// Notifies the programs that this node has started a new incarnation with the given `generation`.
+    /// Notifies the programs (features built on gossip, such as topics) that this node has started a new
+    /// incarnation with the given `generation`.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.topics.begin_incarnation(generation);
         self.requests.begin_incarnation(generation);
@@ -50,7 +52,8 @@ impl ProgramStates {
 /// The local state of one program (a feature built on gossip, such as topics), which can be selected from
 /// [`ProgramStates`].
 pub(crate) trait ProgramState {
-    /// Returns this program's part of `states`.
+    /// Returns the field of `states` that belongs to this program (a feature built on gossip, such as
+    /// topics).
     fn select(states: &mut ProgramStates) -> &mut Self;
 }
 

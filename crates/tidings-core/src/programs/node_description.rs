@@ -11,7 +11,8 @@ use crate::state::cluster::Cluster;
 use crate::types::key_value::{Key, Value};
 use crate::types::node_name::{NodeId, NodeName};
 
-/// The nodes whose description has changed and has not been polled yet.
+/// The nodes whose description (an opaque value that each node shares about itself) has changed since the
+/// driver last polled it.
 #[derive(Debug, Default)]
 pub(crate) struct DescriptionChanges(BTreeSet<NodeId>);
 

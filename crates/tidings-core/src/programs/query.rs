@@ -30,7 +30,7 @@ use received_queries::ReceivedQueries;
 pub use cluster_views::NodeView;
 pub use write_tracing::{ArrivalPath, TraceArrival};
 
-/// The state of the query program: this node's own queries and the queries that it has received.
+/// The state of cluster-wide queries: this node's own queries and the queries that it has received.
 #[derive(Debug, Default)]
 pub(crate) struct QueriesState {
     own: OwnQueries,
@@ -108,7 +108,7 @@ pub enum QueryReply {
     /// The updates that a node lacks and the nodes that it considers not live, in response to
     /// [`Gossiper::query_views`](crate::Gossiper::query_views).
     View(NodeView),
-    /// How a traced write reached a node, in response to
+    /// How one of this node's writes reached a node, in response to
     /// [`Gossiper::trace_write`](crate::Gossiper::trace_write).
     Arrival(TraceArrival),
     /// A node has received the query, but runs a release that does not understand it.
@@ -157,8 +157,8 @@ pub(crate) enum QueryPayload {
     /// A request for each node to report which nodes it considers not live, and which updates it lacks
     /// compared with the requester. Holds the requester's digest entries to compare with.
     ClusterViews(ClusterViewBaseline),
-    /// A request for each node to report how one write reached it. That write has the same version as this
-    /// query.
+    /// A request for each node to report how one write reached it. The requester stores that write and this
+    /// query atomically, under one version.
     WriteTrace,
 }
 
@@ -173,12 +173,14 @@ impl QueryEntry {
     /// The maximum size of an encoded query without the application's value, in bytes.
     pub(crate) const MAX_OVERHEAD_BYTES: usize = 1 + 8 + (2 + Topic::MAX_LEN) + 3;
 
-    /// Returns the reserved key for the query in `slot`.
+    /// Returns the reserved key `tidings/query/SLOT`, under which a node stores one of its queries in
+    /// progress.
     pub(crate) fn slot_key(slot: u8) -> Key {
         Key::new_reserved(&format!("{}{slot}", Key::QUERY_PREFIX))
     }
 
-    /// Returns the slot that `key` stands for, or `None` if it is not a valid query key.
+    /// Returns the slot number in a `key` of the form `tidings/query/SLOT`, or `None` if it is not a valid
+    /// query key.
     pub(crate) fn parse_slot(key: &Key) -> Option<u8> {
         let slot = key.as_str().strip_prefix(Key::QUERY_PREFIX)?.parse().ok()?;
         Some(slot).filter(|slot| *slot < MAX_OWN_QUERIES && Self::slot_key(*slot) == *key)

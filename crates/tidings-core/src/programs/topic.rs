@@ -67,7 +67,8 @@ impl Topic {
         }
     }
 
-    /// Returns the topic whose sequence range is stored under `key`, or `None` for any other key.
+    /// Returns the topic named in `key`, if `key` is one under which a publisher records the sequence numbers
+    /// that it has used on a topic. Otherwise returns `None`.
     pub(crate) fn from_key(key: &Key) -> Option<Self> {
         let name = key.as_str().strip_prefix(Key::TOPIC_SEQUENCE_PREFIX)?;
         (!name.is_empty()).then(|| Self(key.clone()))
@@ -222,7 +223,8 @@ impl PublicationEntry {
         Ok(Self { value: Value::from(reader.read_length_prefixed()?), ..header })
     }
 
-    /// Decodes a publication up to its payload, which is left empty and comes next in `reader`.
+    /// Decodes the fields of a publication that precede its payload. The result has an empty payload, and the
+    /// real one remains unread in `reader`.
     fn decode_header(reader: &mut Reader<'_>) -> Result<Self, WireError> {
         let topic = Topic::new(decode_utf8(reader.read_length_prefixed()?)?)
             .map_err(|_| WireError::Malformed("an invalid topic name"))?;
@@ -302,8 +304,8 @@ impl CleanShutdownHistory {
         Ok(Self(generations.collect::<Result<_, _>>()?))
     }
 
-    /// Returns the generation at which the unbroken series of clean restarts up to the current `generation`
-    /// began.
+    /// Returns the generation of the earliest listed incarnation since which the publisher has always shut
+    /// down cleanly, or the current `generation` if none is listed.
     pub(crate) fn first_generation_of_clean_restarts(&self, generation: Generation) -> Generation {
         self.0.last().copied().unwrap_or(generation)
     }

@@ -251,7 +251,8 @@ const FLAG_EPHEMERAL: u8 = 0b100;
 const FLAG_TTL: u8 = 0b1000;
 
 impl RequestEntry {
-    /// Returns the reserved key for the request in `slot`.
+    /// Returns the reserved key with the number `slot`, under which a node stores one of its requests in
+    /// progress.
     pub(crate) fn slot_key(slot: u8) -> Key {
         Key::new_reserved(&format!("{}{slot:02}", Key::CHANGE_REQUEST_PREFIX))
     }

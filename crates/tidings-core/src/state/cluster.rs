@@ -139,7 +139,8 @@ impl Cluster {
         }
     }
 
-    /// Starts sharing equal node records with all other clusters that use `interner`.
+    /// Starts sharing the memory of identical node records (name, address and keys) with the other simulated
+    /// nodes that use `interner`.
     pub(crate) fn set_interner(&mut self, interner: Interner) {
         self.interner = Some(interner);
         let ids: Vec<_> = self.endpoints.ids().to_vec();
@@ -176,13 +177,13 @@ impl Cluster {
     }
 
     /// Returns the state of the local node for modification. The caller must not change the generation or
-    /// version, because the summary would not be updated.
+    /// version, because the summary (the hash of all digest entries) would not be updated.
     pub(crate) fn own_endpoint_mut(&mut self) -> &mut EndpointState {
         self.endpoints.own_endpoint_mut()
     }
 
     /// Returns the state of the node `id` for modification. The caller must not change the generation or
-    /// version, because the summary would not be updated.
+    /// version, because the summary (the hash of all digest entries) would not be updated.
     pub(crate) fn endpoint_mut(&mut self, id: NodeId) -> Option<&mut EndpointState> {
         self.endpoints.get_mut(id)
     }
@@ -292,8 +293,8 @@ impl Cluster {
         self.recent_changes.record_change(id, self.round, base_version, propagation_rounds);
     }
 
-    /// Runs `update` on the local node's own replica, then updates the summary, the recent changes and the
-    /// expiry schedule.
+    /// Runs `update` on the local node's own replica, then updates the hash of the digest, the list of
+    /// recently changed owners and the schedule of value expiries.
     pub(crate) fn update_own_replica<T>(&mut self, update: impl FnOnce(&mut Replica) -> T) -> T {
         self.content_hash.take();
         let own_endpoint = self.endpoints.own_endpoint_mut();
@@ -474,8 +475,8 @@ impl Cluster {
         }
     }
 
-    /// Replaces `old_entry` with the owner's current digest entry in the summary and the sketch. Returns
-    /// whether the digest entry has changed.
+    /// Replaces `old_entry` with the owner's current digest entry in the summary (the digest's hash) and the
+    /// sketch (its invertible Bloom lookup table). Returns whether the digest entry has changed.
     fn update_summary_and_sketch(&mut self, old_entry: &DigestEntry) -> bool {
         let new_entry = self.digest_entry(old_entry.id);
         if *old_entry == new_entry {
@@ -512,8 +513,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the most recent peers whose summary matched this node's. Any change to this node's summary
-    /// empties the list.
+    /// Returns the most recent peers whose summary (the hash of all digest entries) matched this node's. Any
+    /// change to this node's summary empties the list.
     pub(crate) fn in_sync_peers(&self) -> &[NodeId] {
         &self.in_sync_peers
     }

@@ -25,11 +25,12 @@ pub(crate) struct Outbox {
     pub dropped_messages_by_reason: BTreeMap<&'static str, u64>,
     /// The reports to send to other nodes that a third node is alive.
     pub alive_reports: Vec<AliveReport>,
-    /// The nodes to probe at the end of the current call.
+    /// The nodes to probe at the end of the current `Gossiper` call.
     pub probe_targets: Vec<NodeId>,
     /// The nodes with which contact has resumed, and whose updates this node may therefore have missed.
     pub reconnected_nodes: Vec<NodeId>,
-    /// The nodes that are waiting for this node's latest writes.
+    /// The nodes that are waiting for this node's latest writes, such as the outcome of a write request. They
+    /// are due an extra exchange at the end of the current `Gossiper` call.
     pub nodes_awaiting_writes: BTreeSet<NodeId>,
 }
 

@@ -82,10 +82,11 @@ pub(crate) type WriteBatch = Vec<(Key, Entry)>;
 pub(crate) enum WriteLimitHeadroom {
     /// The write gets no extra capacity.
     None,
-    /// One sixteenth extra, for ephemeral values, which end with the incarnation.
+    /// The write may exceed the key and byte limits by one sixteenth. Used for ephemeral values, which end
+    /// with the incarnation.
     Ephemeral,
-    /// One eighth extra, for volatile writes, which announce the node's current condition, such as the health
-    /// of its services.
+    /// The write may exceed the key and byte limits by one eighth. Used for volatile writes, which need not
+    /// wait for the disk and announce the node's current condition, such as the health of its services.
     Volatile,
 }
 
@@ -114,9 +115,11 @@ pub(crate) struct LocalOwner {
     /// The earlier incarnations whose state the current one inherited.
     past_generations: PastGenerations,
     generation_refutation: GenerationRefutation,
-    /// The peers that have refused the current generation, each with the wall-clock time that it reported.
+    /// The peers that have refused the current generation (a timestamp) as too far in the future, each with
+    /// the wall-clock time that it reported.
     clocks_of_refusing_peers: BTreeMap<SocketAddr, WallClock>,
-    /// The total number of refusals of the current generation, including repeats from one peer.
+    /// The total number of times that peers have refused the current generation as too far in the future,
+    /// including repeats from one peer.
     generation_refusal_count: u32,
 }
 
@@ -368,7 +371,8 @@ impl LocalOwner {
         (fallback_generation < own_generation).then_some(fallback_generation)
     }
 
-    /// Returns whether a peer has refused the current generation, and no peer has accepted it since.
+    /// Returns whether a peer has refused the current generation (a timestamp) as too far in the future, and
+    /// no peer has accepted it since.
     pub(crate) fn is_generation_refused(&self) -> bool {
         !self.clocks_of_refusing_peers.is_empty()
     }

@@ -22,8 +22,8 @@ pub(crate) struct Suspicion {
     pub latest_failure_at: Moment,
     /// When a failed probe was last added.
     pub updated_at: Moment,
-    /// The number of this node's own probes that failed, counting only probes that were sent far enough
-    /// apart.
+    /// The number of this node's own probes that failed, counting only probes that were sent at least
+    /// `MIN_PROBE_SPACING` apart.
     pub own_failed_probes: u32,
     /// When the last probe counted in `own_failed_probes` was sent.
     pub last_own_failure_at: Moment,
@@ -50,11 +50,13 @@ pub(crate) struct Suspicion {
     /// Whether probes have kept failing for three intervals longer than the `patience` setting, and the node
     /// has still not been marked as unreachable.
     pub is_verdict_overdue: bool,
-    /// How much of this suspicion has been broadcast to all nodes.
+    /// What all nodes have been told about the suspected node: nothing, that many probes have failed, or that
+    /// enough have failed to mark it as unreachable.
     pub broadcast_stage: BroadcastStage,
 }
 
-/// How much of a suspicion has been broadcast to all nodes.
+/// What all nodes have been told about a suspected node: nothing, that many probes have failed, or that
+/// enough have failed to mark it as unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BroadcastStage {
     NotBroadcast,

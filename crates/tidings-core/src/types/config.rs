@@ -194,12 +194,12 @@ pub struct ParseModeError;
 /// The rule that decides when a gossip round includes an extra exchange with a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeedRule {
-    /// Contact a seed if the round's live peer is not a seed, **or if there are fewer live nodes than
-    /// seeds**. Without the second condition, seeds that find each other in pairs never look for the other
-    /// pairs (CASSANDRA-150).
+    /// Contact a seed if the live peer chosen for this gossip round is not a seed, **or if there are fewer
+    /// live nodes than seeds**. Without the second condition, seeds that find each other in pairs never look
+    /// for the other pairs (CASSANDRA-150).
     NoSeedOrFewLive,
-    /// Contact a seed only if the round's live peer is not a seed. This rule can leave the cluster split, and
-    /// exists only to demonstrate that.
+    /// Contact a seed only if the live peer chosen for this gossip round is not a seed. This rule can leave
+    /// the cluster split, and exists only to demonstrate that.
     NoSeed,
 }
 
@@ -301,7 +301,8 @@ impl Config {
         self.retention + self.retention / 4
     }
 
-    /// Returns the `patience` setting, which counts intervals, as a duration.
+    /// Returns the `patience` setting (for how many gossip intervals probes must fail before a node is marked
+    /// as unreachable) as a duration.
     pub(crate) fn patience_duration(&self) -> Duration {
         self.interval * self.patience
     }

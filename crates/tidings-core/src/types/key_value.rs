@@ -83,8 +83,9 @@ impl Key {
     pub(crate) const TOPIC_SEQUENCE_PREFIX: &'static str = "tidings/topic/";
 
     /// The reserved key under which a leaving node records its clean shutdown, which tells other nodes that
-    /// its topics continue in its next incarnation. This is separate from the topic keys, because other nodes
-    /// should keep the topic keys that an incarnation started with until that incarnation ends.
+    /// the sequence numbers of its topics continue in its next incarnation. This is separate from the topic
+    /// keys, because other nodes should keep the topic keys that an incarnation started with until that
+    /// incarnation ends.
     pub(crate) const CLEAN_SHUTDOWN_KEY: &'static str = "tidings/ended";
 
     /// The prefix of the keys that hold the queries that a node sends to all nodes.

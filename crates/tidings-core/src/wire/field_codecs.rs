@@ -188,7 +188,8 @@ pub(crate) fn read_digest_entries(reader: &mut Reader<'_>) -> Result<Vec<DigestE
     read_items(count, || read_digest_entry(reader))
 }
 
-/// Writes an optional digest window, given as a slice of at most one item.
+/// Writes an optional digest window (all digest entries for one range of node ids), given as a slice of at
+/// most one item.
 pub(super) fn write_optional_digest_window(out: &mut Writer, windows: &[DigestWindow]) {
     for window in windows {
         out.write_u64(window.first.0);
@@ -260,7 +261,8 @@ pub(super) fn read_sketch_cells(reader: &mut Reader<'_>) -> Result<Vec<SketchCel
     })
 }
 
-/// Writes an optional list of digest fingerprints, given as a slice of at most one list.
+/// Writes an optional list of digest fingerprints (two-byte hashes of digest entries), given as a slice of at
+/// most one list.
 pub(super) fn write_digest_fingerprints(out: &mut Writer, lists: &[DigestFingerprints]) {
     for DigestFingerprints { is_whole, marks } in lists {
         out.write_u8(u8::from(*is_whole));
@@ -447,7 +449,7 @@ pub(super) fn read_deltas(reader: &mut Reader<'_>) -> Result<Vec<Delta>, WireErr
     Ok(deltas)
 }
 
-/// Encodes a single delta outside of any message, for example to transfer the delta in pieces.
+/// Encodes a single delta outside of any message, for example to split the delta over several datagrams.
 pub(crate) fn encode_delta(delta: &Delta) -> Vec<u8> {
     let mut out = Writer::default();
     write_delta(&mut out, delta);

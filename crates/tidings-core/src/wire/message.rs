@@ -108,8 +108,8 @@ pub struct Syn {
     /// these replace those nodes' entries in `lines`, because far more fingerprints fit in a datagram.
     pub marks: Option<DigestFingerprints>,
     /// A sketch (invertible Bloom lookup table) of the sender's whole digest, from which the receiver decodes
-    /// the entries that differ. Empty unless the recent digest entries failed to explain a difference in the
-    /// last exchange.
+    /// the entries that differ. Empty unless the last exchange found that the two nodes' digests differ in
+    /// more than the entries of recently changed owners.
     pub sketch: Vec<SketchCell>,
     /// The sender's complete digest for one range of node ids. This is the last resort, used if the sender
     /// does not consider the receiver live, or if sketches failed to reveal the difference.
@@ -119,8 +119,9 @@ pub struct Syn {
     pub cookie: Option<Cookie>,
     /// The sender's write quota for flow control. `None` if its writes are not limited.
     pub share: Option<WriteQuota>,
-    /// XOR sums over the ids of the nodes that the sender considers unreachable. The receiver compares them
-    /// with its own sums to find unreachable nodes that the sender still considers live.
+    /// The ids of the nodes that the sender considers unreachable, split into buckets and combined into one
+    /// XOR sum per bucket. The receiver compares them with its own sums to find unreachable nodes that the
+    /// sender still considers live.
     pub unreachable: Vec<u32>,
     /// The digest entries of owners whose updates exceed the sender's limits, at the versions that the sender
     /// rejected.
@@ -162,7 +163,7 @@ pub struct Ack {
     /// Deltas that the initiator lacks.
     pub deltas: Vec<Delta>,
     /// The responder's digest entries for oversized owners, whose next delta does not fit in any datagram.
-    /// The initiator has to fetch these deltas on a stream or in pieces.
+    /// The initiator has to fetch these deltas on a stream, or split over several datagrams.
     pub large: Vec<DigestEntry>,
     /// Whether the initiator is so far behind that it should fetch the remaining state on a stream.
     pub has_much: bool,
@@ -210,7 +211,7 @@ pub struct DeltaBatch {
     /// Deltas that the receiver lacks.
     pub deltas: Vec<Delta>,
     /// The sender's digest entries for oversized owners, whose next delta does not fit in any datagram. The
-    /// receiver has to fetch these deltas on a stream or in pieces.
+    /// receiver has to fetch these deltas on a stream, or split over several datagrams.
     pub large: Vec<DigestEntry>,
     /// Whether the receiver is still so far behind that it should fetch the remaining state on a stream.
     pub has_much: bool,
@@ -234,7 +235,7 @@ pub struct Push {
     /// The deltas of recent updates.
     pub deltas: Vec<Delta>,
     /// The sender's digest entries for oversized owners, whose next delta does not fit in any datagram. The
-    /// receiver has to fetch these deltas on a stream or in pieces.
+    /// receiver has to fetch these deltas on a stream, or split over several datagrams.
     pub large: Vec<DigestEntry>,
 }
 
@@ -273,7 +274,7 @@ pub struct FetchPieces {
     pub line: DigestEntry,
     /// The offset of the first requested byte within the encoded delta.
     pub offset: u32,
-    /// The number of requested pieces.
+    /// The number of requested pieces (datagram-sized fragments of the encoded delta).
     pub count: u32,
 }
 
@@ -376,7 +377,8 @@ pub struct Cookie(pub u64);
 pub struct GenerationRefusal {
     /// The responder's wall clock time, against which the generation was judged too high.
     pub clock: WallClock,
-    /// The addresses of a few other nodes, which the refused node can ask for a second opinion.
+    /// The addresses of a few other nodes, which the refused node can contact to find out whether they refuse
+    /// its generation too.
     pub others: Vec<SocketAddr>,
 }
 

@@ -11,8 +11,8 @@ use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestFingerprints, Evidence, ShortHeartbeats, WriteQuota};
 
-/// The size of the frame header in bytes: the magic byte, two versions, the kind, the cluster tag and the
-/// checksum.
+/// The size of the frame header in bytes: the magic byte, the message's protocol version, the sender's
+/// highest protocol version, the message kind, the cluster tag and the checksum.
 pub(crate) const FRAME_HEADER_LEN: usize = 12;
 /// The maximum size of a section's tag and length prefix within a datagram, in bytes.
 pub(crate) const SECTION_OVERHEAD: usize = 4;
@@ -37,7 +37,8 @@ pub(crate) const LIST_OVERHEAD: usize = SECTION_OVERHEAD + MAX_COUNT_LEN;
 pub(crate) const COOKIE_SECTION_LEN: usize = SECTION_OVERHEAD + 8;
 /// The maximum size of the write quota section in bytes, including the section header.
 const QUOTA_SECTION_LEN: usize = SECTION_OVERHEAD + 2 * MAX_COUNT_LEN;
-/// The maximum size of the section that carries a piece of a delta, in bytes, excluding the piece's content.
+/// The maximum size of the section that carries a piece (a datagram-sized fragment) of a delta, in bytes,
+/// excluding the piece's content.
 pub(crate) const PIECE_OVERHEAD: usize = SECTION_OVERHEAD + 8 + 7 * MAX_VARINT_LEN;
 
 /// The maximum size of the section that carries a part of a query reply, in bytes, excluding the part's

@@ -19,8 +19,8 @@ use crate::wire::{Reader, WireError, Writer, read_digest_entries, size, write_di
 pub struct NodeView {
     /// The node whose view this is.
     pub node: NodeName,
-    /// Whether the node has all of the requester's updates that were compared. In a large cluster, only the
-    /// most recently changed owners are compared.
+    /// Whether the node has every version listed in the digest entries that the requester sent with the
+    /// query. In a large cluster, only the most recently changed owners are compared.
     pub agrees: bool,
     /// The owners for which the node lacks updates, each with a lower bound on the number of missing
     /// versions.
@@ -124,8 +124,8 @@ impl ClusterViewReply {
 }
 
 impl NodeView {
-    /// Decodes the reply `value` from `node` to a query with this `baseline`. `cluster` is the requester's
-    /// current state.
+    /// Decodes the reply `value` from `node` to a cluster view query. `baseline` holds the digest entries
+    /// that were sent with the query, and `cluster` is the requester's current state.
     pub(crate) fn from_reply(
         node: NodeName,
         value: &Value,

@@ -136,7 +136,8 @@ impl ProgramKernel<'_, QueriesState> {
         Ok(id)
     }
 
-    /// Registers a new query of this node. Returns its id and the entry that the caller must write next.
+    /// Registers a new query of this node. Returns its id and the key-value entry that holds the query. The
+    /// caller must write that entry to this node's state, from where gossip spreads it.
     fn register_query(
         &mut self,
         payload: &QueryPayload,
@@ -292,8 +293,8 @@ impl ProgramKernel<'_, QueriesState> {
         }
     }
 
-    /// Replies to the queries that this node has just sent itself. This runs at the end of a call, so that no
-    /// query can end before the caller has its id.
+    /// Replies to the queries that this node has just started, because a query also goes to its own sender.
+    /// This runs at the end of each `Gossiper` call, so that no query can end before the caller has its id.
     pub(crate) fn reply_to_own_queries(&mut self) {
         for id in std::mem::take(&mut self.context().state.received.new_own_queries) {
             self.send_reply(id);
@@ -366,8 +367,9 @@ impl ProgramKernel<'_, QueriesState> {
         self.end_answered_queries();
     }
 
-    /// Sends this node's report on each traced write, once it has finished counting the copies of the write.
-    /// The writer must first have acknowledged the start of this node's reply.
+    /// Sends the due reports on traced writes (writes whose arrival every node reports to the writer). A
+    /// report is due once this node has finished counting the duplicates of the write. The writer must first
+    /// have acknowledged the start of this node's reply.
     fn send_trace_reports(&mut self) {
         let now = self.now.moment;
         for id in self.context().state.received.queue_due_trace_reports(now) {

@@ -81,7 +81,7 @@ impl PendingQuery {
     }
 
     /// Adds `part` to the reply from `node`. Returns the offset to acknowledge and the newly decoded items,
-    /// or `None` if another process with that name has already begun to reply.
+    /// or `None` if another process with the same node name has already begun to reply.
     pub(crate) fn receive_part(
         &mut self,
         now: Moment,

@@ -13,9 +13,10 @@ use crate::types::time::Moment;
 use crate::wire::Writer;
 use crate::wire::message::{QueryId, ReplyPart};
 
-/// The maximum number of unacknowledged parts in flight.
+/// The maximum number of datagram-sized parts of one query reply that may be sent but not yet acknowledged.
 const MAX_PARTS_IN_FLIGHT: usize = 8;
-/// The maximum number of attempts to send the reply's header to an unvalidated address.
+/// The maximum number of attempts to send a reply's header (the subscriber count) to a requester that has not
+/// yet proved that it receives datagrams at its address.
 const MAX_UNVALIDATED_ATTEMPTS: u32 = 10;
 
 /// A query that this node has received, with the state of its reply.
@@ -79,7 +80,7 @@ pub(crate) struct ReplyPathParams {
     pub max_part_bytes: usize,
     /// How long to wait for the requester's acknowledgement before retransmitting.
     pub reply_ack_timeout: Duration,
-    /// Whether the requester's address has been validated.
+    /// Whether the requester has proved that it receives datagrams at its address.
     pub is_address_validated: bool,
 }
 
@@ -141,8 +142,8 @@ impl OutgoingReply {
         self.unacked_bytes.len()
     }
 
-    /// Returns the time range in which the requester first got a part of this reply, or `None` if no receipt
-    /// has arrived yet.
+    /// Returns the time range in which the requester first got a part of this reply, or `None` if no
+    /// acknowledgement has arrived yet.
     pub(crate) fn first_part_arrival_window(&self) -> Option<FirstPartArrivalWindow> {
         Some(FirstPartArrivalWindow { earliest: self.first_sent_at?, latest: self.first_acked_at? })
     }

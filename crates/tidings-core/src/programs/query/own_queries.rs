@@ -41,7 +41,8 @@ impl OwnQueries {
         self.pending.values().map(|query| query.deadline).min().unwrap_or(Moment::NEVER)
     }
 
-    /// Registers a new query in a free slot. Returns its id and the entry that the caller must write next.
+    /// Registers a new query in a free slot (one of this node's numbered query keys). Returns the query's id,
+    /// and the entry that the caller must write to this node's state to send the query.
     ///
     /// # Errors
     /// Returns [`PublishError::Full`] if all slots are in use.
@@ -68,7 +69,8 @@ impl OwnQueries {
         Ok((id, (QueryEntry::slot_key(slot), entry)))
     }
 
-    /// Removes a query whose entry could not be written.
+    /// Removes a query that was registered but never sent, because writing it to this node's gossiped state
+    /// failed.
     pub(crate) fn discard_unwritten_query(&mut self, id: QueryId) {
         self.pending.remove(&id);
     }
@@ -135,8 +137,8 @@ impl OwnQueries {
         self.pending.keys().copied().collect()
     }
 
-    /// Ends query `id`, and returns the write that deletes its entry. Returns `None` if it is not in
-    /// progress.
+    /// Ends query `id`, and returns the write that deletes the query from this node's gossiped state. Returns
+    /// `None` if the query is not in progress.
     pub(crate) fn end_query(&mut self, id: QueryId) -> Option<WriteBatch> {
         let query = self.pending.remove(&id)?;
         self.replies.push_back((id, QueryReply::Over));
@@ -144,9 +146,9 @@ impl OwnQueries {
     }
 }
 
-/// Converts an `item` from `node` into the reply that the caller gets, or `None` if the item is only
-/// internal. `first_reply_at` is when the node's reply began to arrive. The error is the reason for dropping
-/// the item.
+/// Converts an `item` from `node` into the reply that the caller gets, or `None` for the subscriber count of
+/// a query that is not about a topic. `first_reply_at` is when the node's reply began to arrive. The error is
+/// the reason for dropping the item.
 pub(super) fn to_query_reply(
     cluster: &Cluster,
     node: &NodeName,

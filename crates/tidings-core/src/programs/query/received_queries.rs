@@ -41,9 +41,11 @@ pub(crate) struct ReceivedQueries {
     pub(super) open_queries: BTreeMap<QueryId, ReceivedQuery>,
     /// The topic queries that the driver has not polled yet.
     unpolled_topic_queries: VecDeque<QueryId>,
-    /// The queries that this node itself sent during the current call.
+    /// The queries that this node itself sent during the current `Gossiper` call, and to which it has yet to
+    /// send its own reply.
     pub(super) new_own_queries: Vec<QueryId>,
-    /// The traced writes whose copies are being counted, keyed by writer and query.
+    /// The writes whose arrival this node must report to the writer, each with the number of copies received
+    /// so far. Keyed by writer and query.
     traced_writes: BTreeMap<(NodeId, QueryId), TracedWrite>,
 }
 
@@ -248,9 +250,9 @@ impl ReceivedQueries {
         reply
     }
 
-    /// Makes space for a new query with this `deadline` if the table is full. Evicts the query with the
-    /// latest deadline, which may be the new query. Returns whether the new query fits and, if a query was
-    /// dropped, the reason.
+    /// Makes space for a new query with this `deadline` if this node already holds the maximum number of
+    /// received queries. Evicts the query with the latest deadline, which may be the new query. Returns
+    /// whether the new query fits and, if a query was dropped, the reason.
     fn evict_if_full(&mut self, deadline: Moment) -> (bool, Option<&'static str>) {
         if self.open_queries.len() < MAX_RECEIVED_QUERIES {
             return (true, None);
@@ -265,13 +267,15 @@ impl ReceivedQueries {
         }
     }
 
-    /// Drops the queries that have timed out, and stops counting the copies of the writes that they traced.
+    /// Drops the queries that have timed out, and stops counting received copies of any write whose arrival
+    /// those queries asked about.
     pub(crate) fn expire(&mut self, now: Moment) {
         self.open_queries.retain(|_, query| query.deadline > now);
         self.traced_writes.retain(|(_, id), _| self.open_queries.contains_key(id));
     }
 
-    /// Counts `delta` as one received copy of each traced write that it contains.
+    /// Counts `delta` as one received copy of each traced write that it contains. A traced write is one whose
+    /// arrival every node reports to the writer.
     pub(crate) fn count_traced_write_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
         if self.traced_writes.is_empty() {
             return;
@@ -294,9 +298,9 @@ impl ReceivedQueries {
         }
     }
 
-    /// Queues this node's report on each traced write, once it has finished counting the copies of the write.
-    /// The writer must first have acknowledged the start of this node's reply. Returns the ids of the queries
-    /// that got a report.
+    /// Queues the due reports on traced writes (writes whose arrival every node reports to the writer). A
+    /// report is due once this node has finished counting the duplicates of the write. The writer must first
+    /// have acknowledged the start of this node's reply. Returns the ids of the queries that got a report.
     pub(crate) fn queue_due_trace_reports(&mut self, now: Moment) -> Vec<QueryId> {
         let due_traces = self.traced_writes.iter().filter(|(_, traced)| traced.report_due_at <= now);
         let due_traces: Vec<_> = due_traces.map(|(key, _)| *key).collect();
@@ -330,6 +334,6 @@ pub(crate) struct NewQuery {
     pub id: QueryId,
     /// Whether this node itself sent the query.
     pub is_own: bool,
-    /// Whether the query traces a write.
+    /// Whether the query asks each node to report when and how a write reached it.
     pub is_write_trace: bool,
 }

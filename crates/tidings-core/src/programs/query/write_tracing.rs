@@ -23,7 +23,7 @@ pub enum ArrivalPath {
     Rumor,
     /// An exchange of a gossip round.
     Round,
-    /// A stream, or the datagram-sized pieces that replace it where streams do not work.
+    /// A TCP stream, or a large delta that was split over several datagrams because streams do not work.
     Stream,
 }
 
@@ -42,7 +42,7 @@ pub struct TraceArrival {
     pub error: Duration,
     /// The number of copies of the write that the node received within a second of the first.
     pub copies: u32,
-    /// The total encoded size of the written entry in these copies, in bytes.
+    /// The total encoded size of the written entry over all the copies counted in `copies`, in bytes.
     pub bytes: u64,
 }
 
@@ -65,7 +65,8 @@ pub(crate) struct TracedWrite {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TraceReport {
     pub first_arrival_path: ArrivalPath,
-    /// How long the node had held the write when the writer received the node's first reply.
+    /// The time from the write's arrival at the reporting node until the writer received the first part of
+    /// that node's reply to the trace query.
     pub age: Duration,
     /// The maximum error of `age` in either direction.
     pub uncertainty: Duration,
@@ -100,7 +101,7 @@ impl TracedWrite {
 }
 
 impl TraceReport {
-    /// The report that the writer gives for itself.
+    /// The report with which the node that made a traced write answers its own trace query.
     pub(crate) const WRITER_SELF_REPORT: Self = Self {
         first_arrival_path: ArrivalPath::Own,
         age: Duration::ZERO,

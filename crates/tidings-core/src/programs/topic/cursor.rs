@@ -10,7 +10,8 @@ use crate::wire::{Reader, WireError, Writer};
 /// A reader's position in the messages of one publisher on one topic.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TopicCursor {
-    /// The start of the publisher's range of consecutive sequence numbers that the reader is in.
+    /// The first sequence number of the range being read. A publisher numbers its messages consecutively
+    /// within a range, and starts a new range after a crash, for example.
     pub range_start_seq: u64,
     pub last_read_seq: u64,
     /// The publisher's generation when the cursor was last advanced.

@@ -32,12 +32,14 @@ pub(crate) struct Publisher {
     /// The highest sequence number used on any topic, or this incarnation's generation minus one if that is
     /// higher.
     highest_seq: u64,
-    /// A topic may continue its range of sequence numbers only if the range starts at or above this number.
-    /// Otherwise the topic starts a new range.
+    /// The threshold that keeps sequence numbers from being reused, for example after a crash. A topic's next
+    /// message continues its range of consecutive numbers only if that range starts at or above this value,
+    /// and otherwise starts a new range.
     min_continuable_range_start: u64,
     /// The total size of the keys and values of all publications and sequence ranges, in bytes.
     total_bytes: usize,
-    /// The size of the entry that lists clean shutdowns, in bytes, or 0 if there is none.
+    /// The size of the entry that lists which of this node's earlier incarnations shut down cleanly, in
+    /// bytes, or 0 if there is none.
     clean_shutdowns_bytes: usize,
 }
 
@@ -237,8 +239,8 @@ impl Publisher {
         true
     }
 
-    /// Allocates a slot and a sequence number for `value`. Returns the write that publishes it, and the
-    /// sequence number.
+    /// Allocates a slot (one of this node's numbered message keys) and a sequence number for `value`. Returns
+    /// the write that publishes it, and the sequence number.
     pub(crate) fn publish(
         &mut self,
         own_replica: &Replica,
@@ -288,7 +290,8 @@ impl Publisher {
     }
 
     /// Extends a topic's `current_range` by one sequence number. Starts a new range instead if the topic has
-    /// none, or if its range may not be continued.
+    /// none, or if its range starts below `min_continuable_range_start`, in which case an earlier incarnation
+    /// may already have used the next number.
     fn allocate_sequence_number(&mut self, current_range: Option<SequenceRange>) -> SequenceRange {
         let next_seq = self.highest_seq + 1;
         let range = match current_range {

@@ -46,8 +46,8 @@ pub struct TopicReader {
     topic: Topic,
     /// When this reader was created.
     started_at: Time,
-    /// The start of the replay window. Earlier messages are skipped for publishers that have not been read
-    /// yet.
+    /// The start of the replay window: on its first read from each publisher, the reader skips messages
+    /// published before this time.
     replay_from: Moment,
     /// How long this node retains publications.
     retention: Duration,
@@ -63,13 +63,13 @@ struct PublisherProgress {
     cursor: TopicCursor,
     /// The version up to which the publisher's replica has been scanned, in the cursor's generation.
     last_scanned_version: Version,
-    /// Whether nothing has been read from this publisher yet. If so, messages from before the replay window
-    /// are skipped.
+    /// Whether nothing has been read from this publisher yet. If so, messages published before the reader's
+    /// `replay_from` time are skipped.
     is_first_read: bool,
 }
 
-/// The maximum number of cursors in an encoded position. It keeps a position, as text, small enough for an
-/// HTTP header that every web server accepts.
+/// The maximum number of cursors (one per publisher) in the encoded position from which a reader can resume.
+/// The limit keeps a position, as text, small enough for an HTTP header that every web server accepts.
 const MAX_CURSORS_PER_POSITION: usize = 280;
 /// The tolerance for clock drift: a measured duration may be wrong by one part in this many.
 const CLOCK_DRIFT_DIVISOR: u32 = 50;

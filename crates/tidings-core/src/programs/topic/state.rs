@@ -18,7 +18,7 @@ use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
 
-/// This node's publisher, and the pending notifications for its topic readers.
+/// This node's state as a publisher of topic messages, and the pending notifications for its topic readers.
 #[derive(Debug)]
 pub(crate) struct TopicsState {
     publisher: Publisher,
@@ -33,7 +33,8 @@ pub(crate) struct TopicsState {
     partially_synced_nodes: BTreeMap<NodeId, (Version, u64)>,
 }
 
-/// The maximum number of rounds for which readers wait for a new incarnation's state, which may never arrive.
+/// The maximum number of rounds for which topic readers wait for a restarted publisher's state to be
+/// replicated to this node. The wait is limited because that state may never arrive.
 const MAX_SYNC_WAIT_ROUNDS: u64 = 12;
 
 impl TopicsState {
@@ -67,9 +68,8 @@ impl TopicsState {
 
     /// Checks that `value` can be published on `topic`, and frees space for it.
     ///
-    /// # Errors
-    /// Fails if the value is too long, if no version is available, or if the space is full of publications
-    /// younger than the retention time.
+    /// # Errors Fails if the value is too long, if this node cannot assign a version to the write now, or if
+    /// the space for topics is full of publications younger than the retention time.
     pub(crate) fn ensure_capacity(
         &mut self,
         config: &Config,
@@ -150,8 +150,8 @@ impl TopicsState {
         self.on_replica_updated(cluster, id);
     }
 
-    /// Stops waiting for new incarnations whose state is overdue, and notifies the topic readers of these
-    /// incarnations.
+    /// Stops waiting for restarted publishers whose state has not fully arrived within
+    /// `MAX_SYNC_WAIT_ROUNDS`, and tells topic readers to read what has arrived.
     pub(crate) fn begin_round(&mut self, round: u64) {
         self.partially_synced_nodes.retain(|id, (_, start_round)| {
             let has_timed_out = *start_round + MAX_SYNC_WAIT_ROUNDS <= round;

@@ -21,7 +21,7 @@ const MAX_REFUSAL_REASON_BYTES: usize = 256;
 
 /// An owner's record of the requests that it has answered for one requester, stored in the owner's state.
 ///
-/// Invariant: `outcomes` has at most [`MAX_PENDING_REQUESTS`] entries, and none above `watermark`.
+/// Invariant: `outcomes` has at most [`MAX_PENDING_REQUESTS`] entries, and none above `highest_answered_id`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Acknowledgement {
     /// The highest answered request. All requests up to this one have been answered, or never will be.
@@ -38,7 +38,7 @@ const TAG_NOT_ALLOWED: u8 = 4;
 const TAG_ABSENT: u8 = 5;
 
 impl Acknowledgement {
-    /// Returns the reserved key of the acknowledgement for `requester`.
+    /// Returns the reserved key under which an owner records the outcomes of the requests from `requester`.
     pub(crate) fn key(requester: &NodeName) -> Key {
         Key::new_reserved(&format!("{}{requester}", Key::CHANGE_RESPONSE_PREFIX))
     }
@@ -80,7 +80,8 @@ impl Acknowledgement {
     }
 
     /// Returns the acknowledgement with the versions in its outcomes replaced according to
-    /// `renumbered_versions`. Only versions of this `generation` are replaced.
+    /// `renumbered_versions`. Only versions of this `generation` are replaced. This is needed when a slow
+    /// disk causes unsaved writes to get new versions.
     pub(crate) fn with_remapped_versions(
         mut self,
         generation: Generation,
@@ -239,8 +240,8 @@ mod tests {
         assert!(!acknowledgement.has_retained_outcomes());
     }
 
-    /// Encodes an acknowledgement with this `watermark`, in which each request with a number in `sequences`
-    /// was refused for `reason`.
+    /// Encodes an acknowledgement whose highest answered request has the number `watermark`, and in which
+    /// each request with a number in `sequences` was refused for `reason`.
     fn encode_refusals(watermark: u64, sequences: &[u64], reason: &str) -> Value {
         let mut writer = Writer::default();
         request_id(9, watermark).encode(&mut writer);

@@ -127,8 +127,8 @@ impl ProgramKernel<'_, RequestsState> {
         &mut self.context().state.incoming
     }
 
-    /// Answers the requests that had to wait, and drops the outcomes that requesters have seen. Runs once per
-    /// round.
+    /// Answers the requests that were deferred, for example by flow control, and drops the outcomes that
+    /// requesters have seen. Runs once per round.
     pub(crate) fn answer_deferred_requests(&mut self) {
         let incoming = self.incoming_requests();
         let deferred = drain_ids(&mut incoming.deferred_requesters);
@@ -195,8 +195,9 @@ impl ProgramKernel<'_, RequestsState> {
         }
     }
 
-    /// Grants or refuses one encoded request of `requester`, and updates its `acknowledgement`. Returns
-    /// `false` if the request must wait, for example for the application's decision or for flow control.
+    /// Grants or refuses one encoded request of `requester`, and updates `acknowledgement`, this node's
+    /// record of that requester's outcomes. Returns `false` if the request must wait, for example for the
+    /// application's decision or for flow control.
     fn answer_request(
         &mut self,
         requester: &NodeName,
@@ -234,8 +235,9 @@ impl ProgramKernel<'_, RequestsState> {
         result.is_ok()
     }
 
-    /// Writes the outcome of a request. If the request is granted, the change is written in the same version.
-    /// Every node therefore sees both or neither, and so does the disk.
+    /// Writes the outcome of a request. If the request is granted, the requested change is written atomically
+    /// with the outcome, under one version. No replica or saved state can therefore hold one without the
+    /// other.
     fn write_outcome(
         &mut self,
         requester: &NodeName,
@@ -319,8 +321,8 @@ impl ProgramKernel<'_, RequestsState> {
         }
     }
 
-    /// Processes the outcomes and requests that arrived during the current call. Runs at the end of each
-    /// call.
+    /// Processes other nodes' write requests, and the outcomes of this node's own, that arrived during the
+    /// current `Gossiper` call. Runs at the end of each call.
     pub(crate) fn process_request_changes(&mut self) {
         for owner in self.context().state.own.take_owners_with_new_outcomes() {
             self.finish_answered_requests(owner);

@@ -24,7 +24,7 @@ const ACKNOWLEDGEMENT_BYTES_DIVISOR: usize = 16;
 /// The owner's bookkeeping for requests from other nodes.
 #[derive(Debug, Default)]
 pub(super) struct IncomingRequests {
-    /// The requesters whose requests changed during the current call.
+    /// The requesters whose requests changed during the current `Gossiper` call.
     changed_requesters: BTreeSet<NodeId>,
     /// The requesters to check again in the next round.
     pub(super) deferred_requesters: BTreeSet<NodeId>,
@@ -166,8 +166,8 @@ pub(super) fn requests_from(
 /// is needed. It is needed if the acknowledgements exceed their byte limit, or if a new requester would
 /// exceed [`MAX_REQUESTERS`].
 ///
-/// Only the acknowledgement of an unknown node without pending outcomes can be evicted. The result is an
-/// error if there is none.
+/// An acknowledgement can be evicted only if it holds no outcomes and its requester is not a known node.
+/// Returns an error if an eviction is needed and no acknowledgement qualifies.
 pub(super) fn requester_eviction_tombstone(
     config: &Config,
     cluster: &Cluster,

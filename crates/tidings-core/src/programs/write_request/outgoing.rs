@@ -25,7 +25,8 @@ use crate::types::version::Generation;
 pub(super) struct OwnRequests {
     /// The id of this node's most recent request.
     last_id: RequestId,
-    /// The requests that await an outcome, keyed by slot.
+    /// The requests that await an outcome, keyed by slot (the number of the reserved key that holds the
+    /// request).
     pub(super) pending: BTreeMap<u8, PendingRequest>,
     pub(super) unpolled_outcomes: VecDeque<(RequestId, Result<RequestOutcome, UnansweredReason>)>,
     /// The owners whose record of outcomes for this node's requests changed during the current `Gossiper`
@@ -58,8 +59,8 @@ impl OwnRequests {
         requests
     }
 
-    /// Validates `request` and assigns it a free slot and an id. Returns the slot, the pending request and
-    /// the entry to write, without changing any state.
+    /// Validates `request` and assigns it a free slot (one of this node's numbered request keys) and an id.
+    /// Returns the slot, the pending request and the entry to write, without changing any state.
     pub(super) fn prepare_request(
         &self,
         cluster: &Cluster,
@@ -168,7 +169,8 @@ impl OwnRequests {
     }
 
     /// Restarts the request ids if their epoch (the highest generation so far) is above the new `generation`.
-    /// Peers refused that higher generation, and therefore also the requests made in it.
+    /// That happens when this node lowers its generation because peers refused it as too far in the future.
+    /// Those peers also refused the requests made in it.
     pub(super) fn begin_incarnation(&mut self, generation: Generation) {
         if self.last_id.epoch > generation {
             self.last_id = RequestId::default();

@@ -15,7 +15,8 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
 
-/// The state of the request program: this node's own requests and those that other nodes sent to it.
+/// The state of write requests, by which one node asks another to change a key: this node's own requests and
+/// those that other nodes sent to it.
 #[derive(Debug, Default)]
 pub(crate) struct RequestsState {
     pub(super) own: OwnRequests,

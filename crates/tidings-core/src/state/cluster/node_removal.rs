@@ -126,8 +126,8 @@ impl Cluster {
         self.death_certificates.get(id).is_some_and(covers_heartbeat) && !planted!(RevivesForgottenNode)
     }
 
-    /// Removes expired death certificates. Also removes from the digest summary and the sketch those death
-    /// certificates that are no longer gossiped.
+    /// Removes expired death certificates. Also removes from the digest's hash (the summary) and its
+    /// invertible Bloom lookup table (the sketch) those death certificates that are no longer gossiped.
     pub(crate) fn expire_death_certificates(&mut self, now: Moment) {
         for digest_entry in self.death_certificates.expire(now) {
             self.update_summary_and_sketch(&digest_entry);
@@ -438,8 +438,8 @@ mod tests {
         }
     }
 
-    /// `Greater` means that this node sends its state, `Less` that it requests the peer's, and `Equal`
-    /// neither.
+    /// When this node compares its state of an owner with a peer's digest entry, `Greater` means that this
+    /// node sends its state, `Less` that it requests the peer's, and `Equal` neither.
     #[test]
     fn compares_death_certificates_with_replicas_by_generation_and_heartbeat() {
         let bob = node_id("bob");

@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(ann.next_delta(&peer_entry, at_second(10), MAX_BYTES), None);
     }
 
-    /// Compares the largest version that fits in a datagram with one that is a byte larger.
+    /// The largest write that fits in a datagram needs no stream, but a write that is one byte larger does.
     #[test]
     fn a_version_too_large_for_a_datagram_needs_a_stream() {
         const DATAGRAM_SIZE: usize = 1_200;

@@ -24,7 +24,8 @@ pub(crate) struct RecentChange {
     pub id: NodeId,
     /// The round in which the owner last changed.
     pub last_change_round: u64,
-    /// The owner's `max_version` before this series of changes, which may not have reached all nodes yet.
+    /// The owner's `max_version` before this series of changes. Versions above this one may not have reached
+    /// all nodes yet.
     pub base_version: Version,
     /// The round in which this series of changes began.
     first_change_round: u64,
@@ -43,9 +44,9 @@ pub(crate) fn propagation_rounds(node_count: usize) -> u64 {
     u64::from(usize::BITS - node_count.leading_zeros()) + 2
 }
 
-/// Returns for how many rounds a change counts as recent: twice [`propagation_rounds`]. While any node is
-/// still spreading the change, every peer that has it therefore still lists it in its digests, and is not
-/// sent it again.
+/// Returns for how many rounds a change counts as recent: twice [`propagation_rounds`]. With this margin, a
+/// peer that got the change early keeps listing it in its digests until all nodes have stopped spreading it.
+/// That keeps them from sending the change to that peer again.
 pub(crate) fn retention_rounds(node_count: usize) -> u64 {
     2 * propagation_rounds(node_count)
 }

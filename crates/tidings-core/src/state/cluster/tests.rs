@@ -85,7 +85,8 @@ pub(super) fn death_certificate_delta(
     )
 }
 
-/// Asserts that the incrementally updated summary and sketch equal ones computed from scratch.
+/// Asserts that the incrementally updated summary (the digest's hash) and sketch (its invertible Bloom lookup
+/// table) equal ones computed from scratch.
 pub(super) fn assert_summary_and_sketch_current(cluster: &Cluster) {
     let mut summary = Summary::default();
     let mut sketch = Sketch::new(SKETCH_CELLS);
@@ -131,7 +132,8 @@ fn interned_node_records_are_copied_on_write() {
     assert_eq!(bob.endpoint(cid).unwrap().address(), ([10, 0, 0, 3], 1).into());
 }
 
-/// Records that a cluster held before it got the interner are shared too.
+/// Setting an interner (a pool that deduplicates node records) also deduplicates the records that the cluster
+/// already holds.
 #[test]
 fn setting_an_interner_shares_existing_records() {
     let interner = Interner::default();
@@ -181,7 +183,8 @@ fn summary_and_sketch_track_every_kind_of_change() {
     }
 }
 
-/// A delta or an update that changes nothing leaves the in-sync peers as they are.
+/// A delta or an update that changes nothing does not clear the list of peers known to have the same digest
+/// as this node.
 #[test]
 fn summary_mismatch_or_local_change_clears_in_sync_peers() {
     let mut ann = single_node_cluster("ann", 9);

@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// Runs `drop_values` on the replica of the node `id`, and updates the expiry schedule. The closure must
-    /// not change any version, because the summary is not updated.
+    /// not change any version, because the summary (the hash of all digest entries) is not updated.
     fn drop_values_with(
         &mut self,
         id: NodeId,

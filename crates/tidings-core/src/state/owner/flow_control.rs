@@ -24,14 +24,14 @@ const FIRST_DECREASE_FACTOR: f64 = 0.75;
 const REPEATED_DECREASE_FACTOR: f64 = 0.5;
 /// The number of consecutive uncongested rounds after which the rate limit is removed.
 const UNCONGESTED_ROUNDS_TO_LIFT_LIMIT: u32 = 60;
-/// The number of consecutive rounds for which a lagging peer counts as congestion. A peer that lags for
-/// longer has some other problem.
+/// The number of consecutive rounds for which a lagging peer (one that still lacks updates after this node
+/// has sent it some) counts as congestion. A peer that lags for longer has some other problem.
 const MAX_LAGGING_ROUNDS: u32 = 32;
 /// The maximum number of intervals for which one write, however large, can delay the following writes.
 const MAX_WRITE_DELAY_INTERVALS: f64 = 64.0;
-/// The number of rounds for which lagging peers do not count as congestion after a TCP stream has delivered
-/// everything that a peer requested within one interval. Such a stream shows that streams can deliver what
-/// datagrams cannot.
+/// For how many rounds after a fast TCP transfer peers that lack updates do not count as congestion. A
+/// transfer is fast if it delivers everything requested within one interval, which shows that peers can catch
+/// up over TCP even if datagrams are not enough.
 const IGNORE_LAG_AFTER_STREAM_ROUNDS: u32 = 8;
 /// The maximum number of lagging peers that are tracked per round.
 const MAX_LAGGING_PEERS: usize = 64;
@@ -60,7 +60,8 @@ pub(crate) struct FlowControl {
     congested_rounds: u32,
     /// The number of consecutive uncongested rounds so far.
     uncongested_rounds: u32,
-    /// The number of further rounds in which lagging peers are ignored, because streams are keeping up.
+    /// The number of further rounds in which peers that lack updates do not count as congestion, because a
+    /// recent TCP transfer brought a peer up to date quickly.
     ignore_lag_rounds_left: u32,
 }
 
@@ -68,7 +69,8 @@ pub(crate) struct FlowControl {
 #[derive(Debug, Clone, Copy)]
 struct WriteRateLimit {
     rate: f64,
-    /// The write rate at which congestion began. Rate increases are sixteenths of this rate.
+    /// The write rate at which congestion began. Once congestion ends, the limit rises in multiples of one
+    /// sixteenth of this rate.
     rate_at_congestion_start: f64,
     /// The number of bytes that could be written immediately as of `refilled_at`. Negative after a large
     /// write.

@@ -32,7 +32,8 @@ pub enum SavePayload {
 /// The difference between a node's current state and the state that it saved last.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedChanges {
-    /// The new generation, versions and time, with only those entries that have changed.
+    /// The state to save. Its `entries` hold only the keys that changed since the last save, while its other
+    /// fields are complete.
     pub state: SavedState,
     /// The keys to remove from the saved state.
     pub dropped: Vec<Key>,

@@ -87,13 +87,14 @@ pub(crate) struct PersistQueue {
     is_disk_slow: bool,
 }
 
-/// What happened to the pending changes when a save became overdue.
+/// What happened to the pending changes when a save to disk took too long.
 #[derive(Debug, Default)]
 pub(crate) struct SlowDiskOutcome {
     /// The writes that need not be saved first (volatile writes) and now stop waiting for the disk, with
     /// their versions.
     pub released_volatile_writes: Vec<(Version, StateChange)>,
-    /// A map from the old to the new version of each change that still waits.
+    /// A map from the old to the new version of each change that still waits for the disk. These changes get
+    /// higher versions to leave room for writes that need not wait.
     pub renumbered_versions: BTreeMap<Version, Version>,
 }
 
@@ -211,9 +212,9 @@ impl PersistQueue {
         staged.map_or(Moment::NEVER, Replica::next_expiry)
     }
 
-    /// Turns the staged values that have expired by `now` into tombstones, so that they are not saved.
-    /// `expired_keys` are the keys that have just expired in the visible replica, which the next save must
-    /// include.
+    /// Turns the values that have expired by `now` into tombstones in `staged_replica` (this node's keys,
+    /// including unsaved changes), so that they are not saved. `expired_keys` are the keys that have just
+    /// expired in the visible replica, which the next save must include.
     pub(crate) fn expire<'a>(&mut self, now: Moment, expired_keys: impl Iterator<Item = &'a Key>) {
         if self.has_disk {
             self.expired_keys.extend(expired_keys.cloned());
@@ -365,8 +366,8 @@ impl PersistQueue {
     }
 
     /// Handles the failure of the save identified by `mark`. Discards the pending changes that need the disk,
-    /// and schedules another save for `retry_at`. Returns the pending volatile writes, which can take effect
-    /// now.
+    /// and schedules another save for `retry_at`. Returns the pending volatile writes, which need not be
+    /// saved first and can take effect now.
     pub(crate) fn on_save_failed(&mut self, mark: PersistMark, retry_at: Moment) -> CommittedChanges {
         if self.in_flight.take_if(|save| save.save_id == mark).is_none() {
             return Vec::new();
@@ -448,8 +449,8 @@ impl PersistQueue {
     }
 
     /// Removes all pending changes, and splits them into those that can take effect now and those that must
-    /// keep waiting for the disk. Only a volatile write can take effect now, and only if no earlier waiting
-    /// change writes one of its keys.
+    /// keep waiting for the disk. Only a volatile write (one that need not be saved first) can take effect
+    /// now, and only if no earlier waiting change writes one of its keys.
     fn partition_releasable_changes(&mut self) -> (VecDeque<PendingChange>, VecDeque<PendingChange>) {
         let mut blocked_keys = BTreeSet::new();
         std::mem::take(&mut self.pending_changes).into_iter().partition(|pending| {

@@ -20,9 +20,10 @@ use tokio::time::{Instant, sleep};
 /// The rate limit that all gateways share.
 const RATE_LIMIT_PER_SECOND: u32 = 500;
 const WORKER_COUNT: u16 = 10;
-/// The number of distinct request prefixes.
+/// The number of distinct request prefixes. A prefix is the start of a request, such as a language model's
+/// prompt, for which a worker can cache its work.
 const REQUEST_PREFIX_COUNT: u64 = 1_000;
-/// The number of prefixes that a worker can cache.
+/// The number of request prefixes (such as the start of a prompt) for which a worker can cache its work.
 const CACHE_CAPACITY: usize = 150;
 
 struct Worker {
@@ -32,7 +33,8 @@ struct Worker {
 }
 
 impl Worker {
-    /// Handles a request, and returns whether its prefix was cached, which saves most of the work.
+    /// Simulates serving a request that starts with `prefix`. Returns whether this worker had that prefix
+    /// cached, which saves most of the work.
     async fn handle_request(&self, prefix: u64) -> Result<bool, Error> {
         let is_hit = {
             let mut cache = self.cached_prefixes.lock().expect("the lock is not poisoned");
@@ -59,8 +61,9 @@ enum RoutingPolicy {
 
 /// Picks a worker by consistent hashing with bounded loads.
 ///
-/// Of the first workers in ring order for `prefix`, it takes the first with at most about 1.25 times the mean
-/// load. Each worker reports its own load, which includes the requests from all gateways.
+/// The hash ring ranks four workers for the request prefix `prefix`. The first with at most about 1.25 times
+/// the mean load is picked, or the top-ranked one if all four exceed that. Each worker reports its own load,
+/// which includes the requests from all gateways.
 fn pick_by_prefix_hash(instances: &[Instance], prefix: u64) -> Option<Instance> {
     let load = |instance: &Instance| instance.load.map_or(0.0, |load| load.requests);
     let max_load = 1.25 * instances.iter().map(load).sum::<f64>() / instances.len() as f64 + 1.0;

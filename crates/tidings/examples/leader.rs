@@ -10,8 +10,8 @@ use tidings::testing::Network;
 use tidings::{Error, Lifetime, Node};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The node that stores the lease as one of its keys. In production, give it a `data_dir` so that the lease
-/// survives its restarts.
+/// The node that stores the leadership lease as one of its keys. In production, give it a `data_dir` so that
+/// the lease survives its restarts.
 const LEASE_STORE_NODE: &str = "keeper";
 /// How long a lease lasts. A crashed leader is replaced after this time.
 const LEASE_TTL: Duration = Duration::from_secs(15);

@@ -83,8 +83,8 @@ impl fmt::Debug for InstanceFilter {
 struct BalancerState {
     zone_preference: ZonePreference,
     picker: ZoneAwarePicker,
-    /// The service directory (the list of all instances) from which `picker` was last updated. `None` forces
-    /// an update at the next pick.
+    /// The service directory (the list of all instances) from which the balancer last took its candidate
+    /// instances. `None` forces an update at the next pick.
     last_service_directory: Option<Arc<Directory>>,
     /// The reason why the last lookup of the service returned no instances, or `None` if it returned some.
     lookup_error: Option<LookupError>,

@@ -93,7 +93,8 @@ pub struct Builder {
     initial_instances: Vec<(Label, Label, Registration)>,
     /// The keys to write at startup, in atomic batches.
     initial_key_batches: Vec<(Vec<(Key, Value)>, Lifetime)>,
-    /// The first invalid key or instance that a setter was given. `start` returns it as its error.
+    /// The first invalid key or service instance that was passed to a builder method. `start` returns it as
+    /// its error.
     initial_state_error: Option<InitialStateError>,
     /// The path of the encryption key file. It is always `None` without the `encryption` feature.
     key_file: Option<PathBuf>,

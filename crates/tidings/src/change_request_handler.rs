@@ -26,8 +26,8 @@ impl ChangeRequestHandler {
         Self(Arc::new(decide))
     }
 
-    /// Runs the callback on tokio's blocking thread pool, where it may safely call the node, block or panic.
-    /// A panic refuses the request.
+    /// Runs the application's callback, which grants or refuses `request`, on tokio's blocking thread pool,
+    /// where it may safely call the node, block or panic. A panic refuses the request.
     pub(crate) fn spawn_decision(&self, request: IncomingRequest) -> JoinHandle<DecidedChangeRequest> {
         let Self(decide) = self.clone();
         tokio::task::spawn_blocking(move || {

@@ -16,9 +16,9 @@ use crate::memory_network::Network;
 #[derive(Debug)]
 pub(crate) struct Clock {
     started_at: tokio::time::Instant,
-    /// The start time on a clock that stops while the machine is suspended.
+    /// When this `Clock` was created, as read from a system clock that stops while the machine is suspended.
     started_at_excluding_suspend: Instant,
-    /// The machine's uptime at the start, on a clock that keeps running during suspend.
+    /// The machine's uptime, including time spent suspended, when this `Clock` was created.
     uptime_at_start: Duration,
     /// The total time that the machine has spent suspended since the start.
     total_suspended_time: Duration,
@@ -133,8 +133,8 @@ pub(crate) fn unix_time() -> Duration {
 
 /// Returns the machine's uptime, including time spent suspended.
 ///
-/// On other operating systems, a fallback returns zero. They either have no such clock, or their monotonic
-/// clock already includes suspend.
+/// On operating systems that this function's `cfg` excludes, a fallback returns zero. They either have no
+/// uptime clock that runs during suspend, or their monotonic clock already includes suspend.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn since_boot() -> Duration {
     use rustix::time::{ClockId, clock_gettime};

@@ -118,8 +118,9 @@ pub struct Answer {
     pub value: Value,
 }
 
-/// The lowest feature level ([`NodeDescription::level`]) at which a node supports queries. This release
-/// advertises this level.
+/// The lowest feature level ([`NodeDescription::level`]) at which a node supports queries. Each node
+/// advertises a feature level to show which kinds of request its release answers. This release advertises
+/// exactly this value.
 pub(crate) const MIN_QUERY_FEATURE_LEVEL: u16 = 1;
 
 impl Query {
@@ -205,8 +206,8 @@ impl PendingQueries {
         Ok(self.open_reply_channel(core.query_views(now, timeout)?))
     }
 
-    /// Applies `request`, and asks all nodes how the write reached them. Returns the reply channel and the
-    /// version of the write.
+    /// Sets or deletes one of this node's keys as `request` describes, and asks all nodes how the write
+    /// reached them. Returns the reply channel and the version of the write.
     pub(crate) fn start_write_trace(
         &mut self,
         core: &mut Gossiper,
@@ -244,7 +245,7 @@ impl PendingQueries {
 
 impl QueryReplyReceiver {
     /// Collects replies until the query ends. Returns the subscribers' answers, and the names of the nodes
-    /// that responded with their subscriber count.
+    /// that responded. A node counts as having responded once it reports how many subscribers it has.
     pub(crate) async fn collect_answers(mut self) -> (Answers, BTreeSet<NodeName>) {
         let mut answers = Answers::default();
         let mut responders = BTreeSet::new();

@@ -62,8 +62,8 @@ const PEER_ADDRESSES_FILE: &str = "peers";
 const MEMBER_NAMES_FILE: &str = "members";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
 const LOCK_FILE: &str = "lock";
-/// The bytes of encoding overhead for one set of changes in the journal. This excludes the node's name, and
-/// the size of the changes as the protocol core estimates it.
+/// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
+/// node's name and the changes themselves (whose size the protocol core estimates) are counted separately.
 const CHANGE_SET_OVERHEAD_BYTES: usize = 64;
 
 /// A node's data directory.
@@ -214,9 +214,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes the full state if the journal contains changes, because earlier releases do not read the
-    /// journal. Files that were damaged while the node ran are left untouched, so that the next start reports
-    /// the damage.
+    /// Merges the journal's changes, if any, into a new snapshot of the full state. This allows a downgrade,
+    /// because earlier releases do not read the journal. Files that were damaged while the node ran are left
+    /// untouched, so that the next start reports the damage.
     pub(crate) fn compact_journal(&self) -> io::Result<()> {
         if self.lock_write_position().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());

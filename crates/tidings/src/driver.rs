@@ -192,13 +192,13 @@ pub(crate) struct Driver {
     socket: DatagramSocket,
     seed_socket: SeedRetrySocket,
     local_address: LocalAddressState,
-    /// The end of the backoff after a receive error, during which no datagrams are read. `None` if there was
-    /// no error.
+    /// The time until which the driver reads no datagrams, as a backoff after a receive error. `None` if
+    /// there was no error.
     receive_paused_until: Option<Instant>,
     listener: StreamListener,
     _port_reservation: Option<ResourceReservation>,
-    /// The end of the backoff after an accept error, during which no streams are accepted. `None` if there
-    /// was no error.
+    /// The time until which the driver accepts no streams, as a backoff after an accept error. `None` if
+    /// there was no error.
     accept_paused_until: Option<Instant>,
     streams: PeerStreams,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
@@ -212,8 +212,8 @@ pub(crate) struct Driver {
     /// The callers whose writes have been accepted but cannot be read yet, each with the version of its
     /// write.
     pending_writes: Vec<(Version, WriteReplySender)>,
-    /// The callers that wait for another node to answer a change request. The owner's name and the timeout
-    /// are kept for the error that is returned if no answer comes.
+    /// The callers that have asked another node to change one of its keys, and await its answer. That node's
+    /// name and the timeout are kept for the error that is returned if no answer comes.
     pending_change_requests: BTreeMap<RequestId, (NodeName, Duration, ChangeRequestReplySender)>,
     change_request_handler: Option<ChangeRequestHandler>,
     change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
@@ -237,7 +237,8 @@ pub(crate) struct Driver {
     /// The name conflict that stopped the node, if any. The `Node` handles share this cell.
     name_conflict: Arc<OnceLock<NameConflict>>,
     commands: mpsc::Receiver<Command>,
-    /// A weak sender for `commands`, through which subscribers answer queries later.
+    /// A weak sender for the driver's own command channel. Each query that is delivered to a topic subscriber
+    /// carries a copy, through which the subscriber sends its answer.
     command_sender: mpsc::WeakSender<Command>,
 }
 
@@ -578,7 +579,8 @@ impl Driver {
         }
     }
 
-    /// Updates the live snapshot with the new addresses of nodes that have moved.
+    /// Copies the new addresses of nodes whose address changed into the cluster snapshot that the driver
+    /// shares with readers.
     fn update_snapshot_addresses(&mut self) {
         while let Some(name) = self.core.poll_address_change() {
             if let Some(snapshot_sender) = &self.live_snapshot_sender {
@@ -594,8 +596,8 @@ impl Driver {
         self.live_snapshot_sender.get_or_insert_with(create_sender).subscribe()
     }
 
-    /// Retries the seeds whose address turned out to reach this node itself, from a new source port. If such
-    /// a seed is a load balancer, it may route the new port to another node.
+    /// Contacts a seed again from a new UDP source port, if a datagram sent to that seed came back to this
+    /// node. Such a seed may be a load balancer, which may route traffic from the new port to another node.
     async fn retry_seeds_that_reached_self(&mut self) {
         while let Some(seed) = self.core.poll_self_seed() {
             // When all nodes share one seed list, one seed really is this node, and another port would not
@@ -831,7 +833,8 @@ impl Driver {
         }
     }
 
-    /// Sends a change request to `owner`, and keeps `reply` until its outcome is known.
+    /// Asks the node `owner` to change one of its keys, and keeps the `reply` channel until the outcome is
+    /// known.
     fn request_change(
         &mut self,
         now: Time,

@@ -57,8 +57,8 @@ pub enum Notice {
     },
 }
 
-/// The number of events that are buffered for a slow reader. All slots are allocated at startup, so each
-/// holds only a pointer to its event.
+/// The number of events that are buffered for a slow reader. The whole buffer is allocated at startup, so it
+/// holds pointers to the events to keep it small.
 pub(crate) const EVENT_BUFFER_CAPACITY: usize = 4_096;
 
 impl Events {

@@ -23,10 +23,11 @@ pub(crate) struct LoadReports(Arc<Mutex<BTreeMap<Key, LoadReport>>>);
 struct LoadReport {
     latest_load: f64,
     reported_at: Instant,
-    /// The time between two load reports from the application. It is rounded up, so that the published value
-    /// rarely changes. `None` until the second report.
+    /// The time between two load reports from the application. It is published along with the load, and is
+    /// rounded up to keep jitter from causing extra writes. `None` until the second report.
     report_interval: Option<Duration>,
-    /// The last published value, the load that it contains, and the time of publication.
+    /// The last publication of this instance's load: the text that was written to its key, the load as a
+    /// number, and the time of the write.
     last_published: Option<(String, f64, Instant)>,
     change_notify: Arc<Notify>,
 }
@@ -40,8 +41,8 @@ impl LoadReport {
     /// Returns the load value to publish at `now`, or `None` if the last publication is too recent or still
     /// accurate.
     ///
-    /// A publication is still accurate if the report interval is unchanged, and the load has changed by less
-    /// than 25 % or by less than one request.
+    /// A publication is still accurate if the (rounded) time between the application's load reports is
+    /// unchanged, and the load has changed by less than 25 % or by less than one request.
     fn value_to_publish(&self, now: Instant) -> Option<String> {
         let interval_suffix =
             self.report_interval.map_or_else(String::new, |interval| format!(" {}", interval.as_millis()));

@@ -64,7 +64,8 @@ impl LiveService {
     /// Returns the current live instances, sorted by ID and node. If the list is empty,
     /// [`try_instances`](Self::try_instances) gives the reason.
     ///
-    /// The instances carry no loads. Use a [`Balancer`](crate::services::Balancer) to choose by load.
+    /// The instances do not include their reported load (requests in flight). Use a
+    /// [`Balancer`](crate::services::Balancer) to choose by load.
     #[must_use]
     pub fn instances(&self) -> Arc<[Instance]> {
         self.try_instances().unwrap_or_default()

@@ -316,8 +316,8 @@ impl Node {
         &self.rate_limits
     }
 
-    /// Returns the channel on which the driver publishes its state. The first call makes the driver start
-    /// publishing.
+    /// Returns the channel on which the driver publishes a snapshot of all known nodes and their keys. The
+    /// first call makes the driver start publishing.
     async fn live_snapshot(&self) -> Result<&watch::Receiver<LiveSnapshot>, Error> {
         self.live_snapshot.get_or_try_init(|| self.call_driver(Command::WatchSnapshot)).await
     }
@@ -341,7 +341,7 @@ impl Node {
         }
     }
 
-    /// Runs `change` on the state machine in the driver task. Once this returns, the change applies to all
+    /// Runs `change` on the protocol core in the driver task. Once this returns, the change applies to all
     /// messages, including those already in flight to this node.
     async fn reconfigure_core<T: Send + 'static>(
         &self,

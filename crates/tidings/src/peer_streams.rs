@@ -56,7 +56,8 @@ pub(crate) enum StreamEvent {
 pub(crate) const ENCRYPTED_PREFIX_BYTE: u8 = b'E';
 /// How many stream events may be queued for the driver before the stream tasks have to wait.
 const EVENT_QUEUE_CAPACITY: usize = 64;
-/// How many outgoing messages may be queued per stream. The core normally hands over one at a time.
+/// How many outgoing messages may be queued per stream. The core normally sends one message at a time on a
+/// stream.
 const WRITE_QUEUE_CAPACITY: usize = 4;
 /// The maximum size of an incoming message on a stream that another node opened, in bytes. Such messages are
 /// requests, so they are small.
@@ -180,7 +181,7 @@ impl PeerStreams {
         len
     }
 
-    /// Closes a stream once its queued messages are written. Also releases the entry of a stream that has
+    /// Closes a stream once its queued messages are written. Also frees the bookkeeping for a stream that has
     /// already ended.
     pub(crate) fn close(&mut self, stream_id: StreamId) {
         self.write_queues.remove(&stream_id);
@@ -242,8 +243,8 @@ impl StreamTask {
         }
     }
 
-    /// Performs the encryption handshake, in which both sides announce their key. If plaintext is accepted,
-    /// the peer's first byte decides whether the stream is encrypted at all.
+    /// Performs the encryption handshake, in which both sides indicate which encryption key they use. If
+    /// plaintext is accepted, the peer's first byte decides whether the stream is encrypted at all.
     async fn handshake(&mut self, stream: &mut dyn AsyncReadWrite, buffer: &mut [u8]) -> io::Result<()> {
         let Some(hello) = self.cipher.as_ref().map(StreamCipher::hello) else { return Ok(()) };
         if self.accepts_plaintext {
@@ -268,8 +269,9 @@ impl StreamTask {
         Ok(())
     }
 
-    /// Decrypts and buffers received bytes, and emits each complete message. Returns a progress event if one
-    /// is due.
+    /// Decrypts and buffers received bytes, and emits each complete message. Returns
+    /// `StreamEvent::ReadProgress` if this node opened the stream and another `MIN_READ_PROGRESS_BYTES` of an
+    /// incomplete message have arrived.
     async fn on_bytes_received(&mut self, bytes: &[u8]) -> io::Result<Option<StreamEvent>> {
         self.bytes_since_last_event += bytes.len();
         match self.cipher.as_mut().map(|cipher| cipher.receive(bytes)) {

@@ -235,7 +235,8 @@ impl SharedRateLimit {
 }
 
 impl Drop for SharedRateLimit {
-    /// Wakes the sync task, which releases this node's share to the other nodes.
+    /// Wakes the background task that synchronises rate limits, which then releases this node's share of the
+    /// dropped limit to the other nodes.
     fn drop(&mut self) {
         self.sync_task_signal.wake.notify_one();
     }
@@ -286,7 +287,8 @@ impl RateLimitRegistry {
         }
     }
 
-    /// Spawns the sync task for `node` unless it is already running, and returns the signal that wakes it.
+    /// Spawns the background task that exchanges `node`'s rate limit shares with other nodes, unless it is
+    /// already running, and returns the signal that wakes it.
     fn ensure_sync_task(&self, node: &Node) -> Arc<SyncTaskSignal> {
         let mut registry = self.lock();
         let spawn_task = || {

@@ -169,8 +169,8 @@ const FIRST_SEED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 const REMAINING_SEEDS_RESOLVE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The interval between lookups of a name that resolves, and the upper bound of the backoff.
 const MAX_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
-/// The initial delay before a name is looked up again after a failure, or while the node is alone. The delay
-/// doubles with each lookup, up to [`MAX_RESOLVE_INTERVAL`].
+/// The initial delay before a seed's DNS name is looked up again, after a failure or while this node knows no
+/// other live node. The delay doubles with each lookup, up to [`MAX_RESOLVE_INTERVAL`].
 const MIN_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two log warnings that a name does not resolve.
 const RESOLVE_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -400,9 +400,10 @@ fn with_canonical_ip(address: SocketAddr) -> SocketAddr {
 
 /// Chooses the address to listen on: the source address of the route to the first seed on another machine.
 ///
-/// If no seed is on another machine, returns the address of this machine that a seed names, or else
-/// 127.0.0.1. Waits for unresolved names. With `wait_for_network`, also waits for a route to the seeds,
-/// because a machine may start its programs before its network is up.
+/// If no seed is on another machine, returns a seed's IP address if that is a non-loopback address of this
+/// machine, or else 127.0.0.1. Before it falls back to these, it waits for unresolved seed names to resolve.
+/// With `wait_for_network`, also waits for a route to the seeds, because a machine may start its programs
+/// before its network is up.
 pub(crate) async fn default_listen_address(
     resolved: &mut watch::Receiver<ResolvedSeeds>,
     wait_for_network: bool,
@@ -512,7 +513,8 @@ mod tests {
         }
     }
 
-    /// When DNS lists the instances of a service one by one, the first lookup may return only this node.
+    /// A node that knows no peers must repeat its seed lookups sooner. Starting nodes appear in DNS one by
+    /// one, so the first lookup may return only the node itself.
     #[tokio::test(start_paused = true)]
     async fn an_isolated_node_resolves_seeds_more_often() {
         let started_at = Instant::now();

@@ -61,8 +61,8 @@ impl Node {
         self.wait_for_write_propagation(DRAIN_ON_LEAVE_TIMEOUT).await.map(drop)
     }
 
-    /// Writes the registrations of drained instances, each with the remaining lifetime of the registration
-    /// that it replaces.
+    /// Publishes the registrations that mark service instances as drained (out of service). Each keeps the
+    /// remaining lifetime of the registration that it replaces.
     pub(crate) async fn write_drained_registrations(
         &self,
         instances: Vec<(Key, Value, Lifetime)>,

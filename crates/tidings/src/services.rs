@@ -67,8 +67,8 @@ pub struct Services {
     _keep_alive: Option<NodeKeepAliveGuard>,
     /// Signals that an event may have affected services.
     ///
-    /// This is a bare signal because a receiver of the events would keep their values in memory for as long
-    /// as this reader is idle.
+    /// The signal carries no data, because subscribing to the events themselves would keep their key values
+    /// in memory for as long as this reader is idle.
     change_signal: watch::Receiver<()>,
     cached_directory: Arc<Directory>,
     /// When `cached_directory` was last fetched from the node.
@@ -133,8 +133,9 @@ impl Services {
         Ok(Arc::clone(self.directory().await?.instances()))
     }
 
-    /// Returns the current [`Directory`], which applies the lookup rules to the instances and knows their
-    /// loads and traffic shares. While nothing changes, every call returns the same `Arc`.
+    /// Returns the current [`Directory`]: all service instances with their loads and traffic shares, from
+    /// which `lookup` selects those that a client should use. While nothing changes, every call returns the
+    /// same `Arc`.
     ///
     /// # Examples
     /// ```

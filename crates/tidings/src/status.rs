@@ -57,8 +57,8 @@ pub struct Status {
     pub unreachable: usize,
     /// The number of nodes that have left the cluster and are not yet forgotten.
     pub departed: usize,
-    /// A hash of this node's state of all live nodes, excluding heartbeats. Two nodes with the same digest
-    /// hold the same state.
+    /// A hash of the state that this node holds for all live nodes, excluding heartbeats. Two nodes with the
+    /// same digest hold the same state.
     pub digest: String,
     /// Whether this node appears to hold the same state as its peers.
     ///
@@ -102,7 +102,7 @@ pub struct Status {
     /// The health of the node's data directory.
     pub disk: DiskHealth,
     /// The addresses to which streams have failed recently. State that is too large for one datagram is
-    /// fetched from them in pieces instead.
+    /// fetched from them in several datagrams instead.
     pub blocked_streams: Vec<BlockedStream>,
     /// The number of dropped datagrams, messages or parts of messages, by reason.
     pub dropped: BTreeMap<&'static str, u64>,

@@ -27,7 +27,8 @@ use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
 const ROUNDS_BEFORE_MISSING_NODES_WARNING: u64 = 10;
 /// The number of consecutive late gossip rounds that triggers a warning.
 const LATE_ROUNDS_BEFORE_WARNING: u32 = 5;
-/// The number of gossip intervals without contact after which a node counts as silent.
+/// The number of gossip intervals without contact after which a node counts as silent: still live, but not
+/// responding.
 const SILENT_AFTER_INTERVALS: u32 = 3;
 /// The maximum number of node names that one warning lists.
 const MAX_LISTED_NAMES: usize = 5;
@@ -69,7 +70,8 @@ pub(crate) struct DriverStats {
     pub(crate) seeds: Option<watch::Receiver<ResolvedSeeds>>,
     /// The record of which gossip exchanges with seeds were answered.
     pub(crate) seed_attempts: SeedContactAttempts,
-    /// The members from before this node's restart that it has learned nothing about since.
+    /// The nodes that were members before this node restarted, and that it has not heard of since the
+    /// restart.
     pub(crate) missing_previous_members: Vec<NodeName>,
     /// Whether the cluster is known to have other nodes. If so, this node does not count as joined merely
     /// because all of its seeds are its own addresses.
@@ -84,7 +86,7 @@ pub(crate) struct DriverStats {
     pub(crate) accept_errors: SocketErrors,
     /// Whether a transport that the application supplied replaces UDP and TCP.
     pub(crate) has_custom_transport: bool,
-    /// Whether the custom transport does not support streams, in which case a failed stream is not reported.
+    /// Whether the custom transport lacks support for streams. If so, failed streams are not reported.
     pub(crate) transport_lacks_streams: bool,
     /// The warning that this machine has lost the node's address. `None` while the machine has the address.
     pub(crate) lost_address_warning: Option<String>,

@@ -108,9 +108,10 @@ const MAX_BUFFERED_MESSAGES: usize = 256;
 /// The number of buffered bytes at which a subscription stops fetching. Each subscription has its own copy of
 /// the buffered messages.
 const MAX_BUFFERED_BYTES: usize = 128 << 10;
-/// Limits how many fetches a subscription needs for a publisher's backlog (its unread messages). One fetch
-/// may take the backlog's size divided by this number, even if that exceeds [`MAX_BUFFERED_BYTES`]. Each
-/// fetch decodes the whole backlog again, so small fetches would be slow.
+/// Limits how many fetches a subscription needs for a publisher's backlog (its unread messages). A fetch
+/// copies messages from the protocol core into the subscription's buffer. It may copy the backlog's size in
+/// bytes divided by this number, even if that exceeds [`MAX_BUFFERED_BYTES`]. Each fetch decodes the whole
+/// backlog again, so small fetches would be slow.
 const MAX_FETCHES_PER_BACKLOG: usize = 16;
 /// The maximum number of queries that wait for a subscription. Further ones are dropped, and go unanswered.
 const MAX_QUEUED_QUERIES: usize = 64;

@@ -36,8 +36,8 @@ use crate::reader_as_stream::ReaderAsStream;
 ///   address, but its IP address must not be `0.0.0.0` and its port must not be 0. All nodes of a cluster use
 ///   the same IP version.
 ///
-/// Streams are optional. Without them, state that is too large for one datagram is transferred in pieces,
-/// which takes longer.
+/// Streams are optional. Without them, state that is too large for one datagram is split across several
+/// datagrams, which takes longer.
 ///
 /// The transport is dropped before [`Node::leave`](crate::Node::leave) or [`Node::stop`](crate::Node::stop)
 /// returns.

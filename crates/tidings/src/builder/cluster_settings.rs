@@ -44,7 +44,7 @@ impl Builder {
     /// Sets whether this node must meet another node before it counts as
     /// [joined](crate::diagnostics::Status::joined).
     ///
-    /// By default, a node whose seeds all lead back to itself counts as joined, unless its data directory
+    /// By default, a node whose seeds are all its own addresses counts as joined, unless its data directory
     /// lists other nodes. Enable this if the node is never alone in its cluster, for example when the seed is
     /// a DNS name for several machines and the others may still be starting.
     #[must_use]
@@ -58,7 +58,7 @@ impl Builder {
     ///
     /// By default, the node listens on port 8434 of the local IP address that routes to the first remote
     /// seed. If no remote seed is known yet, [`start`](Self::start) waits for the seeds' names to resolve. If
-    /// all seeds are local, the node uses the local address that a seed names, or else 127.0.0.1.
+    /// all seeds are on this machine, the node uses a seed's non-loopback IP address, or else 127.0.0.1.
     ///
     /// If the machine loses an automatically chosen address, the node moves to the address that then routes
     /// to the other nodes, within the same IP version.
@@ -88,8 +88,8 @@ impl Builder {
 
     /// Runs the node on a custom [`Transport`] instead of UDP and TCP.
     ///
-    /// The node uses the transport's address, and ignores [`listen`](Self::listen). A transport serves one
-    /// start of one node, even if the builder is cloned.
+    /// The node uses the transport's address, and ignores [`listen`](Self::listen). A transport can be used
+    /// only once: if the builder is cloned, only the first clone to start gets it.
     #[must_use]
     pub fn transport(mut self, transport: impl Transport) -> Self {
         self.network = None;

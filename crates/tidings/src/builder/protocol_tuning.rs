@@ -41,7 +41,7 @@ impl Builder {
     ///
     /// A shorter stall never makes a node unreachable. A crash is detected after about this time plus one
     /// interval, provided that at least two nodes remain. A node that has lost contact with all others takes
-    /// about ten intervals, because its own network may be at fault.
+    /// about ten intervals to mark them as unreachable, because its own network may be at fault.
     #[must_use]
     pub fn patience(mut self, intervals: u32) -> Self {
         self.config.patience = intervals;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 /// The damage that was found when the data directory was opened.
 #[derive(Debug, Default)]
 pub(crate) struct DamageReport {
-    /// The new paths of damaged files that were moved aside. Only files without an intact second copy are
-    /// listed.
+    /// The new paths of damaged files that were moved aside. A file is listed only if no intact copy of its
+    /// contents remained.
     pub(crate) quarantined_files: Vec<PathBuf>,
     /// The damage that the node recovered from.
     pub(crate) recoverable_damage: Vec<RecoverableDamage>,

@@ -190,8 +190,8 @@ impl FileSystem for FakeDisk {
     }
 
     /// Writes `bytes` at the start of `file`. Unlike a real disk, the fake makes even this unsynced write
-    /// durable at once. To simulate losing the write, a test removes the file from the [`DiskImage`] (the
-    /// copy of all files) that it restarts from.
+    /// durable at once. To simulate losing the write, a test takes a copy of the disk's files (a
+    /// [`DiskImage`]), removes `file` from it, and restarts from that copy.
     fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
         self.write(file, 0, bytes)
     }
@@ -252,11 +252,11 @@ fn possible_torn_writes_at(old: &[u8], offset: usize, new: &[u8]) -> Vec<Vec<u8>
 
 /// Returns the file contents that a power cut could leave while `new` is written over the start of `old`.
 ///
-/// In the first group, the write stops early, and old bytes or NULs follow. It stops at each of the first 150
-/// and last 50 bytes, and at a sample of the bytes in between.
+/// Some results model an interrupted write: the write stops early, and old bytes or NULs follow. It stops at
+/// each of the first 150 and last 50 bytes, and at a sample of the bytes in between.
 ///
-/// In the second group, only some sectors (of 512 or 4,096 bytes) are written: all but one, only one, or only
-/// the last ones.
+/// In the other results, only some sectors (of 512 or 4,096 bytes) are written: all but one, only one, or
+/// only the last ones.
 fn possible_torn_writes(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let mut before = old.to_vec();
     before.resize(old.len().max(new.len()), 0);

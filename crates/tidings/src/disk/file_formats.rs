@@ -36,8 +36,8 @@ pub(crate) fn decode_state_slot(bytes: &[u8]) -> Option<(u64, &[u8])> {
     is_intact.then_some((u64::from_be_bytes(*sequence), body))
 }
 
-/// Encodes a journal record: magic number, `sequence` of the state that the record extends, the record's
-/// `index` in the journal, body length, `body` and checksum.
+/// Encodes a journal record: magic number, the `sequence` number of the state snapshot that the record
+/// applies to, the record's `index` in the journal, body length, `body` and checksum.
 pub(crate) fn encode_journal_record(sequence: u64, index: u32, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).expect("changes are far below 4 GiB");
     let header_fields = [&sequence.to_be_bytes()[..], &index.to_be_bytes(), &len.to_be_bytes()].concat();
@@ -221,8 +221,8 @@ pub(super) mod tests {
         saved
     }
 
-    /// Later releases must read what this one wrote. If these bytes change, nodes lose their state on
-    /// upgrade.
+    /// Pins the encoding of the saved state, which later releases must be able to read. If the encoding
+    /// changes, nodes lose their state on upgrade.
     #[test]
     fn state_encoding_matches_golden_bytes() {
         let golden = [
@@ -241,7 +241,8 @@ pub(super) mod tests {
         );
     }
 
-    /// The slot format must not change between releases. Bytes after the slot's checksum are ignored.
+    /// The format of a slot (a file that holds the full state) must not change between releases. Bytes after
+    /// the slot's checksum are ignored.
     #[test]
     fn slot_encoding_matches_golden_bytes() {
         let golden = b"tidings\x02\0\0\0\0\0\0\x01\x07\0\0\0\x04body\x52\x61\x54\x6b";

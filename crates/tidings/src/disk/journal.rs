@@ -49,8 +49,9 @@ pub(super) enum JournalIntegrity {
 }
 
 impl Journal {
-    /// Starts an empty journal for the state with the number `sequence`, whose encoding has `state_len`
-    /// bytes. If the disk has no room to extend the file, the journal uses the file's current size.
+    /// Starts an empty journal for changes to the state snapshot numbered `sequence`. `state_len` is that
+    /// snapshot's encoded size in bytes. If the disk has no room to extend the file, the journal uses the
+    /// file's current size.
     pub(super) fn create(files: &dyn FileSystem, sequence: u64, state_len: usize) -> io::Result<Self> {
         let current_len = files.len(JOURNAL_FILE)?;
         // A larger state takes longer to rewrite, so it gets a larger journal and is rewritten less often.
@@ -107,8 +108,9 @@ impl Journal {
     }
 }
 
-/// Returns a lower bound on the number of records that were saved for the state with the number `sequence`,
-/// or `None` if no valid count exists for that state.
+/// Reads the saved count of journal records that follow the state snapshot numbered `sequence`. The count is
+/// a lower bound, because it can lag behind the journal. Returns `None` if no valid count exists for that
+/// snapshot.
 fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
     let bytes = files.read(RECORD_COUNT_FILE).ok()??;
     let (counted_sequence, record_count) =

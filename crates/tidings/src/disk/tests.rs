@@ -78,8 +78,8 @@ fn different_node_name_is_rejected_without_a_declared_rename() {
 }
 
 /// Cuts the power after every disk operation, with torn sectors, NULs in place of unsynced bytes, and lost
-/// renames. The node must recover either the last acknowledged state or the next one, and must be able to
-/// save again.
+/// renames. The node must recover either the last acknowledged state or the state that it was saving, and
+/// must be able to save again.
 #[test]
 fn recovers_the_old_or_new_state_after_a_power_cut() {
     let make_peers =
@@ -317,8 +317,8 @@ fn recovers_all_acknowledged_changes_after_a_power_cut() {
     }
 }
 
-/// Returns the disk image after a crash, with the state at version 1 and one journal record for each of the
-/// versions 2 to 4.
+/// Returns the files that a crash leaves on the fake disk: a state snapshot at version 1, and one journal
+/// record for each of the versions 2 to 4.
 fn image_with_journal_records() -> DiskImage {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
@@ -329,8 +329,8 @@ fn image_with_journal_records() -> DiskImage {
     fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap()
 }
 
-/// Opens a fake disk that holds the files in `image`, and returns the version of the recovered state and the
-/// damage that was recovered from.
+/// Opens a fake disk that holds the files in `image`. Returns the version of the recovered state, and the
+/// non-fatal file damage that recovery reported.
 fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<RecoverableDamage>) {
     let recovered = open_fake_disk(&FakeDisk::from_image(image)).1;
     (recovered.saved_state.unwrap().max.0, recovered.damage.recoverable_damage)
@@ -434,7 +434,8 @@ fn failed_journal_preallocation_is_not_reported_as_damage() {
     assert_eq!(open_fake_disk(&fake_disk).1.damage.recoverable_damage, []);
 }
 
-/// Starting without the journal would lose writes that a simple `chown` could recover.
+/// A permission error on the journal must fail the start. Starting without the journal would lose its writes,
+/// although the operator could keep them with a simple `chown`.
 #[test]
 fn refuses_to_start_without_permission_to_read_the_journal() {
     let fake_disk = FakeDisk::from_image(&image_with_journal_records());

@@ -29,21 +29,21 @@ use crate::socket::StreamConnector;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of retry intervals (ticks) after which the prober gives up.
 const MAX_RETRY_TICKS: u32 = 12;
-/// The number of ticks after which an unanswered stream is opened again, because its first packets may have
-/// been lost.
+/// The number of retry intervals (ticks) after which an unanswered stream is opened again, because its first
+/// packets may have been lost.
 const STREAM_RETRY_TICKS: u32 = 4;
 /// A seed may report that this node's name is in use at another address. This is the maximum number of such
 /// addresses that are probed.
 const MAX_NAME_CONFLICT_TARGETS: usize = 4;
-/// The maximum size of a message that is read from a stream, in bytes. The reply to the prober's empty
-/// request is short.
+/// The maximum size of a message that is read from a stream, in bytes. The prober tests a stream by sending a
+/// fetch request that asks for no state, so the reply is short.
 const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
 
 /// The state of one diagnosis run, which probes all targets and collects their replies.
 pub(super) struct Prober {
     local_id: NodeId,
     /// A random sender ID, used for all probes except the check for a name conflict. It keeps peers from
-    /// attributing those probes to the real node.
+    /// attributing those probes to the node that is being diagnosed.
     random_sender_id: NodeId,
     config: Config,
     /// The size of the largest datagram that the node sends, in bytes, including encryption.
@@ -114,8 +114,9 @@ impl Prober {
     /// Probes all targets from `socket` until all are done or three seconds have passed, and returns them
     /// with their results.
     ///
-    /// `own_address` is the diagnosed node's address, and is set if that node is not running. A seed's report
-    /// that the node's name is in use at `own_address` is not followed up.
+    /// If a seed reports that the diagnosed node's name is in use at some address, that address is probed
+    /// too, unless it is `own_address`. `own_address` is the diagnosed node's address, or `None` if that node
+    /// is running.
     pub(super) async fn probe_all(
         mut self,
         socket: &UdpSocket,
@@ -288,7 +289,9 @@ impl Prober {
     /// Handles a report from the node at `from` that this node's name is in use at `address`, which may just
     /// be this node's former address.
     ///
-    /// Adds `address` as a probe target and returns the target's index, unless probing it would be pointless.
+    /// Adds `address` as a probe target and returns the target's index. Returns `None` instead if `address`
+    /// is `own_address`, is another machine's loopback address, or is already a target, or if the limit on
+    /// such targets is reached.
     fn on_name_conflict_report(
         &mut self,
         from: SocketAddr,
@@ -309,7 +312,7 @@ impl Prober {
         Some(self.targets.len() - 1)
     }
 
-    /// Opens a stream to a target and sends an empty fetch request, which every node answers.
+    /// Opens a stream to a target and sends a fetch request that asks for no state, which every node answers.
     fn open_stream(&mut self, target_index: usize, is_encrypted: bool) {
         let stream = StreamId(self.opened_streams.len() as u64);
         self.opened_streams.push((target_index, is_encrypted));

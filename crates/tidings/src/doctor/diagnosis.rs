@@ -102,8 +102,8 @@ pub struct ClockDifference {
 }
 
 impl ClockDifference {
-    /// The largest tolerated difference between two nodes' clocks. From this difference on, the node whose
-    /// clock is behind ignores the other node's clock.
+    /// The largest tolerated difference between two nodes' clocks. If they differ by this much or more, the
+    /// node whose clock is behind ignores the other node's clock.
     pub const MAX_TOLERATED: Duration = Duration::from_secs(24 * 3_600);
 
     /// Returns the absolute difference between the two clocks.

@@ -49,8 +49,8 @@ pub(super) struct ProbeTarget {
 /// The size, in bytes, of the small probe that asks for the responder's clock and for the source address that
 /// the responder sees. The reply is never larger than the probe.
 const SMALL_PROBE_BYTES: usize = 150;
-/// The datagram sizes, in bytes, to try if the largest datagram does not arrive. The first is about the
-/// smallest size that a node can be configured with.
+/// The datagram sizes, in bytes, to try if a probe of the node's maximum datagram size goes unanswered. The
+/// first is about the smallest size that a node can be configured with.
 const FALLBACK_PROBE_SIZES: [usize; 10] = [550, 600, 700, 800, 900, 1_000, 1_100, 1_200, 1_400, 4_000];
 /// The number of retry ticks after which an unanswered datagram of the maximum size counts as lost. Smaller
 /// sizes are tried from then on.
@@ -58,8 +58,8 @@ const TICKS_BEFORE_SMALLER_PROBES: u32 = 2;
 /// The number of retry ticks after which a node that has answered no `CheckDatagramSize` probe is assumed not
 /// to support that kind of probe.
 const MAX_SIZE_PROBE_TICKS: u32 = 5;
-/// The number of retry ticks after which a node that has not answered is also probed without encryption. This
-/// comes late, because a node with encryption keys warns about unencrypted datagrams.
+/// The number of retry ticks after which a node that has not answered is also probed without encryption. The
+/// plaintext probe is delayed because it triggers a warning on a target that has encryption keys.
 const TICKS_BEFORE_PLAINTEXT_PROBE: u32 = 6;
 
 impl ProbeTarget {
@@ -87,8 +87,8 @@ impl ProbeTarget {
         }
     }
 
-    /// Returns the probes to send to this target at `tick`. `max_datagram_bytes` is the size of the node's
-    /// largest datagram.
+    /// Returns the probes to send to this target now. `tick` counts the retry intervals since probing began.
+    /// `max_datagram_bytes` is the size of the node's largest datagram.
     pub(super) fn due_probes(
         &self,
         tick: u32,

@@ -135,8 +135,8 @@ impl KeyringManager<'_> {
         }
     }
 
-    /// Changes the cluster's keys, saves them and publishes them to all nodes. Fails if the change would lock
-    /// out a node, unless `is_forced` is true.
+    /// Changes the cluster's encryption keys, saves them and publishes them to all nodes. Fails if the change
+    /// would lock out a node, unless `is_forced` is true.
     pub(super) fn change_keys(&mut self, change: &KeyChange, is_forced: bool) -> Result<(), Error> {
         let now = self.clock.now();
         let descriptions: BTreeMap<_, _> = self

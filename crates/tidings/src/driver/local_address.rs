@@ -93,7 +93,8 @@ impl LocalAddressState {
         }
     }
 
-    /// Returns the latest time at which the next address check must run.
+    /// Returns the latest time at which the driver must next check that the machine still has the node's IP
+    /// address.
     pub(super) fn address_check_deadline(&self) -> Instant {
         self.last_checked_at + ADDRESS_CHECK_INTERVAL_RANGE.1
     }
@@ -141,8 +142,8 @@ pub(super) struct AddressUpdater<'a> {
 
 impl AddressUpdater<'_> {
     /// Checks that the machine still has the node's IP address, unless the last check was very recent. If the
-    /// address was chosen automatically, moves the node to a better one when needed. Also updates the status
-    /// warning about a lost address.
+    /// address was chosen automatically, moves the node to another address when the current one is lost or
+    /// has no route to any other node. Also updates the status warning about a lost address.
     pub(super) async fn check_local_address(&mut self) {
         if self.local_address.last_checked_at.elapsed() < ADDRESS_CHECK_INTERVAL_RANGE.0 {
             return;

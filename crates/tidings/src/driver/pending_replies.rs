@@ -52,8 +52,8 @@ impl Driver {
         }
     }
 
-    /// Passes the next change request from another node to the application's handler, unless the handler is
-    /// still busy.
+    /// Passes the next pending request to change one of this node's keys to the application's handler, which
+    /// grants or refuses it. Does nothing while the handler is still deciding an earlier request.
     pub(super) fn decide_next_change_request(&mut self) {
         let (Some(handler), None) = (&self.change_request_handler, &self.change_request_decision_task) else {
             return;

@@ -160,8 +160,9 @@ impl StateSaver<'_> {
         }
     }
 
-    /// Handles a save that is taking too long. At first, this lets writes that need not be durable go ahead.
-    /// After longer delays, it releases the waiting callers and reports the disk as hung.
+    /// Handles a disk save that is taking too long, by letting writes that need not be durable go ahead.
+    /// After `SAVE_WAIT_TIMEOUT`, also replies to the callers that wait for the save. After
+    /// `HUNG_DISK_THRESHOLD`, reports the disk as hung.
     pub(super) fn on_save_overdue(&mut self) {
         let now = self.clock.now();
         let started_at = self.pending_save.started_at;

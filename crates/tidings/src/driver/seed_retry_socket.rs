@@ -13,8 +13,9 @@ use crate::socket::DatagramSocket;
 /// After that, the core retries the seed on its normal schedule.
 const MAX_IMMEDIATE_RETRIES: u8 = 8;
 
-/// An extra UDP socket on an ephemeral port, for contacting seeds behind a load balancer. Also counts how
-/// often each seed's address has reached this node itself.
+/// An extra UDP socket on an ephemeral port, for contacting seeds behind a load balancer. If a load balancer
+/// routes this node's datagrams back to it, another source port may reach another node. Also counts, per
+/// seed, how often datagrams came back.
 #[derive(Debug, Default)]
 pub(super) struct SeedRetrySocket {
     socket: Option<DatagramSocket>,
@@ -33,7 +34,8 @@ impl SeedRetrySocket {
         self.socket.as_ref()
     }
 
-    /// Waits until the seed socket is readable. Never completes if no seed socket is bound.
+    /// Waits until this extra socket for retrying seeds is readable. Never completes if the socket is not
+    /// bound.
     pub(super) async fn readable(&self) -> io::Result<()> {
         match &self.socket {
             Some(socket) => socket.readable().await,
@@ -41,8 +43,9 @@ impl SeedRetrySocket {
         }
     }
 
-    /// Binds a new ephemeral port on the IP of `main_socket`, because a datagram to `seed` reached this node
-    /// itself. Returns whether the seed should be retried immediately.
+    /// Binds a new ephemeral port on the IP of `main_socket`, because a datagram to `seed` came back to this
+    /// node. If `seed` is a load balancer, it may route the new port to another node. Returns whether the
+    /// seed should be retried immediately.
     pub(super) async fn rebind(
         &mut self,
         main_socket: &DatagramSocket,

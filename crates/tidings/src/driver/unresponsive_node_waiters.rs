@@ -14,7 +14,8 @@ pub(super) struct UnresponsiveNodeWaiters(Vec<UnresponsiveNodeWaiter>);
 
 #[derive(Debug)]
 struct UnresponsiveNodeWaiter {
-    /// When the driver last checked on behalf of this caller, or when the caller started waiting.
+    /// When the driver last checked for unresponsive nodes on behalf of this caller, or when the caller
+    /// started waiting.
     checked_at: Moment,
     check_interval: Duration,
     reply: oneshot::Sender<UnresponsiveNodes>,

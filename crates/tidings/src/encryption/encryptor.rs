@@ -136,8 +136,8 @@ impl Encryptor {
     /// Applies `change` to the local keys, and encrypts the resulting keyring for distribution to the other
     /// nodes.
     ///
-    /// `latest_change_ms` is the latest key change that any node reports. The new change is timestamped after
-    /// it, so that all nodes adopt it even if their clocks differ.
+    /// `latest_change_ms` is the time of the latest key change that any node reports, in Unix milliseconds.
+    /// The new change is timestamped after it, so that all nodes adopt it even if their clocks differ.
     pub(crate) fn change_keys(
         &mut self,
         change: &KeyChange,
@@ -277,7 +277,8 @@ impl Encryptor {
     }
 
     /// Returns the fingerprint of a key that another node claims to use and this node lacks. The claim is
-    /// unauthenticated, so it expires after the same time as other warnings.
+    /// unauthenticated, so it is reported only for `DROP_WARNING_WINDOW` (five minutes), like the warnings
+    /// about dropped messages.
     pub(crate) fn unknown_peer_key_fingerprint(&self, now: Moment) -> Option<String> {
         let hint = self.datagram_cipher.key_hint().filter(|hint| now.since(hint.at) < DROP_WARNING_WINDOW)?;
         Some(hint.key.to_string())

@@ -59,7 +59,8 @@ impl Node {
     /// Leaves the cluster gracefully, and stops this node.
     ///
     /// 1. If the node has live service instances, it [drains](Self::drain) them, and waits up to a second
-    ///    until all live nodes know. They return to service after a restart with the same data directory.
+    ///    until all live nodes know. The instances return to service after a restart with the same data
+    ///    directory.
     /// 2. It withdraws its pending requests, and waits up to 2.5 seconds for its last writes to reach the
     ///    disk.
     /// 3. It announces its departure, and waits until a remaining node confirms it. Without a confirmation,

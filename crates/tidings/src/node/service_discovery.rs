@@ -204,10 +204,10 @@ impl Node {
     /// Returns a load balancer over the live instances of `service`. Create one per service and keep it,
     /// because it adapts to the requests that it has seen. See [`Balancer`] for more.
     ///
-    /// If nodes and instances have zones, requests stay in this node's zone as long as its instances get no
-    /// more than their share of the traffic. [`Balancer::with_zone_preference`] changes that. If no instance
-    /// is live, the balancer falls back to a [doubtful](Instance::is_doubtful) one, whose node is
-    /// unreachable.
+    /// If nodes and instances have zones, requests stay in this node's zone as long as that zone's instances
+    /// get no more than their share of the service's total traffic. [`Balancer::with_zone_preference`]
+    /// changes that. If no instance is live, the balancer falls back to a [doubtful](Instance::is_doubtful)
+    /// one, whose node is unreachable.
     ///
     /// # Examples
     /// ```

@@ -21,8 +21,8 @@ use crate::rate_limit::SharedRateLimit;
 /// share is used without confirmation.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running query whose answers confirm that the other nodes know which shares of some rate limits this node
-/// has claimed.
+/// A cluster-wide query in progress. Its answers confirm that the other nodes have seen this node's claims to
+/// rate limit shares (the parts of each limit's rate that this node will use).
 pub(super) struct ShareConfirmationQuery {
     limits: Vec<Weak<SharedRateLimit>>,
     query_task: JoinHandle<Vec<NodeView>>,

@@ -19,9 +19,9 @@ use crate::rate_limit::share_confirmation::ShareConfirmationQuery;
 use crate::rate_limit::{RateLimitRegistry, RateLimitState, SharedRateLimit, SyncTaskSignal};
 use crate::state_watch::Watch;
 
-/// The interval between two updates of the limits while any of them is receiving requests.
+/// How often this node recalculates its shares of the rate limits while any limit is receiving requests.
 const BUSY_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval between two updates of the limits while all of them are idle.
+/// How often this node recalculates its shares of the rate limits while no limit is receiving requests.
 const IDLE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new rate limit waits for the node to join its cluster, before it assumes that the node is
 /// alone. A limit created with `RateLimit::strict` waits indefinitely.
@@ -89,7 +89,8 @@ impl RateLimitSyncTask {
         })
     }
 
-    /// Updates and publishes all limits once, and then waits for the next event or update interval.
+    /// Recalculates this node's share of each rate limit, publishes the changes, and then waits for the next
+    /// event or update interval.
     async fn update_limits_and_wait(
         &mut self,
         limits: &RateLimitRegistry,
@@ -225,8 +226,8 @@ impl RateLimitSyncTask {
         self.peer_share_ledgers.retain(|_, ledgers| !ledgers.is_empty());
     }
 
-    /// Records when `node` became unreachable, both for the node and in the local copy of each rate limit
-    /// share that it published. `None` clears that time.
+    /// Records when `node` became unreachable, or clears that time if given `None`. The time is also stored
+    /// in this task's copies of that node's ledgers (the published records of its rate limit shares).
     fn set_unreachable_since(&mut self, node: &NodeName, unreachable_since: Option<Moment>) {
         match unreachable_since {
             Some(since) => drop(self.unreachable_since.insert(node.clone(), since)),
@@ -237,8 +238,8 @@ impl RateLimitSyncTask {
         }
     }
 
-    /// Updates each limit from the other nodes' shares, and collects the changes to publish. Returns whether
-    /// a limit needs another update soon.
+    /// Recalculates this node's share of each rate limit from the other nodes' shares, and collects the
+    /// changes to publish. Returns whether a limit needs another update soon.
     async fn update_limits(
         &mut self,
         limits: &RateLimitRegistry,

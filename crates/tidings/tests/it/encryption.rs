@@ -187,7 +187,8 @@ async fn rotates_keys_by_reloading_each_key_file() {
     }
 }
 
-/// Nodes with and without keys coexist during the migration, and can also exchange large values over streams.
+/// Nodes with and without encryption keys coexist while a cluster turns encryption on, and can also exchange
+/// large values over streams.
 #[tokio::test]
 async fn a_running_cluster_migrates_from_plaintext_to_encryption() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -228,8 +229,8 @@ async fn a_running_cluster_migrates_from_plaintext_to_encryption() {
     }
 }
 
-/// Runs each step of a rotation on a different node. Every node must save the keys, and none may become
-/// unreachable.
+/// Runs each step of a key rotation (install the new key, make it primary, remove the old key) on a different
+/// node. Every node must save the keys, and none may become unreachable.
 #[tokio::test(start_paused = true)]
 async fn install_use_and_remove_commands_rotate_the_keys() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -295,8 +296,8 @@ async fn install_use_and_remove_commands_rotate_the_keys() {
     wait_for_status(&restarted_node, |status| status.live == 3).await;
 }
 
-/// The rotation refuses to lock out a node that is down, and succeeds when it is repeated after the node is
-/// back.
+/// A key rotation must fail while a node is down, because that node would miss the new key and be locked out.
+/// Repeating the rotation succeeds once the node is back.
 #[tokio::test]
 async fn key_rotation_succeeds_only_after_an_unreachable_node_returns() {
     const KEY_SYNC_TIMEOUT: Duration = Duration::from_secs(60);

@@ -85,8 +85,9 @@ impl Wake for EventReadingWaker {
     }
 }
 
-/// An event must be emitted before watchers of the live nodes wake. A balancer learns of a dead instance from
-/// the events, while its caller may learn of it from the live nodes.
+/// The event for an unreachable node must be emitted before any `LiveNodesWatcher` wakes. Balancers rely on
+/// events, so otherwise an application could see the node disappear from its watcher while its balancer still
+/// picks that node's instances.
 #[tokio::test(start_paused = true)]
 async fn events_are_emitted_before_live_node_watchers_wake() {
     let network = Network::new();

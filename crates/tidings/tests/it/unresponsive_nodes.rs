@@ -22,7 +22,7 @@ async fn start_two_nodes(network: &Network) -> [Node; 2] {
     [ann, bob]
 }
 
-/// Waits until `node` considers another node silent.
+/// Waits until `node` reports another node as silent: still live, but not responding.
 async fn wait_until_any_node_is_silent(node: &Node) {
     timeout(20 * GOSSIP_INTERVAL, node.wait_for_silent(Duration::ZERO)).await.unwrap().unwrap();
 }

@@ -24,8 +24,8 @@ async fn wait_for_fifo_reader(path: &Path) -> File {
     tokio::task::spawn_blocking(|| File::options().write(true).open(path).unwrap()).await.unwrap()
 }
 
-/// Starts a node with `FIRST_KEY`, and then a reload that hangs. Returns the node, the reload's task and the
-/// FIFO's write end.
+/// Starts a node with `FIRST_KEY`, replaces its key file with a FIFO, and starts a key reload that hangs
+/// reading the FIFO. Returns the node, the reload's task and the FIFO's write end.
 async fn start_node_with_hung_key_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Error>>, File) {
     let path = write_key_file(dir, "ann", &[FIRST_KEY]);
     let node = node_builder("ann", &[]).key_file(&path).start().await.unwrap();

@@ -26,15 +26,17 @@ async fn start_cluster(size: usize, delay: Duration) -> Vec<Node> {
     nodes
 }
 
-/// The workload of one node: when it creates the limit, and how many requests it receives from then on.
+/// The workload of one node: when it creates its handle to the shared rate limit, and how many requests it
+/// receives from then on.
 #[derive(Clone, Copy)]
 struct NodeWorkload {
     limit_created_at_ms: u32,
     requests_per_second: u32,
 }
 
-/// Runs the workload for three seconds, and asserts that no second exceeds the limit's tolerance. Returns how
-/// many requests all nodes together admitted in the first second.
+/// Runs each workload in `users` on the corresponding node for three seconds. Asserts that the requests
+/// admitted in any one second exceed `rate` by at most 5 % plus one request per workload. Returns how many
+/// requests all nodes together admitted in the first second.
 async fn count_admitted_in_first_second(
     nodes: &[Node],
     name: &str,
@@ -110,8 +112,8 @@ async fn nodes_without_the_limit_reserve_no_share() {
     }
 }
 
-/// The first node takes over the unused shares of the rate limit. The other nodes create the same limit just
-/// before, during and after that takeover.
+/// The first node to create a rate limit soon takes over the shares of the nodes that do not use it. The
+/// limit must hold whether those nodes create it just before, during or after that takeover.
 #[tokio::test(start_paused = true)]
 async fn staggered_creation_does_not_exceed_the_rate_limit() {
     for delay_ms in [1, 60] {

@@ -131,7 +131,7 @@ impl AgentClient {
     }
 
     /// Looks up the instances of `service`, and returns their health by port. DNS omits the instances that
-    /// clients should not use, whereas the other interfaces list all of them.
+    /// clients should not use, whereas the native and Consul HTTP APIs list all of them.
     pub(crate) fn lookup_instances(
         &self,
         interface: LookupInterface,

@@ -73,8 +73,8 @@ pub(crate) enum Fault {
         host: Node,
         service: TestService,
     },
-    /// Drains and restarts the host's `web` service. With `crashes_first`, the service's process is killed
-    /// before the drain.
+    /// Drains the host's `web` service (takes it out of rotation), and restarts its process. With
+    /// `crashes_first`, the service's process is killed before the drain.
     DrainService {
         host: Node,
         crashes_first: bool,

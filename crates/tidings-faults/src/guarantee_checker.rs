@@ -26,8 +26,8 @@ pub(crate) use resource_usage::resource_trends;
 /// slowest documented reaction, which is 13 s to detect a hung service.
 pub(crate) const PROPAGATION_WINDOW_SECS: f64 = 20.0;
 /// The number of seconds within which an agent's responses must reflect a change, over a link with low
-/// bandwidth or a low MTU. It is long because the agent tries another way to get an update only after a
-/// transfer has stalled.
+/// bandwidth or a low MTU. It is long because the agent must wait for a transfer to stall before it can fall
+/// back to another way of fetching the update.
 pub(crate) const DEGRADED_LINK_WINDOW_SECS: f64 = 60.0;
 
 /// A property that the checker verifies. The first seven are the numbered guarantees in `docs/guarantees.md`.

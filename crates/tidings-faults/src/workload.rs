@@ -29,8 +29,9 @@ pub(crate) const POD_SERVICES: [&str; 2] = ["blue", "green"];
 const BURST_SERVICE_NAME: &str = "batch";
 const KEYS_PER_HOST: u8 = 100;
 
-/// Keeps looking up random services through random interfaces. On a short-lived node (a pod), this returns
-/// once the agent has stopped. On a permanent node, it never returns.
+/// Keeps looking up random services at the agent of `observer`, each time through DNS, the native HTTP API or
+/// the Consul API. On a short-lived node (a pod), this returns once the agent has stopped. On a permanent
+/// node, it never returns.
 pub(crate) fn run_service_lookups(run: &TestRun, observer: Node, mut rng: Rng) {
     let client = AgentClient::new();
     let mut services = TestService::ALL.map(TestService::name).repeat(2);

@@ -180,7 +180,7 @@ struct NodeObservations {
     join_attempt: join_completion::JoinAttempt,
     /// The highest generation that the node has sent in a message. Tracked only for nodes with a disk.
     highest_sent_generation: tidings_core::Generation,
-    /// Whether the node's disk has lost data since the node last booted.
+    /// Whether the node's simulated disk has lost saved data since the node last booted.
     has_lost_disk: bool,
     is_leaving: bool,
     has_left: bool,

@@ -65,7 +65,8 @@ pub struct Scenario {
     /// The kind of exchange that nodes use in gossip rounds: `push-pull`, `push` or `pull`.
     #[serde(default, with = "serde_mode", skip_serializing_if = "is_default")]
     pub mode: Mode,
-    /// The rumor-mongering strategy: `ring` by default, or for example `off` or `blind-counter-3`.
+    /// The rumor-mongering strategy: how nodes push new updates to peers between gossip rounds. The default
+    /// is `ring`. Other values include `off` and `blind-counter-3`.
     #[serde(default, with = "serde_rumor_spread", skip_serializing_if = "is_default")]
     pub mongering: RumorSpread,
     /// The time between two gossip rounds of a node.

@@ -75,7 +75,7 @@ pub(crate) struct SimNode {
     pub(crate) seeds: Vec<NodeIndex>,
     /// The only peers that the node gossips with, or `None` if it gossips with all nodes.
     pub(crate) neighbours: Option<Vec<NodeIndex>>,
-    /// The running core, or `None` while the node is down.
+    /// The node's protocol state machine (its core), or `None` while the node is down.
     pub(crate) core: Option<Gossiper>,
     /// The core's state hash, cached until the core is next borrowed mutably.
     pub(crate) cached_state_hash: OnceLock<u64>,

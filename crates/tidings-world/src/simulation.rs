@@ -44,8 +44,8 @@ pub struct Simulation {
     queue: EventQueue,
     pub(crate) nodes: Vec<SimNode>,
     pub(crate) hosts: Vec<HostScheduler>,
-    /// The addresses that lead to a different node than they do by default, for example after two nodes have
-    /// swapped addresses.
+    /// The node that receives traffic for each reassigned address. Addresses normally derive from the node
+    /// index, but are reassigned when, for example, two nodes have swapped addresses.
     pub(crate) address_overrides: BTreeMap<SocketAddr, NodeIndex>,
     pub(crate) traffic_counts: TrafficCounts,
     pub(crate) streams: StreamTable,
@@ -262,8 +262,8 @@ impl Simulation {
         &self.nodes[node_index.0].change_request_outcomes
     }
 
-    /// Returns whether all running nodes agree. Only the state of the nodes that each of them considers live
-    /// is compared.
+    /// Returns whether all running nodes hold the same cluster state. For each node, the comparison covers
+    /// only the state of the members that it considers live.
     #[must_use]
     pub fn has_converged(&self) -> bool {
         let mut digests = self.nodes.iter().filter_map(SimNode::state_hash);

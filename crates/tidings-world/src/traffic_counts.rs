@@ -27,7 +27,8 @@ pub struct TrafficCounts {
     pub rumors: u64,
     /// The number of ASK messages, which request the updates that a RUMOR advertised.
     pub asks: u64,
-    /// The number of datagrams that request or carry pieces of a large delta.
+    /// The number of datagrams that request or carry fragments (pieces) of a delta that is too large for one
+    /// datagram.
     pub pieces: u64,
     /// The number of messages with which a starting node asks whether its name is in use, plus the replies.
     pub whos: u64,

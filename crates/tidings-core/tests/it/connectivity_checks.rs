@@ -17,8 +17,8 @@ fn client_address() -> SocketAddr {
     "192.0.2.7:40000".parse().unwrap()
 }
 
-/// Builds a connectivity check that is padded to `len` bytes. The sender's generation is implausibly high,
-/// which must not keep a node from responding.
+/// Builds a connectivity check (a diagnostic client's ping) that is padded to `len` bytes. The sender's
+/// generation is implausibly high, which must not keep a node from responding.
 fn padded_check_message(len: usize) -> Message {
     let heartbeat_state = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(0) };
     let sender = Sender { id: NodeId(7), head: heartbeat_state, max: Version(0) };

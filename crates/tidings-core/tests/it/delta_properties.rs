@@ -21,7 +21,7 @@ const GENERATION: Generation = Generation(5);
 const NOW: Moment = Moment::from_micros(5);
 const AMPLE_BYTES: usize = 10_000;
 
-/// An action of the owner. Each action uses up one version.
+/// An action of the owner, the node whose keys the test replicates. Each action uses up one version.
 #[derive(Debug, Clone)]
 enum OwnerAction {
     /// Writes a batch of keys, given by number. `None` deletes the key.
@@ -257,7 +257,8 @@ proptest! {
         run_deliveries(&record_history(&actions), &steps);
     }
 
-    /// These laws make the result independent of the order in which replicas gossip.
+    /// Merging replicas is idempotent, commutative and associative, which makes the merged state independent
+    /// of the order in which replicas gossip.
     #[test]
     fn merging_is_idempotent_commutative_and_associative(actions in owner_actions(), steps in delivery_steps()) {
         let history = record_history(&actions);

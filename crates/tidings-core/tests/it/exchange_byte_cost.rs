@@ -201,7 +201,8 @@ fn diverged_pair(member_count: usize, changed_count: usize, config: &Config) -> 
     NodePair::new(&first_members, &second_members, config)
 }
 
-/// The changes are too old for either node to list them as recent. Each node has half of the changes.
+/// Ten of 10,000 members have changed a key, and each of two gossiping nodes has half of those updates. The
+/// updates are too old for either node to list them as recent changes in its digest.
 #[test]
 fn reconciling_ten_changed_owners_among_ten_thousand_takes_two_kilobytes() {
     let mut pair = diverged_pair(10_000, 10, &Config::new("test"));
@@ -336,7 +337,8 @@ fn idle_exchange_size_is_independent_of_the_cluster_size() {
 }
 
 /// One owner has far more updates than fit in a datagram. Half of each response is reserved for the owners
-/// with few updates, so these arrive in the first exchanges while the large owner keeps making progress.
+/// with few updates, so these arrive in the first exchanges while the transfer of the large backlog keeps
+/// making progress.
 #[test]
 fn owner_with_a_large_backlog_does_not_starve_small_owners() {
     let mut owners = owners_with_one_key(60);

@@ -155,7 +155,7 @@ fn death_certificate_delta() -> Delta {
 }
 
 /// Returns [`deltas`] as sent by a node that considers the owners unreachable. Only deltas that carry their
-/// owner's name and address are marked.
+/// owner's name and address get the unreachable flag.
 fn deltas_marking_nodes_unreachable() -> Vec<Delta> {
     let mut deltas = deltas();
     for introduction in deltas.iter_mut().filter_map(|delta| delta.introduction.as_mut()) {

@@ -62,7 +62,7 @@ pub(crate) struct TestNetwork {
     /// The source, destination and bytes of each datagram in flight, by delivery time and datagram id.
     in_flight: BTreeMap<(u64, u64), (SocketAddr, SocketAddr, Vec<u8>)>,
     next_datagram_id: u64,
-    /// The number of reply and receipt datagrams sent so far.
+    /// The number of datagrams sent so far that carry a query reply or its acknowledgement.
     reply_datagram_count: u64,
     /// The number of copies of the key `traced` that each node has received.
     pub(crate) traced_write_copies: BTreeMap<SocketAddr, u32>,
@@ -536,8 +536,8 @@ fn start_requester(member_names: &[&str]) -> (Gossiper, QueryId) {
     (ann, id)
 }
 
-/// Delivers a part of the reply of `sender_name` to the requester `ann`. Returns the offset that `ann`
-/// acknowledges, or `None` if it sends no acknowledgement.
+/// Delivers one fragment of a query reply from `sender_name` to `ann`, the node that sent the query. Returns
+/// the offset within the reply that `ann` acknowledges, or `None` if it sends no acknowledgement.
 fn deliver_reply_part(
     ann: &mut Gossiper,
     sender_name: &str,

@@ -176,8 +176,8 @@ fn ephemeral_value_does_not_survive_a_restart() {
     assert!(!has_value(&restarted, "key") && has_value(&restarted, "other"));
 }
 
-/// The value expires while its deletion is still being saved. The two together must produce one `Deleted`
-/// event.
+/// The value expires while its deletion is still being saved. The expiry and the deletion together must
+/// produce one `Deleted` event.
 #[test]
 fn expiry_during_a_save_emits_one_delete_event() {
     let mut node = start_node(durable_config(), None, time_at_millis(0, 0));
@@ -221,7 +221,8 @@ fn tombstones_are_collected_after_the_grace_period() {
     assert_eq!(node.own_version(), Version(3));
 }
 
-/// Returns a durable node at 110 seconds, whose only key was deleted more than the grace period ago.
+/// Returns a node with a disk that has run for 110 seconds. Its only key was deleted at the start, so the
+/// tombstone is older than the grace period of 100 seconds.
 fn node_with_old_tombstone() -> Gossiper {
     let config = Config { grace: Duration::from_secs(100), ..durable_config() };
     let mut node = start_node(config, None, time_at_millis(0, 0));
@@ -264,8 +265,8 @@ fn hung_disk_queues_at_most_one_tombstone_collection() {
     assert_eq!(node.own_version(), collection_version);
 }
 
-/// An owner whose tombstones block a write collects them before the grace period ends, but not more than once
-/// in ten seconds.
+/// Tombstones count against an owner's key limit. If they block a write, the owner collects them before their
+/// grace period ends, but not more than once in ten seconds.
 #[test]
 fn key_limit_triggers_early_tombstone_collection() {
     let config = Config { max_keys: 4, ..Config::new("test") };

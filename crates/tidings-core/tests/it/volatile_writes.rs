@@ -136,8 +136,8 @@ fn volatile_overwrite_of_a_durable_value_waits_for_disk() {
     assert_eq!(visible_value(&node, "color").unwrap().0, "blue");
 }
 
-/// A slow save makes the owner give a requested write a new version. The requester must receive the new
-/// version, not the original one.
+/// A node asks a key's owner to write the key. The owner's save is slow, so the owner moves the pending write
+/// to a new version. The outcome that the requester receives must carry that version, not the original one.
 #[test]
 fn request_outcome_reports_the_final_version_after_slow_save() {
     let policy = RequestPolicy::Keys(vec!["*".to_owned()]);
@@ -192,8 +192,8 @@ fn volatile_writes_have_reserved_capacity() {
     );
 }
 
-/// The disk does not respond within the time allowed for the last writes. The node then announces its
-/// departure without those writes.
+/// A leaving node waits a limited time for its pending writes to be saved. If the disk still hangs after
+/// that, the node announces its departure without those writes.
 #[test]
 fn node_leaves_despite_a_hung_disk() {
     let mut node = durable_node(Config::new("test"));

@@ -422,8 +422,8 @@ proptest! {
         prop_assert!(codec.decode(&bytes[..position.index(bytes.len())]).is_err());
     }
 
-    /// The bytes are mutated and then given a valid checksum. They must either fail to decode, or be handled
-    /// with at most three times as many bytes sent back.
+    /// An encoded message is mutated and then given a valid checksum. Either it fails to decode, or the
+    /// receiving node replies with at most three times as many bytes as it received.
     #[test]
     fn mutated_message_causes_no_panic_or_amplification(
         message in message(),
@@ -455,7 +455,7 @@ proptest! {
         }
     }
 
-    /// The limit holds whatever state the node has and whatever messages it receives.
+    /// The datagram size limit holds whatever state the node has and whatever messages it receives.
     #[test]
     fn no_datagram_exceeds_the_configured_size(
         deltas in vec(delta(), 0..60),

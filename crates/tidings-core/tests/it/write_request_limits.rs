@@ -14,7 +14,8 @@ use tidings_core::{
 };
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
-/// The number of requesters for which an owner keeps an acknowledgement.
+/// The maximum number of nodes for which an owner keeps an acknowledgement, the record of how it answered
+/// that node's write requests.
 const MAX_REQUESTERS: usize = 1_024;
 
 /// Returns the time `seconds` seconds after the start.
@@ -217,7 +218,7 @@ fn owner_never_grants_an_implausible_generation_or_ttl() {
     }
 }
 
-/// A requester ignores an acknowledgement of sequence numbers that it cannot have used.
+/// A node that sends write requests ignores an acknowledgement whose request id it cannot have issued.
 #[test]
 fn implausible_acked_request_id_does_not_block_later_requests() {
     for sequence in [1 << 62, (1 << 61) + 1, u64::MAX] {
@@ -244,7 +245,8 @@ fn implausible_acked_request_id_does_not_block_later_requests() {
     }
 }
 
-/// This is how a lease works: a second request for the key succeeds only after the first value has expired.
+/// A write request can be conditional on the key being absent, which is how a lease is acquired. A second
+/// such request succeeds only after the value written by the first has expired.
 #[test]
 fn request_can_require_the_key_to_be_absent() {
     let mut ann = start_requester_ann();
@@ -312,8 +314,8 @@ fn refusals_use_only_a_bounded_share_of_the_owners_state() {
     assert!((1_024..max_ack_bytes).contains(&own_replica.bytes()), "{} bytes", own_replica.bytes());
 }
 
-/// The application decides after the key has expired, but before any timer has made the node process the
-/// expiry.
+/// The owner's application approves a compare-and-set request after the key's TTL has run out, but before a
+/// timer has made the owner process the expiry. The outcome must still be a conflict.
 #[test]
 fn conditional_write_conflicts_if_the_key_expires_before_approval() {
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
@@ -332,7 +334,8 @@ fn conditional_write_conflicts_if_the_key_expires_before_approval() {
     assert!(matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Conflict(None))))));
 }
 
-/// The application gets the requests one at a time, and a second decision on the same request is ignored.
+/// The owner's application gets write requests one at a time, to approve or refuse. If it decides the same
+/// request twice, the second decision is ignored.
 #[test]
 fn second_decision_on_a_write_request_is_ignored() {
     let mut ann = start_requester_ann();
@@ -411,7 +414,8 @@ fn saved_revision_stays_valid_after_a_restart() {
     assert!(matches!(result, Err(WriteError::Conflict { .. })), "{result:?}");
 }
 
-/// The holder of a lease can still renew it, however often the key's owner has restarted since.
+/// A key's revision (the generation and version of its write) stays valid for compare-and-set, however often
+/// the owner restarts. A node that uses the key as a lease can therefore still renew the lease.
 #[test]
 fn revision_stays_valid_across_several_restarts() {
     let config = || Config { durable: true, ..Config::new("test") };

@@ -64,7 +64,7 @@ fn own_entries(node: &Gossiper) -> Vec<(Key, Entry)> {
         .collect()
 }
 
-/// Returns the number of outcomes in the acknowledgement that `owner` publishes for `requester`.
+/// Returns how many outcomes of `requester`'s write requests `owner` currently publishes in its state.
 fn published_outcome_count(owner: &Gossiper, requester: &str) -> u64 {
     let own_replica = owner.replica(owner.name().id()).unwrap();
     let value = own_replica.entry(&format!("tidings/ack/{requester}")).and_then(|entry| entry.value.as_ref());
@@ -331,8 +331,9 @@ fn failed_save_ends_the_request_as_unsaved() {
     assert_eq!(ann.poll_request_outcome(), Some((saved_id, Err(UnansweredReason::Late))));
 }
 
-/// The request was saved, so other nodes may have received it. Reporting it as unsaved would wrongly promise
-/// that the owner never saw it.
+/// The requester saves a write request, and a later save fails. Other nodes may already have received the
+/// request, so it must time out normally. Reporting it as unsaved would wrongly promise that the key's owner
+/// never saw it.
 #[test]
 fn saved_request_times_out_normally_during_a_disk_failure() {
     let mut ann = durable_node("ann");
@@ -347,8 +348,8 @@ fn saved_request_times_out_normally_during_a_disk_failure() {
     assert_eq!(ann.poll_request_outcome(), Some((id, Err(UnansweredReason::Late))));
 }
 
-/// The requester and the owner contact each other immediately, but only up to the limit on extra exchanges
-/// per round.
+/// A node sends a write request to the key's owner at once, and the owner sends the outcome back at once.
+/// Each uses an extra gossip exchange, and only a limited number of those are allowed between two rounds.
 #[test]
 fn requests_and_outcomes_are_sent_without_waiting_for_a_round() {
     let mut ann = start_requester_ann();
@@ -432,8 +433,8 @@ fn application_can_refuse_a_request_with_a_reason() {
     );
 }
 
-/// The application may still decide after the requester has withdrawn the request. The owner must then write
-/// nothing.
+/// The owner's application may approve a write request after the requester has withdrawn it. The owner must
+/// then write nothing.
 #[test]
 fn decision_on_a_withdrawn_request_has_no_effect() {
     let mut ann = start_requester_ann();
@@ -448,8 +449,8 @@ fn decision_on_a_withdrawn_request_has_no_effect() {
     assert_eq!((count_own_keys(&owner, "color"), count_own_keys(&owner, "tidings/ack/")), (0, 0));
 }
 
-/// The owner discards the pending decision when it forgets the requester. If the requester returns with the
-/// same request, the application is asked again.
+/// When an owner forgets a node, it discards that node's write request that still awaits the application's
+/// approval. If the requester returns with the same request, the application is asked again.
 #[test]
 fn application_is_asked_again_when_a_forgotten_requester_returns() {
     let policy = RequestPolicy::Decided;

@@ -89,7 +89,8 @@ fn node_address(network: &TestNetwork, name: &NodeName) -> std::net::SocketAddr 
     network.nodes.iter().find(|node| node.name() == name).unwrap().address()
 }
 
-/// A node counts duplicate copies of the write for one second before it replies.
+/// After receiving a traced write, a node counts duplicate copies of it for one second, and only then reports
+/// to the node that started the trace.
 #[test]
 fn write_trace_ends_and_cleans_up_after_one_second() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);

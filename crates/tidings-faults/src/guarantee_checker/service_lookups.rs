@@ -74,8 +74,8 @@ fn check_agent_answers_lookups(history: &History, lookup: &Lookup, results: &mut
 }
 
 /// Checks that an instance is not listed as live once its node or its process has been dead for the whole
-/// failure detection window. If another node has taken over the address for that long, DNS must not even
-/// offer the instance as a fallback.
+/// failure detection window. If another node has been using the dead node's address for that long, DNS must
+/// not return the instance even as a last resort.
 fn check_dead_not_reported_live(
     history: &History,
     lookup: &Lookup,
@@ -175,9 +175,9 @@ fn check_ready_agent_knows_instance(
 /// Checks that an instance is listed as live once it has been healthy and reachable for the whole propagation
 /// window.
 ///
-/// `was_live` says whether the observer has listed the instance as live since the last disturbance. If it
-/// has, a wrong answer violates `LiveNotReportedDead`. If it has not, a wrong answer violates
-/// `HealthyInstanceRecovers`. Returns the new value of `was_live`.
+/// `was_live` says whether the queried agent has listed the instance as live since a fault or a health change
+/// last interrupted this check. If it has, a wrong answer violates `LiveNotReportedDead`. If it has not, a
+/// wrong answer violates `HealthyInstanceRecovers`. Returns the new value of `was_live`.
 fn check_healthy_reported_live(
     history: &History,
     lookup: &Lookup,

@@ -19,7 +19,8 @@ fn brief_span_at(time: ElapsedSecs) -> Span {
 }
 
 /// Returns a history in which two agents run and one instance is healthy throughout. Each entry of
-/// `conditions` gives a condition with its start and end, and replaces the default for that condition.
+/// `conditions` gives a condition with its start and end, and that condition then holds only during the given
+/// spans.
 fn healthy_history_with_conditions(conditions: &[(ClusterCondition, ElapsedSecs, ElapsedSecs)]) -> History {
     let mut history = History { ended_at: QUERY_TIME, ..History::default() };
     history.instances.insert(INSTANCE_PORT, Instance { node: OWNER_NODE, service: "web" });

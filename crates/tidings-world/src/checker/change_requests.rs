@@ -43,9 +43,10 @@ pub(super) struct IssuedChangeRequests {
 }
 
 impl OwnerHistory {
-    /// Returns whether a change request justifies a write of `key`, and counts the write against that
-    /// request. The change must not have been applied more often than it was requested. `replica` must also
-    /// hold the outcome of a request, at `version` or later.
+    /// Returns whether another node's change request explains the owner's write of `value` to `key`, and
+    /// counts the write as one application of that change. This requires that the change was not applied more
+    /// often than requested (per process running under the owner's name), and that the owner's `replica`
+    /// holds a request outcome written at `version` or later.
     pub(super) fn attribute_write_to_request(
         &mut self,
         replica: &Replica,
@@ -105,7 +106,8 @@ impl Checker {
     }
 
     /// Records a requested change that the owner applied and then overwrote within the same step, so that
-    /// only the owner's own `event` shows it. This happens when peers requested both writes.
+    /// only the owner's own `event` shows it. This happens when the owner grants two requests for the same
+    /// key in one step.
     pub(super) fn on_own_key_event(&mut self, core: &Gossiper, own_id: NodeId, event: &Event) {
         let (key, value, version) = if let EventKind::Set { key, value, version } = &event.kind {
             (key, Some(value), *version)

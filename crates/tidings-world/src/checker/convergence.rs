@@ -37,8 +37,9 @@ pub(super) struct PropagationDeadline {
 /// The number of gossip intervals that a scenario keeps running after the last membership change, so that
 /// temporary state can expire.
 ///
-/// Records of failed probes are kept for ten intervals after the last probe. An update stays in a node's list
-/// of recent changes for twice as long as it counts as fresh.
+/// That state includes the records of failed probes, which are kept for ten intervals after the last probe.
+/// It also includes each node's list of recent changes, which keeps an update for twice as long as the node
+/// treats it as new.
 const STABLE_MEMBERSHIP_INTERVALS: u32 = 60;
 /// The maximum number of intervals to wait for stable membership, while nodes keep marking each other as
 /// unreachable or forgetting each other.
@@ -48,7 +49,8 @@ const MAX_STABILITY_WAIT_INTERVALS: u32 = 10 * STABLE_MEMBERSHIP_INTERVALS;
 /// ten seconds.
 const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
 /// The extra convergence time allowed if peers told a node that it has a later generation than it really has.
-/// After refuting that twice, a node may wait this long before it refutes it again.
+/// A node refutes such a claim by starting a new generation. After two refutations, it may wait this long
+/// before the next one.
 const EXTRA_TIME_FOR_REFUTATIONS: Duration = Duration::from_secs(40);
 /// The number of intervals within which nodes must recover after an overload ends.
 const OVERLOAD_RECOVERY_INTERVALS: u32 = 10;
@@ -451,9 +453,9 @@ impl Simulation {
     /// Checks that no node still considers one of `down_nodes` live long after its missing heartbeats should
     /// have revealed the crash (promise F1).
     ///
-    /// The check is skipped until membership has been stable for a while. Each node that is marked as
-    /// unreachable shortens the expected time between the heartbeats of the remaining nodes. A node applies
-    /// that change only when it next evaluates them.
+    /// The check is skipped until membership has been stable for a while. With fewer live members, a node
+    /// expects each peer's heartbeats more often, so its heartbeat timeouts shrink. But it acts on a shorter
+    /// timeout only when it next evaluates that peer's liveness.
     fn check_crashed_nodes_marked_unreachable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
         if self.has_membership_changed_within(LIVENESS_RECHECK_INTERVALS * interval) {
             return;

@@ -36,9 +36,9 @@ impl Checker {
         }
     }
 
-    /// Checks that a dead node is not reported as live (promise F5), when the node at `node_index` first
-    /// learns of `id`. It is a violation if every peer that could have told it about `id` had already marked
-    /// this generation as unreachable.
+    /// Checks that the node at `node_index`, on first learning of node `id`, does not report a dead node as
+    /// live (promise F5). Reporting `id` as live is a violation if every peer that could have passed on the
+    /// news had already marked that generation of `id` as unreachable.
     pub(super) fn check_discovered_node_liveness(
         &mut self,
         now: Moment,

@@ -19,9 +19,9 @@ const MAX_DISK_BYPASSING_WRITE_DELAY: Duration = Duration::from_millis(300);
 impl IncarnationHistory {
     /// Returns whether a write may become visible before it is saved.
     ///
-    /// That is allowed if `is_announced` is set, or if every key that the write changes is ephemeral both
-    /// before and after the write. The write must still wait if an earlier write to one of its keys is
-    /// waiting for the disk.
+    /// That is allowed if the writer asked not to wait for the disk (`is_announced`), or if every key that
+    /// the write changes is ephemeral both before and after the write. The write must still wait if an
+    /// earlier write to one of its keys is waiting for the disk.
     pub(super) fn can_bypass_disk(&self, (changes, lifetime): &WriteBatch, is_announced: bool) -> bool {
         let has_write_waiting_for_disk = |key: &Key| {
             self.staged_writes.iter().any(|staged| {

@@ -193,8 +193,9 @@ impl IncarnationHistory {
 
     /// Returns whether any recorded write already has `version`.
     ///
-    /// The entries that store the outcomes of change requests are ignored. An outcome shares its version with
-    /// the change that it grants, and that change may be the very one that was applied too often.
+    /// The entries that store the outcomes of change requests are ignored. The owner writes an outcome under
+    /// the same version as the change that it grants, so a change that was applied more often than requested
+    /// would otherwise look like a reused version.
     fn is_version_used(&self, version: Version) -> bool {
         let uses_version = |(written_version, key): &(Version, Key)| {
             *written_version == version && !key.as_str().starts_with(ACK_KEY_PREFIX)
@@ -272,8 +273,8 @@ impl IncarnationHistory {
 
 impl OwnerHistory {
     /// Ends the incarnation that was last observed at `last_heartbeat`, and returns a copy of its history.
-    /// Allows for one more heartbeat, because the process may have started and sent another round in the same
-    /// step.
+    /// The recorded highest heartbeat allows for one more increment, because the process may have started and
+    /// sent another round in the same step.
     fn end_incarnation(&mut self, last_heartbeat: HeartbeatState) -> IncarnationHistory {
         let Some(incarnation) = self.incarnations.get_mut(&last_heartbeat.generation) else {
             return IncarnationHistory::default();
@@ -296,9 +297,9 @@ impl OwnerHistory {
         }
     }
 
-    /// Adds the legitimate writes in `replica` to the history of `generation`, if the simulator has not
-    /// reported them. Examples are writes that other nodes requested. `local_now` is the instant `now` on the
-    /// owner's clock.
+    /// Adds to the history of `generation` the writes that the owner's `replica` holds but that the simulator
+    /// never reported to the checker. Only writes with a known cause are added, such as those that other
+    /// nodes requested. `local_now` is the instant `now` on the owner's clock.
     fn record_writes_from_replica(
         &mut self,
         generation: Generation,

@@ -189,9 +189,9 @@ fn for_each_mention_of_node(
     }
 }
 
-/// Calls `visit` with the generation, heartbeat and version that a digest entry attributes to its node. For a
-/// death certificate, the heartbeat is one higher than the recorded one, because a forgotten node must exceed
-/// the recorded heartbeat to return.
+/// Calls `visit` with the generation, heartbeat and version that a digest entry attributes to its node. If
+/// the entry is a death certificate (the record of a forgotten node), `visit` gets the certificate's
+/// heartbeat plus one, which is the lowest heartbeat with which that node can return.
 fn visit_digest_entry_counters(
     digest_entry: &DigestEntry,
     visit: &mut dyn FnMut(Generation, Heartbeat, Version),

@@ -12,7 +12,8 @@ use tidings_core::{Body, Generation, Gossiper, Message, Moment, NodeId, Version}
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
 
-/// The minimum time for which a new node searches for a joined node before it bootstraps a cluster.
+/// The minimum time for which a new node searches for a member of an existing cluster before it bootstraps a
+/// cluster of its own.
 const MIN_BOOTSTRAP_WAIT: Duration = Duration::from_secs(2);
 /// The number of intervals for which an ACK from a joined node prevents a new node from bootstrapping a
 /// cluster.
@@ -75,8 +76,8 @@ impl Checker {
     }
 
     /// Checks that a node does not report too early that it has joined: unless it bootstrapped the cluster,
-    /// it must hold the state that a joined peer held when that peer replied. Runs in the step of the first
-    /// report.
+    /// it must hold the state that a joined peer held when that peer replied. Runs once, in the simulation
+    /// step in which the node first reports that it has joined.
     pub(super) fn check_join_not_premature(
         &mut self,
         now: Moment,

@@ -45,8 +45,8 @@ impl Checker {
     }
 
     /// Returns whether the node at `node_index` and node `id` have both run for `duration` without any fault
-    /// on the links between them. Faults on their links to other nodes are ignored, unless those links lead
-    /// to at least a quarter of all running nodes.
+    /// on the links between them. Also returns false if, during that time, either node had faulty links to at
+    /// least a quarter of all running nodes.
     pub(super) fn was_node_pair_fault_free(
         &self,
         now: Moment,

@@ -316,8 +316,8 @@ impl Checker {
 /// Returns whether `key` may legitimately be absent at `version` of `incarnation`: it was deleted, expired or
 /// never written.
 ///
-/// A replica of a new incarnation starts with the first delta only, so a key with a later version may also be
-/// missing until the remaining deltas arrive.
+/// The state of a new incarnation may take several deltas to transfer, so a key written after `version` may
+/// also be missing until the remaining deltas arrive.
 fn may_key_be_absent(
     incarnation: &IncarnationHistory,
     now: Moment,

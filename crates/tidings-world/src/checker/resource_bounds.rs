@@ -38,9 +38,9 @@ pub(super) struct SendRateCounters {
 /// How many RUMOR messages that carry only topic messages may count against the general rate limit, instead
 /// of the one for topics.
 ///
-/// A few are legitimate. An owner that recently had other updates stays under the general limit for a while.
-/// The same happens if an owner's first topic message was overwritten before it arrived, because the receiver
-/// cannot tell what kind of write it was.
+/// A few are legitimate. If a publisher recently also wrote ordinary keys, rumors about it keep counting
+/// against the general limit for a while. The same happens if an owner's first topic message was overwritten
+/// before it arrived, because the receiver cannot tell what kind of write it was.
 const MAX_TOPIC_RUMORS_ON_GENERAL_BUDGET: u32 = 8;
 
 impl SendRateCounters {
@@ -112,7 +112,8 @@ const MAX_LEAVE_MESSAGES: u32 = 48;
 /// The maximum number of exchanges that a node may have in progress.
 const MAX_PENDING_EXCHANGES: usize = 256;
 /// The number of RUMOR messages by which one burst may exceed the rate limit. A node sends a rumor to several
-/// peers at once: to both sides of the ring of members, or to all its configured neighbours.
+/// peers at once: to peers before and after itself in the circular order of all members, or to all its
+/// configured neighbours.
 const RUMOR_BURST_ALLOWANCE: u32 = 64;
 /// The maximum number of outgoing streams that a node may have open at once.
 const MAX_OUTGOING_STREAMS: usize = 4;
@@ -163,8 +164,9 @@ impl Checker {
         }
     }
 
-    /// Checks that a node broadcasts its failed probes at most ten times per interval (promise B3). Each
-    /// broadcast goes to eight nodes, or to the sender's peers on both sides of the ring of members.
+    /// Checks that a node broadcasts its failed probes at most ten times per interval (promise B3). The check
+    /// counts datagrams. It assumes eight recipients per broadcast, or about log2 of the cluster size if that
+    /// is more.
     fn check_failure_broadcast_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let interval = node.config.interval;
         let recipients_per_broadcast = (usize::BITS - self.node_observations.len().leading_zeros()).max(8);
@@ -182,8 +184,9 @@ impl Checker {
 
     /// Checks that a node's RUMOR and ASK messages stay within their per-second rate limits (promise B3).
     ///
-    /// The check tolerates a node that sends a quarter of a second's allowance in advance, and RUMORs that
-    /// are replies. Updates that consist only of topic messages have a separate limit.
+    /// A RUMOR advertises or carries updates, and an ASK requests advertised updates. The check raises each
+    /// limit by 25%, because a node may spend that much in advance, and doubles the RUMOR limits to allow for
+    /// RUMORs sent as replies. Updates that consist only of topic messages have a separate limit.
     fn check_rumor_rate_limits(
         &mut self,
         now: Moment,

@@ -28,7 +28,7 @@ pub(super) struct TopicOracle {
     /// The nodes at which a save has failed.
     nodes_with_failed_saves: BTreeSet<NodeIndex>,
     /// Whether any node's wall clock was changed. If so, a resuming subscriber may not know how long it was
-    /// away.
+    /// disconnected.
     was_wall_clock_changed: bool,
 }
 
@@ -404,7 +404,8 @@ impl Checker {
     }
 
     /// Returns whether the node at `node_index` knows an incarnation of `publisher` but holds none of its
-    /// state. After twelve rounds, the node treats that like a crash of the publisher.
+    /// state. If the replica stays empty for twelve gossip rounds, the node may tell its subscribers that
+    /// they missed an unknown number of messages, as it does after a publisher's crash.
     fn has_empty_replica(&self, node_index: Option<NodeIndex>, publisher: NodeId) -> bool {
         let observed = node_index
             .and_then(|node_index| self.node_observations[node_index.0].observed_members.get(&publisher));
@@ -412,7 +413,8 @@ impl Checker {
     }
 
     /// Returns whether it is legitimate to tell the subscriber that it missed an unknown number of
-    /// `publisher`'s messages. That is the case only if no node can know the number.
+    /// `publisher`'s messages. That is the case only if the number cannot be known, for example because the
+    /// publisher crashed, was forgotten or dropped the topic.
     fn is_gap_of_unknown_size_justified(
         &self,
         now: Moment,

@@ -120,8 +120,9 @@ fn check_latest_write_visible(
     }
 }
 
-/// Checks that a write to both of the model's two keys is applied atomically. If one key holds that write,
-/// the other key must hold it too, unless the other value has since been overwritten, deleted or has expired.
+/// Checks that a write to both of the model's two keys is applied atomically. A replica that shows the write
+/// for one key must also show it for the second key, unless the second key's value has since expired, or was
+/// overwritten or deleted.
 fn check_write_atomicity(
     incarnation: &ModelIncarnation,
     replica: &CompactReplica,

@@ -40,7 +40,8 @@ pub(super) enum KeyChange {
     Delete,
 }
 
-/// The identity of a write. It is encoded as the written value, so no two writes have the same value.
+/// The identity of a write. The model uses this id as the value that it writes, so no two writes have the
+/// same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WriteId {
     /// The most recent generation in which the owner started with an empty state. Version numbers start again

@@ -27,7 +27,8 @@ pub(super) type DeterministicBuildHasher = BuildHasherDefault<MultiplyRotateHash
 #[derive(Default)]
 pub(super) struct MultiplyRotateHasher(u64);
 
-/// The id of an interned replica. Id 0 stands for a node that does not know the owner.
+/// The id of an interned replica. Id 0 means no replica: the node has not heard of the owner (the model's
+/// only writer).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(super) struct ReplicaId(pub u32);
 
@@ -35,7 +36,8 @@ pub(super) struct ReplicaId(pub u32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(super) struct DeltaId(pub u32);
 
-/// The complete state of a replica, packed into a few bytes. Generation 0 means that the owner is unknown.
+/// The complete state of a replica, packed into a few bytes. Generation 0 means that the node has no replica
+/// yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct CompactReplica {
     pub generation: u8,
@@ -224,7 +226,7 @@ impl MemoizedCore {
         id
     }
 
-    /// Returns the replica with this id, or `None` for the id of a node that does not know the owner.
+    /// Returns the replica with this id, or `None` for id 0, which means that a node has no replica yet.
     pub(super) fn replica(&self, id: ReplicaId) -> Option<&Replica> {
         self.replicas[id.0 as usize].0.as_ref()
     }

@@ -225,8 +225,8 @@ impl BreadthFirstSearch {
         SearchStep { transition, next_state: state.with_replica(to, result.resulting_replica), violation }
     }
 
-    /// Checks all invariants of `state`. An error includes any further transitions that are needed to expose
-    /// the violation.
+    /// Checks all invariants of `state`. An error holds the violation, and any transitions that lead from
+    /// `state` to it, such as the exchanges run by the convergence check.
     fn check_state(&mut self, state: SearchState) -> Result<(), (Vec<Transition>, InvariantViolation)> {
         let owner = *self.owner(state.owner);
         let other_replicas = state.non_owner_replicas.iter().take(self.bounds.others);

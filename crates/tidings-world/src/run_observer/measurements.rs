@@ -30,7 +30,7 @@ pub struct Measurements {
     /// The traffic of the whole run.
     pub traffic: Traffic,
     /// The traffic of the idle cluster during the last thirty intervals, or `None` if the run ended before
-    /// that.
+    /// the cluster was idle for that long.
     pub at_rest: Option<Traffic>,
 }
 
@@ -47,7 +47,7 @@ pub enum Disturbance {
     Departure,
     /// A node set or deleted a key, or published a message.
     Write,
-    /// A node requested a change.
+    /// A node asked another node to change one of that node's keys.
     Request,
     /// A fault ended.
     FaultEnd,

@@ -335,9 +335,9 @@ impl<'a> ScenarioRunner<'a> {
         Some(())
     }
 
-    /// Updates the convergence measurement for an executed `step`: it restarts the measurement, or notes that
-    /// the step's fault lasts until the fault phase ends. Node starts and crashes are not handled here,
-    /// because the simulation records them itself.
+    /// Updates the measurement of the convergence time after `step` was executed. Depending on the step, this
+    /// either restarts the timer, or records that the step's fault lasts until the fault phase ends. Node
+    /// starts and crashes are not handled here, because the simulation records them itself.
     fn record_step_as_disturbance(&mut self, step: &Step) {
         let action = &step.action;
         if matches!(action, Action::Request { .. }) {
@@ -565,8 +565,8 @@ fn topology_slowdown_factor(scenario: &Scenario) -> u32 {
 
 /// Returns whether all state must reach every node even while the scenario's faults are active.
 ///
-/// That requires two things. The only faults are slow links, small path MTUs, stream faults and unequal size
-/// limits. And the fault phase continues long enough after the last write or join.
+/// That is the case if the only faults are slow links, small path MTUs, stream faults and unequal size
+/// limits, and if the fault phase leaves enough time for replication after the last write or join.
 fn must_replicate_during_faults(scenario: &Scenario) -> bool {
     /// The time allowed for convergence, excluding the time that the data needs on a slow link.
     const MIN_CONVERGENCE_TIME: Duration = Duration::from_secs(120);
@@ -603,7 +603,8 @@ fn must_replicate_during_faults(scenario: &Scenario) -> bool {
         && last_change_at + required_time <= scenario.chaos
 }
 
-/// Derives the assumptions that the checker may make from the faults in `scenario`.
+/// Returns what the invariant checker may assume despite the faults in `scenario`, for example that no
+/// running node gets marked as unreachable.
 fn derive_fault_assumptions(scenario: &Scenario) -> FaultAssumptions {
     let max_harmless_delay = scenario.interval / 5;
     let is_network_benign = scenario.tail.is_zero()

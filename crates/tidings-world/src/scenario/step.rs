@@ -28,7 +28,7 @@ pub struct Step {
     )]
     pub lasts: Option<Duration>,
     /// The time between repetitions, or `None` if the action happens once. A step repeats until the end of
-    /// the phase in which it starts.
+    /// the phase (fault phase or load phase) in which it starts.
     #[serde(default, with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
     pub every: Option<Duration>,
     /// The action to perform.
@@ -132,7 +132,8 @@ pub enum Action {
     Overload { left: f64 },
     /// A node's wall clock jumps by `by` seconds, backwards if the value is negative.
     Clock { node: usize, by: i64 },
-    /// A node's disk stops working: its saves fail if the step's index is even, and hang if it is odd.
+    /// A node's disk stops working: its saves fail if this step's index in the scenario is even, and hang if
+    /// it is odd.
     BreakDisk { node: usize },
     /// A new node joins the cluster.
     Join {},

@@ -115,8 +115,8 @@ impl Prober {
     /// with their results.
     ///
     /// If a seed reports that the diagnosed node's name is in use at some address, that address is probed
-    /// too, unless it is `own_address`. `own_address` is the diagnosed node's address, or `None` if that node
-    /// is running.
+    /// too, unless it is `own_address`. `own_address` is the diagnosed node's address, or `None` if that
+    /// address cannot be bound, for example because the node is running.
     pub(super) async fn probe_all(
         mut self,
         socket: &UdpSocket,

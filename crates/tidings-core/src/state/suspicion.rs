@@ -23,7 +23,7 @@ pub(crate) struct Suspicion {
     /// When a failed probe was last added.
     pub updated_at: Moment,
     /// The number of this node's own probes that failed, counting only probes that were sent at least
-    /// `MIN_PROBE_SPACING` apart.
+    /// `MIN_PROBE_SPACING` or one smoothed round-trip time apart, whichever is longer.
     pub own_failed_probes: u32,
     /// When the last probe counted in `own_failed_probes` was sent.
     pub last_own_failure_at: Moment,

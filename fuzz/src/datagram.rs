@@ -4,7 +4,8 @@ use tidings_core::{MessageCodec, Mode};
 
 use crate::node_harness::{CLUSTER_NAME, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
 
-/// Fixes up the checksum of `bytes`, delivers them to a node as a datagram, and returns whether they decode.
+/// Treats `bytes` as a gossip datagram, replaces its checksum with the correct one, and delivers it to a node
+/// if it decodes. Returns whether it decodes.
 ///
 /// # Panics
 /// Panics if the message does not round-trip, or if it makes the node panic, lose a key that it owns or send

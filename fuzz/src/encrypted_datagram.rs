@@ -33,12 +33,13 @@ pub(crate) mod opcode {
     /// An earlier datagram is delivered with one bit flipped. The next three input bytes select the datagram,
     /// the byte and the bit.
     pub(crate) const CORRUPT: u8 = 4;
-    /// The clock advances by the argument times 100 milliseconds.
+    /// The clock advances by 100 milliseconds times the step's argument (the high five bits of its first
+    /// byte).
     pub(crate) const WAIT: u8 = 5;
     /// One node starts a new encryption session.
     pub(crate) const RENEW_SESSION: u8 = 6;
-    /// The attacker sends a datagram, optionally from a hundred addresses. Its length and its bytes follow in
-    /// the input.
+    /// A simulated attacker sends an arbitrary datagram to a node, optionally repeating it from a hundred
+    /// source addresses. The datagram's length and bytes follow this opcode in the fuzz input.
     pub(crate) const INJECT: u8 = 7;
 }
 

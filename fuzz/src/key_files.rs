@@ -5,10 +5,12 @@ use tidings_encryption::{Key, Keyring};
 
 use crate::node_harness::CLUSTER_NAME;
 
-/// The time of the last change to the keyrings in this target, in milliseconds since the Unix epoch.
+/// The fixed "keys last changed" timestamp that this fuzz target gives its keyrings, in milliseconds since
+/// the Unix epoch.
 const KEYRING_TIMESTAMP: u64 = 1_799_999_000_000;
 
-/// Treats `bytes` as a key file and as a sealed keyring, and returns whether they are valid as either.
+/// Treats `bytes` as a key file and as a sealed keyring (one that was encrypted for sending to peers), and
+/// returns whether they are valid as either.
 ///
 /// # Panics
 /// Panics if a parsed keyring does not round-trip through a key file or through sealing, or if a keyring is

@@ -49,13 +49,13 @@ pub(crate) struct NodeHarness {
     pub(crate) opened_stream: Option<StreamId>,
 }
 
-/// A summary of what the node sent in one step.
+/// A summary of what the node under test has sent since the harness last drained its output.
 #[derive(Debug, Default)]
 pub(crate) struct NodeOutput {
     /// The total bytes of datagrams sent to each address.
     pub(crate) datagram_bytes: BTreeMap<SocketAddr, usize>,
-    /// The streams on which the node wrote a frame and now waits for confirmation of the write. A stream is
-    /// listed once for each such frame.
+    /// The streams on which the node under test has sent a frame, and waits for the harness to report that
+    /// the frame was written. A stream is listed once for each such frame.
     pub(crate) streams_with_unconfirmed_frames: Vec<StreamId>,
 }
 
@@ -63,8 +63,8 @@ impl NodeHarness {
     /// Starts a node that gossips in `mode`, and gives it state for fuzz input to interact with.
     ///
     /// The node owns some keys, one of them with a TTL. It knows three members, and has a death certificate
-    /// for a fourth. One of the members plays the peer. The node has validated the peer's address, and has a
-    /// pending request to write one of the peer's keys.
+    /// for a fourth. The harness simulates one member, "carl", as the node's gossip peer. The node has
+    /// validated the peer's address, and has a pending request to write one of the peer's keys.
     pub(crate) fn new(mode: Mode) -> Self {
         let now = Time { moment: Moment::from_micros(5_000_000), wall: START_WALL_CLOCK };
         let identity = Identity { name: node_name("me"), address: LOCAL_ADDRESS, saved: None };
@@ -118,9 +118,9 @@ impl NodeHarness {
         self.drain_output();
     }
 
-    /// Makes the peer respond to the node's latest gossip exchange with an ACK that carries no updates.
-    /// `has_much` says that the peer has too many updates for datagrams. `large` lists the owners whose
-    /// updates are too large for a datagram.
+    /// Makes the simulated peer respond to the node's latest gossip exchange with an ACK that carries no
+    /// updates. `has_much` sets the ACK's flag that the peer has too many updates to send in datagrams.
+    /// `large` lists the members for which the peer has an update that is too large for a datagram.
     pub(crate) fn respond_with_ack(&mut self, has_much: bool, large: &[DigestEntry]) {
         self.respond_as_peer(Body::Ack(Ack {
             summary: Summary(7),
@@ -245,8 +245,8 @@ impl NodeHarness {
         bytes.len()
     }
 
-    /// Asserts that the node's own key is unchanged, that a snapshot can be taken, and that the member limit
-    /// holds.
+    /// Asserts that the key `own`, which the node under test wrote during setup, is unchanged. Also asserts
+    /// that a snapshot can be taken, and lists no more than `max_nodes` members.
     pub(crate) fn assert_state_intact(&self) {
         let own_value = self.node.value(&node_name("me"), "own").map(|(_, visible)| visible.value);
         assert_eq!(own_value, Some(Value::from("mine")), "the input changed the node's own key");

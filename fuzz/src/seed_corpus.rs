@@ -18,7 +18,8 @@ use crate::{cassandra, encrypted_stream, format};
 /// Returns the initial inputs (seed corpus) for the fuzz target `target_name`, each with its file name.
 ///
 /// # Errors
-/// Fails if the files with the golden messages cannot be read or parsed.
+/// Fails if the files with the golden messages (reference encodings of the wire format) cannot be read or
+/// parsed.
 pub fn generate_seeds(target_name: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
     match target_name {
         "datagram" => golden_messages(),
@@ -65,8 +66,8 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     ])
 }
 
-/// Returns seed inputs in the formats of an agent's data files: a set of changes, a state with entries, an
-/// empty state, and a list of peers.
+/// Returns seed inputs in the formats of an agent's data files: an incremental change to a node's saved
+/// state, a saved state with keys, an empty saved state, and a list of peer addresses.
 fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
     let name = NodeName::new("me").expect("the name is valid");
     let entry = |key, value: Option<&str>, version| {
@@ -96,8 +97,9 @@ fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
     ]
 }
 
-/// Returns seed scripts in which two encrypting nodes connect, are attacked and connect again. The scripts
-/// differ in which nodes accept plaintext.
+/// Returns the initial inputs for the encrypted-datagram fuzz target. Each is a script in which two nodes
+/// connect, a simulated attacker interferes, and the nodes connect again. The scripts differ in which nodes
+/// accept plaintext.
 fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
     let with_argument = |step: u8, argument: u8| step | argument << 3;
     let handshake =
@@ -152,7 +154,8 @@ fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
     modes.map(|(name, plaintext_flags)| (name.to_owned(), [&[plaintext_flags][..], &steps].concat())).into()
 }
 
-/// Returns a key file, and a sealed keyring as nodes send it to each other.
+/// Returns the initial inputs for the key-file fuzz target: a key file, and an encrypted keyring in the form
+/// that nodes send to each other.
 fn keyring_seeds() -> Vec<(String, Vec<u8>)> {
     let key_file = peer_keyring().to_key_file(7).into_bytes();
     vec![("file".to_owned(), key_file), ("told".to_owned(), sealed_peer_keyring().into_bytes())]

@@ -12,8 +12,9 @@ const MAGIC_LEN: usize = 8;
 /// The length in bytes of the checksum that follows the content of a file.
 const CHECKSUM_LEN: usize = 4;
 
-/// Fixes up the magic number and the checksum of `bytes`, and parses them as a file of the data directory.
-/// Returns whether the content is a valid state, set of changes or list of peers.
+/// Gives `bytes` a correct magic number and checksum, and parses them as a file from a node's data directory.
+/// Returns whether the content is valid as a node's saved state, as an incremental change to that state, or
+/// as a list of peer addresses.
 ///
 /// # Panics
 /// Panics if the content does not round-trip, or if a node that restarts from it panics or reuses a
@@ -53,7 +54,8 @@ pub fn fuzz_state(bytes: &[u8]) -> bool {
     peers.is_some() || state.is_some() || changes.is_some()
 }
 
-/// Starts a new incarnation of the node `name` from `saved`, and makes it write, delete and leave.
+/// Restarts the node `name` from `saved`, and makes it write a key, delete its saved keys and leave the
+/// cluster. Panics if the node reuses a generation or a version.
 fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
     let now = Time { moment: Moment::from_micros(5_000_000), wall: WallClock(1_799_999_100_000) };
     let identity = Identity { name: name.clone(), address: LOCAL_ADDRESS, saved: Some(saved.clone()) };

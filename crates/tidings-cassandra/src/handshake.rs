@@ -52,8 +52,9 @@ impl Initiate {
     /// the handshake.
     pub const PREFIX_LEN: usize = 9;
 
-    /// Creates the handshake for a gossip observer that listens at `from`. The handshake requests CRC framing
-    /// and Cassandra's "urgent" connection type.
+    /// Creates the handshake for an observer (a client that polls Cassandra's gossip without joining the
+    /// cluster) that listens at `from`. The handshake requests CRC framing and Cassandra's "urgent"
+    /// connection type.
     #[must_use]
     pub fn new(from: SocketAddr) -> Self {
         let connection_type = 1;

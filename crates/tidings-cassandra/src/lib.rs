@@ -43,7 +43,7 @@ pub enum DecodeError {
     /// The input violates the format. The string describes the violation.
     #[error("malformed data: {0}")]
     Malformed(&'static str),
-    /// The peer supports none of the messaging versions that an observer supports.
+    /// The peer supports none of the messaging versions that this crate supports.
     #[error("no common messaging version: the Cassandra node supports versions {lowest} to {highest}")]
     Version {
         /// The lowest messaging version that the peer supports.

@@ -159,8 +159,8 @@ pub struct Member {
     /// When the observer last received a reply from the member, or learned of a new heartbeat of the member.
     /// `None` if neither has happened yet.
     last_contact_at: Option<Duration>,
-    /// Since when the observer has followed the member without interruption. `None` while the observer is
-    /// disconnected.
+    /// The start of the period in which the observer has tracked this member without losing contact with the
+    /// cluster. `None` while the observer has no contact with any node.
     continuously_observed_since: Option<Duration>,
     /// Whether the observer has a baseline heartbeat with which to compare the next heartbeat. The first
     /// heartbeat after the observer connects or reconnects may be arbitrarily old, so it does not show that
@@ -168,7 +168,8 @@ pub struct Member {
     has_baseline_heartbeat: bool,
     /// Whether the observer has reported the member as down, with a [`Silent`](crate::Change::Silent) event.
     pub(crate) is_reported_down: bool,
-    /// When a reply last showed that some node still has this member in its gossip state.
+    /// The last time that a Cassandra node's reply showed that the node still has this member in its gossip
+    /// state.
     pub(crate) last_known_to_cluster_at: Duration,
     /// Whether the member was missing from the reply to the latest full fetch (a request for the state of all
     /// members).
@@ -308,8 +309,8 @@ impl Member {
         self.has_answered
     }
 
-    /// Returns the peers whose gossip state was out of date on this member, as of this member's last reply to
-    /// the observer's poll.
+    /// Returns the other members of whose gossip state this member held an outdated copy, as of its last
+    /// reply to the observer's poll.
     #[must_use]
     pub fn replica_lags(&self) -> &[ReplicaLag] {
         &self.replica_lags

@@ -20,7 +20,7 @@ pub struct Message {
     pub expiry: u64,
     /// Cassandra's message flags, for example whether the sender wants a response on failure.
     pub flags: u64,
-    /// The optional header parameters, as pairs of an ID and a raw value. An observer ignores them.
+    /// The optional header parameters, as pairs of an ID and a raw value. This crate does not interpret them.
     pub parameters: Vec<(u64, Vec<u8>)>,
     /// The type of the message and its payload.
     pub body: Body,

@@ -54,7 +54,8 @@ pub struct Identity {
     pub cluster: String,
     /// The fully qualified class name of the cluster's partitioner.
     pub partitioner: String,
-    /// An unused host ID. The field remains so that programs written for release 0.1.0 still compile.
+    /// A host ID, which the observer ignores. The field remains so that programs written for release 0.1.0
+    /// still compile.
     #[deprecated(since = "0.1.1", note = "the observer never joins the cluster; use `Identity::new`")]
     pub host_id: Option<String>,
     /// The wall clock time at which the observer is created, in seconds since 1970. The observer compares it
@@ -235,8 +236,9 @@ impl Observer {
         }
     }
 
-    /// Returns whether a reply from `node` is expected. A seed may reply from an address that the observer
-    /// has not discovered yet.
+    /// Returns whether to process a reply from `node`. Normally, `node` must be a known member, or the node
+    /// that was asked for the state of all members. While the observer is disconnected or knows no members,
+    /// it accepts any address but its own, because a seed may reply from an address not yet discovered.
     fn accepts_reply_from(&self, node: SocketAddr) -> bool {
         let is_expected = !self.is_connected
             || self.members.is_empty()
@@ -245,8 +247,8 @@ impl Observer {
         is_expected && node != self.identity.address
     }
 
-    /// Marks the observer as disconnected if no node has replied for [`DISCONNECT_AFTER`]. This also covers a
-    /// pause of the observer's own process.
+    /// Marks the observer as disconnected if no node has replied for [`DISCONNECT_AFTER`]. That also happens
+    /// if the observer's own process was paused for that long.
     fn disconnect_if_no_replies(&mut self, now: Duration) {
         let is_overdue = |replied_at| now.saturating_sub(replied_at) >= DISCONNECT_AFTER;
         if self.is_connected && self.schedule.last_reply_at().is_some_and(is_overdue) {
@@ -371,8 +373,8 @@ impl Observer {
         }
     }
 
-    /// Marks each member whose ring tokens are now owned by a member with a later generation as replaced.
-    /// This is necessary because Cassandra keeps gossiping a replaced member as if it were only down.
+    /// Marks a member as replaced if another member with a later generation now owns its ring tokens. This is
+    /// necessary because Cassandra keeps gossiping a replaced member as if it were only down.
     fn mark_replaced_members(&mut self) {
         let mut latest_generation_by_token: BTreeMap<Vec<u8>, i32> = BTreeMap::new();
         for member in self.members.values() {

@@ -34,11 +34,11 @@ const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(20);
 /// Later retries wait longer, because the reply may merely be slow.
 const FULL_FETCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The polling schedule of one observer.
+/// Decides when the observer polls which Cassandra nodes, and when it requests the state of all members.
 #[derive(Debug)]
 pub(crate) struct PollSchedule {
-    /// The observer's own address, which is never polled. A member that is down may have had the same
-    /// address.
+    /// The observer's own address, which is never polled. It can appear in the member list, if a Cassandra
+    /// node that is now down used the same address.
     own_address: SocketAddr,
     pub(crate) seeds: Vec<SocketAddr>,
     next_seed_index: usize,

@@ -207,8 +207,8 @@ fn unknown_route_error(method: &str, path: &[String]) -> RequestError {
     RequestError::new(404, text)
 }
 
-/// Returns a 403 error for routes that need a total order of writes, a service mesh or Consul's cluster
-/// administration. Partial support for these would be worse than none.
+/// Returns a 403 error for the Consul routes that need something Tidings lacks: a total order of writes, a
+/// service mesh or Consul's cluster administration. Partial support for these would be worse than none.
 fn reject_unsupported_route(method: &str, segments: &[&str]) -> Result<(), RequestError> {
     let is_read = method == "GET";
     let reason = match *segments {

@@ -83,8 +83,8 @@ pub struct Directory {
 }
 
 /// Bounds the memory for services without instances, which are kept only to remember their blocking-query
-/// indexes. These services are dropped once the number of services exceeds the number of instances by this
-/// much.
+/// indexes. They are dropped once the catalog's total number of services exceeds its total number of
+/// instances by this constant.
 const MAX_SERVICES_WITHOUT_INSTANCES: usize = 10_000;
 
 /// The data that a blocking query watches, which determines the changes that wake it.
@@ -100,7 +100,7 @@ pub enum WatchScope {
 
 impl Directory {
     /// Creates an empty directory for the agent of `local_node`. `now_ms`, the time in milliseconds since the
-    /// Unix epoch, becomes the initial index.
+    /// Unix epoch, becomes the initial blocking-query index.
     #[must_use]
     pub fn new(local_node: &str, datacenter: &str, now_ms: u64) -> Self {
         Self {
@@ -115,8 +115,9 @@ impl Directory {
         }
     }
 
-    /// Replaces the set of nodes, and marks the services on any changed node as changed. `hosts` must not
-    /// include nodes that have left.
+    /// Replaces the catalog's nodes with `hosts`, which must not include nodes that have left. For blocking
+    /// queries, a service counts as changed if it has an instance on a node that was added, removed or
+    /// updated.
     pub fn set_hosts(&mut self, hosts: BTreeMap<String, Host>, now_ms: u64) {
         if hosts == self.hosts {
             return;
@@ -170,8 +171,8 @@ impl Directory {
         }
     }
 
-    /// Removes every instance whose node and key are not in `keys_to_keep`. Use this to resynchronise after
-    /// missing events.
+    /// Removes every instance whose node and key are not in `keys_to_keep`. Use this to resynchronise the
+    /// catalog with the gossip state after some key updates were missed.
     pub fn retain_keys(&mut self, keys_to_keep: &BTreeSet<(String, String)>, now_ms: u64) {
         let stale_keys: Vec<_> = self
             .instances
@@ -230,8 +231,8 @@ impl Directory {
         self.instances.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
     }
 
-    /// Returns the key of the local node's instance with the Consul service ID `id`, or `None` if there is no
-    /// such instance.
+    /// Returns the gossip key that holds the registration of the local node's instance with the Consul
+    /// service ID `id`, or `None` if there is no such instance.
     #[must_use]
     pub fn local_instance_key(&self, id: &str) -> Option<&str> {
         let local_instances = self.instances.iter().filter(|((node, _), _)| *node == self.local_node);

@@ -234,14 +234,16 @@ impl Instance {
         Some(check.record_result(status, output, now_ms))
     }
 
-    /// Starts the countdown at `now_ms` for each newly registered TTL check that is not critical.
+    /// Starts the TTL countdown at `now_ms` (milliseconds since the Unix epoch) for each newly registered TTL
+    /// check that is not critical.
     pub fn start_ttls(&mut self, now_ms: u64) {
         for check in self.checks.iter_mut().filter(|check| check.has_active_ttl_countdown()) {
             check.heard.get_or_insert(now_ms);
         }
     }
 
-    /// Restarts the countdown at `now_ms` for each TTL check that is not critical.
+    /// Gives each TTL check that is not critical its full TTL again, counted from `now_ms` (milliseconds
+    /// since the Unix epoch).
     pub fn renew_ttls(&mut self, now_ms: u64) {
         for check in self.checks.iter_mut().filter(|check| check.has_active_ttl_countdown()) {
             check.heard = Some(now_ms);

@@ -34,8 +34,8 @@ fn pack_socket_addr(address: SocketAddr) -> PackedSocketAddr {
 
 /// The kind byte of a datagram that carries an encrypted message.
 const KIND_MESSAGE: u8 = 1;
-/// The kind byte of a handshake datagram. A handshake carries the sender's challenge. A handshake response
-/// also echoes the challenge that it answers.
+/// The kind byte of a handshake datagram. A handshake carries a challenge: a value that the peer must echo to
+/// prove that its response is fresh. The response has the same kind byte.
 const KIND_HANDSHAKE: u8 = 2;
 /// The kind byte of a key hint: an unencrypted datagram with the fingerprint of this node's primary
 /// encryption key. A key hint is sent to a peer that used an unknown key or no encryption.
@@ -47,8 +47,9 @@ const TAG_LEN: usize = 16;
 const KEY_HINT_LEN: usize = 2 + 4;
 const HANDSHAKE_LEN: usize = HEADER_LEN + 16 + TAG_LEN;
 
-/// The number of bytes by which an encrypted datagram is longer than the same message in plaintext. The
-/// plaintext checksum and cluster tag are omitted, because authentication replaces both.
+/// The number of bytes by which an encrypted datagram is longer than the same message in plaintext.
+/// Encryption adds a header and an authentication tag, but omits the plaintext format's checksum and cluster
+/// identifier, which authentication makes redundant.
 pub const DATAGRAM_OVERHEAD_BYTES: usize = HEADER_LEN + TAG_LEN - 9;
 
 /// How long a node that accepts plaintext waits for a handshake response before it sends to that address
@@ -62,7 +63,8 @@ const SESSION_TTL_WHEN_PLAINTEXT_ACCEPTED: Duration = Duration::from_secs(1);
 /// The rate limits for replies to received datagrams, as a pair: (per address, in total). The replies are
 /// handshakes and key hints (messages that name this node's encryption key).
 const MAX_REPLIES_PER_SECOND: (u32, u32) = (8, 4_096);
-/// The period after which handshake challenges change. A challenge stays valid for at least this long.
+/// How often this node changes its handshake challenges (the values that peers must echo to prove that a
+/// response is fresh). A challenge stays valid for at least this long.
 const CHALLENGE_ROTATION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Encrypts a node's outgoing datagrams and decrypts its incoming ones.
@@ -84,7 +86,8 @@ pub struct DatagramCipher {
     started_session_count: u64,
     /// The packet number of the most recently encrypted datagram.
     last_packet_number: u64,
-    /// The session id of the peer at each address, and when that peer last confirmed it.
+    /// The encryption session id of the peer at each address, and when this node last accepted a message or a
+    /// handshake response with that id.
     peer_sessions: BTreeMap<PackedSocketAddr, (SessionId, Moment)>,
     /// The packet numbers that were already accepted, for each sender's session.
     replay_filter: ReplayFilter,
@@ -531,8 +534,8 @@ impl DatagramCipher {
     }
 }
 
-/// The placeholder that a handshake datagram carries if it has no challenge for the peer, or echoes none of
-/// the peer's.
+/// The all-zero value that marks a field of a handshake datagram as unused. A handshake has two fields: a
+/// challenge for the peer to echo, and the echo of the peer's challenge.
 const NO_CHALLENGE: SessionId = [0; 8];
 
 fn challenge_epoch(now: Moment) -> u64 {
@@ -760,7 +763,8 @@ mod tests {
         assert_eq!(member.poll_datagram(), None, "at most one key hint per second");
     }
 
-    /// While a cluster migrates to encryption, it has both encrypting and plaintext nodes.
+    /// Checks that a node that accepts plaintext can reach both peers that encrypt and peers that do not. A
+    /// cluster has both kinds while it migrates to encryption.
     #[test]
     fn plaintext_accepting_node_reaches_encrypting_and_plaintext_peers() {
         let codec = MessageCodec::new("test");

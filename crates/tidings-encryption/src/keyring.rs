@@ -58,8 +58,8 @@ pub enum KeyringError {
     TooMany(usize),
 }
 
-/// Describes why a line of a key file is invalid. [`KeyError::Text`] also mentions fingerprints, which a key
-/// file never contains.
+/// Describes why a line of a key file is invalid. The usual message of [`KeyError::Text`] is replaced,
+/// because it also mentions fingerprints, which a key file never contains.
 fn describe_invalid_key(error: &KeyError) -> String {
     match error {
         KeyError::Text => "the text is not base64".to_owned(),

@@ -20,7 +20,7 @@ const TOTAL_WINDOW_CAPACITY: usize = 256 * MAX_WINDOW_LEN;
 pub(crate) struct ReplayFilter(BTreeMap<u64, ReplayWindow>);
 
 /// The packet numbers accepted from one session. Every number up to `all_seen_up_to` counts as already seen.
-/// The numbers are sparse, because a sender uses one counter for all its peers.
+/// The accepted numbers have gaps, because a sender uses one counter for all its peers.
 #[derive(Debug, Default)]
 struct ReplayWindow {
     all_seen_up_to: u64,

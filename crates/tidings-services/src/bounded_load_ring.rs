@@ -11,9 +11,9 @@ use crate::service_instance::Load;
 /// A [`Ring`] that tracks the requests in flight at each member, so that a popular key cannot overload its
 /// owner.
 ///
-/// A request goes to the first owner of its key whose load is below 1.25 times its fair share. The load
-/// counts this caller's requests, and those of other callers if you pass their reports to
-/// [`update_loads`](Self::update_loads).
+/// The ring ranks the members for each key. A request goes to the highest-ranked member whose load is below
+/// 1.25 times its fair share of all requests in flight. The load counts this caller's requests, and those of
+/// other callers if you pass their reports to [`update_loads`](Self::update_loads).
 ///
 /// # Examples
 ///
@@ -36,10 +36,11 @@ use crate::service_instance::Load;
 #[derive(Debug, Clone)]
 pub struct BoundedLoadRing<M> {
     ring: Ring<M>,
-    /// The number of this caller's requests in flight at each member, by member index.
+    /// The number of requests that this ring has assigned to each member and that have not been released yet,
+    /// by member index.
     in_flight: Vec<u32>,
-    /// For each member, the load that it last reported and this caller's `in_flight` count when that report
-    /// arrived. `None` for a member that reports no load.
+    /// For each member, the load that it last reported and its `in_flight` count (the local client's
+    /// unfinished requests to it) when that report arrived. `None` for a member that reports no load.
     reported_loads: Vec<Option<(Load, u32)>>,
     total_weight: f64,
 }
@@ -111,8 +112,8 @@ impl<M> BoundedLoadRing<M> {
         }
     }
 
-    /// Estimates the requests in flight at each member: its reported load, plus the requests that this caller
-    /// has sent since the report.
+    /// Estimates the requests in flight at each member: its reported load, plus the requests that the local
+    /// client has sent since the report.
     fn estimated_loads(&self) -> Vec<f64> {
         let mut requests = 0.0;
         let mut reported_weight = 0.0;

@@ -13,7 +13,8 @@ use crate::registration::{Health, Registration};
 const DRAINED_REASON: &str = "it was drained";
 
 impl Registration {
-    /// Marks the instance as drained, which takes it out of service until it has stopped and come back.
+    /// Marks the instance as drained, which takes it out of service until its process has stopped and started
+    /// again.
     ///
     /// ```
     /// use tidings_services::{Health, Registration};
@@ -26,7 +27,8 @@ impl Registration {
         Self { health: Health::Maintenance, reason: Some(DRAINED_REASON.to_owned()), ..self }
     }
 
-    /// Returns whether the instance is drained. This is false for maintenance that an operator has started.
+    /// Returns whether the instance is drained: out of service until its process restarts. A drain is stored
+    /// as maintenance with a special reason, so this is false for ordinary maintenance set by an operator.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.health == Health::Maintenance && self.reason.as_deref() == Some(DRAINED_REASON)

@@ -118,8 +118,8 @@ pub struct Quota {
 /// it persists.
 #[derive(Debug, Clone)]
 struct CapacityImbalance {
-    /// The part of the rate limit that no node held, measured before any node took some of it. A negative
-    /// amount means that the nodes together held more than the limit.
+    /// The rate limit minus the sum of all nodes' shares, in requests per second, measured before any node
+    /// corrected the difference. Negative if the nodes together held more than the limit.
     unheld_capacity: f64,
     detected_at: Moment,
     /// The IDs of the peers' ledgers (their records of their shares) from which `unheld_capacity` was
@@ -146,11 +146,12 @@ const ACQUIRE_FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
 /// How long the nodes' shares must add up to more than the rate limit before the nodes give up the excess.
 /// This is longer than gossip needs to spread a change of shares.
 const RELEASE_EXCESS_CAPACITY_DELAY: Duration = Duration::from_millis(300);
-/// The capacity that an idle node keeps, as a fraction of an equal share of the rate limit. It lets the node
-/// admit its first requests without waiting for capacity from other nodes.
+/// The request rate that an idle node keeps, as a fraction of an equal share (the rate limit divided by the
+/// number of nodes). It lets the node admit its first requests without waiting for other nodes to give it
+/// more.
 const IDLE_SHARE_FRACTION: f64 = 0.02;
-/// The smallest change that is worth transferring to another node or gossiping, as a fraction of an equal
-/// share of the rate limit.
+/// The smallest change in request rate that is worth transferring to another node or gossiping, as a fraction
+/// of an equal share (the rate limit divided by the number of nodes).
 const MIN_TRANSFER_FRACTION: f64 = 0.02;
 /// The maximum number of entries in [`Ledger::given`] that a valid ledger may have.
 const MAX_LEDGER_RECIPIENTS: usize = 4_096;
@@ -259,8 +260,8 @@ impl Quota {
     ///
     /// # Errors
     /// Returns how long to wait before calling [`retry_acquire`](Self::retry_acquire) if there is no capacity
-    /// now. The wait is [`Duration::MAX`] if `cost` exceeds one minute of the whole limit, because such a
-    /// request is never admitted.
+    /// now. The wait is [`Duration::MAX`] if `cost` exceeds the number of requests that the cluster-wide
+    /// limit allows in one minute, because such a request is never admitted.
     pub fn try_acquire(&mut self, cost: u32, now: Moment) -> Result<(), Duration> {
         let cost = f64::from(cost);
         if cost <= 0.0 {
@@ -350,15 +351,17 @@ impl Quota {
 
     /// Sets the token bucket's rate to this node's share of the limit.
     ///
-    /// The burst capacity is 25 ms worth of an equal share, plus 25 ms worth of the node's own share. The
-    /// burst capacities of all nodes therefore add up to 50 ms worth of the limit.
+    /// The burst capacity is the tokens that accrue in 25 ms at the rate `limit / node_count`, plus those
+    /// that accrue in 25 ms at this node's own rate. The burst capacities of all nodes therefore add up to 50
+    /// ms worth of the limit.
     fn configure_bucket(&mut self, limit: f64, node_count: usize, now: Moment) {
         let share = self.share();
         self.bucket.set_rate_and_capacity(share, (limit / count_as_f64(node_count) + share) / 40.0, now);
     }
 
-    /// Settles this node's transfers with peers whose ledgers (records of their shares) are no longer active,
-    /// by folding the transfers into this node's starting amount. Returns whether this node's ledger changed.
+    /// Stops tracking the rate-limit capacity exchanged with peers whose ledgers (gossiped records of their
+    /// shares) are not in `active_ids`. The net amount received from them is added to `ledger.start`, which
+    /// leaves this node's share unchanged. Returns whether this node's ledger changed.
     ///
     /// `is_expired` is true for the ledger of an unreachable node that may return. After returning, that node
     /// must not count its old transfers with this node again. To prevent that, this node starts a new ledger
@@ -452,7 +455,8 @@ impl Quota {
         true
     }
 
-    /// Takes this node's part of the capacity that no node holds, and returns the amount taken.
+    /// Divides the part of the rate limit that no node holds equally among the live nodes, and adds at most
+    /// one such portion to this node's share. Returns the amount added, in requests per second.
     fn acquire_free_capacity(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> f64 {
         let Some(imbalance) = self.imbalance.take() else { return 0.0 };
         let live_count = count_as_f64(1 + active_peers.iter().filter(|peer| peer.lost.is_none()).count());
@@ -470,7 +474,8 @@ impl Quota {
         acquired
     }
 
-    /// Gives this node's surplus capacity to the live nodes that need more.
+    /// Gives the part of this node's share of the rate limit that it does not need to the live nodes that
+    /// need more.
     ///
     /// Returns whether this node must publish its [`Ledger`]. It must do so after a transfer, and also if its
     /// demand has changed while some node lacks capacity.

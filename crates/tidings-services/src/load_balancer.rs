@@ -28,9 +28,10 @@ pub struct Picker {
     rng: Rng,
     /// The usable instances, in the order in which they were passed to `update`.
     backends: Vec<Backend>,
-    /// The number of callers that balance over these instances, including this one.
+    /// The number of clients that send requests to the service's instances, including the client that owns
+    /// this load balancer.
     caller_count: f64,
-    /// A moving average of this caller's requests per second.
+    /// A moving average of the requests per second that are sent through this load balancer.
     request_rate: f64,
     last_request_at: Option<Moment>,
 }
@@ -67,7 +68,8 @@ struct Backend {
     /// The instance's most recent load report, if it has one.
     load: Option<Load>,
     load_received_at: Moment,
-    /// The number of this caller's requests that are in flight at the instance.
+    /// The number of requests that this load balancer has assigned to the instance and that have not
+    /// finished.
     in_flight: u32,
     /// The value of `in_flight` when the load report arrived. The report is assumed to include those
     /// requests.
@@ -204,7 +206,7 @@ impl Picker {
         self.backends.iter().map(|backend| Arc::clone(&backend.instance)).collect()
     }
 
-    /// Updates the moving average of this caller's request rate for a request at `now`.
+    /// Updates the moving average of this load balancer's request rate for a request at `now`.
     fn record_request(&mut self, now: Moment) {
         let elapsed_seconds = self
             .last_request_at
@@ -316,7 +318,7 @@ impl Backend {
     }
 
     /// Estimates the backend's load per unit of weight: its reported load, or `mean_load` if it has none,
-    /// plus the requests that this caller has sent since the report.
+    /// plus the requests that this load balancer has assigned to it since the report.
     fn load_per_unit_weight(&self, mean_load: f64) -> f64 {
         let sent_since_report = f64::from(self.in_flight - self.in_flight_at_load_report.min(self.in_flight));
         self.load.map_or(mean_load, |load| load.requests / self.weight) + sent_since_report / self.weight

@@ -18,7 +18,8 @@ pub struct NodeDescription {
     #[serde(default)]
     pub release: String,
     /// The node's feature level, which increases with each release that answers a new kind of request. From
-    /// level 1, a node answers topic queries and requests for how it sees the cluster.
+    /// level 1, a node answers two kinds: queries sent to a topic, and requests for its own view of the
+    /// cluster.
     #[serde(default, skip_serializing_if = "is_level_zero")]
     pub level: u16,
     /// The node's failure domain, such as a rack, a site or a cloud availability zone.

@@ -218,8 +218,8 @@ impl Ring<NodeName> {
 }
 
 impl Ring<Instance> {
-    /// Creates a ring of the live `instances`, or of the doubtful ones if none is live, with their weights
-    /// and zones.
+    /// Creates a ring of the live `instances`, with their weights and zones. If none is live, uses the
+    /// doubtful ones: those that were last known to be healthy, but cannot be confirmed.
     #[must_use]
     pub fn from_instances<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> Self {
         Self::new(live_or_else_doubtful_instances(instances).map(|instance| {

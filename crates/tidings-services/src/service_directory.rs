@@ -165,7 +165,8 @@ impl Directory {
         instance.zone.as_deref().or_else(node_zone)
     }
 
-    /// Returns whether `preference` permits `instance`. Only [`ZonePreference::Zone`] excludes any instances.
+    /// Returns whether `instance` is in a zone that `preference` allows. This is always true unless
+    /// `preference` is [`ZonePreference::Zone`], which allows only the named zone.
     #[must_use]
     pub fn matches_zone(&self, instance: &Instance, preference: &ZonePreference) -> bool {
         match preference {

@@ -63,9 +63,9 @@ pub struct Instance {
 pub struct Load {
     /// The number of requests that were in flight at the instance.
     pub requests: f64,
-    /// The maximum age that load balancers assume for this report, however long ago it arrived. An old report
-    /// is still accurate, because the node reports again whenever the load changes significantly. If this is
-    /// `None`, the report's age is the time since it arrived.
+    /// A cap on the age that load balancers assume for this report, since they trust older reports less. The
+    /// cap is safe because the node reports again whenever the load changes significantly, so an old report
+    /// is still accurate. With `None`, the age is the full time since the report arrived.
     pub holds: Option<Duration>,
     /// The version of the write that reported this load. It distinguishes reports that have the same number
     /// of requests.

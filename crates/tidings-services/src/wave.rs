@@ -21,7 +21,8 @@ pub struct SpreadModel {
     pub interval: Duration,
     /// The number of exchanges that each node starts per round.
     pub fanout: u32,
-    /// How long the writer waits to batch further updates before it sends the rumor.
+    /// How long the node that made a write waits, to batch further updates, before it pushes the write to
+    /// peers as a rumor.
     pub hold: Duration,
     /// The strategy by which updates spread as rumors between rounds.
     pub spread: RumorSpread,
@@ -89,8 +90,8 @@ struct SpreadSimulationRun<'a> {
     events: BinaryHeap<Reverse<(u64, usize, SpreadEvent)>>,
     /// When each node received the write, or `None` if it has not yet.
     received_at: Vec<Option<u64>>,
-    /// For each node, whether it has requested the write after another node announced the write without
-    /// sending it.
+    /// For each node, whether it has asked for the simulated write's data. A node asks after a peer tells it
+    /// that the write exists without sending the data.
     has_requested_write: Vec<bool>,
     unreached_node_count: usize,
 }

@@ -25,8 +25,8 @@ use crate::service_instance::Instance;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[non_exhaustive]
 pub enum ZonePreference {
-    /// Prefers the caller's zone as long as it has capacity. Behaves like `Any` if the caller or the
-    /// instances have no zones.
+    /// Prefers the caller's zone as long as its instances would not get more than their fair share of all
+    /// traffic. Behaves like `Any` if the caller or the instances have no zones.
     #[default]
     Near,
     /// Chooses among all instances, regardless of their zones.
@@ -44,8 +44,9 @@ pub struct TrafficShare<'a> {
     pub zone: Option<&'a str>,
     /// The probability, from 0 to 1, that a request of this caller goes to the group.
     pub odds: f64,
-    /// The traffic that this group of instances gets from all callers, divided by the traffic that it gets
-    /// from this caller. A [`Picker`](crate::Picker) uses this ratio as its number of callers.
+    /// The effective number of clients of this group of instances: the group's traffic from all nodes,
+    /// divided by its traffic from the local node. A [`Picker`](crate::Picker) multiplies its own request
+    /// rate by this number to estimate the group's total request rate.
     pub callers: usize,
     /// The instances in the group.
     pub instances: Vec<&'a Instance>,

@@ -6,7 +6,8 @@ use tidings_cassandra::{
     Accept, Body, DecodeError, FrameDecoder, Framing, Initiate, JavaString, Message, encode_frame,
 };
 
-/// Returns the name and bytes of every capture whose kind is in `kinds`.
+/// Returns the name and bytes of each sample of real Cassandra traffic in `captured.txt` whose kind (the
+/// second column, such as `initiate` or `lz4`) is in `kinds`.
 pub(crate) fn captures_of_kinds(kinds: &[&str]) -> Vec<(&'static str, Vec<u8>)> {
     let lines = include_str!("captured.txt").lines().filter(|line| !line.starts_with('#'));
     let records = lines.map(|line| line.split(' ').collect::<Vec<_>>());

@@ -26,8 +26,8 @@ static CAPTURES: LazyLock<Vec<(&str, Vec<u8>)>> =
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, rng_seed: RngSeed::Fixed(43), ..ProptestConfig::default() })]
 
-    /// Overwrites some bytes of a capture, and delivers the result from a known member or from an unknown
-    /// node.
+    /// Overwrites some bytes of captured Cassandra traffic, and delivers the result to an observer as if a
+    /// known member or an unknown node had sent it.
     #[test]
     fn corrupted_input_causes_no_panic_and_no_reply(
         capture_index in any::<prop::sample::Index>(),

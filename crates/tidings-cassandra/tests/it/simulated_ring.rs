@@ -41,9 +41,8 @@ pub(crate) struct SimulatedRing {
     pub(crate) now: Duration,
     /// The endpoint state of each member, which all nodes share.
     pub(crate) gossip_states: BTreeMap<SocketAddr, State>,
-    /// Per-node exceptions to the shared `gossip_states`. The key is the node that holds the different state,
-    /// and the member that the state describes. A value of `None` means that the node does not know the
-    /// member.
+    /// Per-node exceptions to the shared `gossip_states`. The key `(node, member)` maps to the state that
+    /// `node` holds for `member`, or to `None` if `node` does not know `member`.
     pub(crate) per_node_state_overrides: BTreeMap<(SocketAddr, SocketAddr), Option<State>>,
     pub(crate) running_nodes: BTreeSet<SocketAddr>,
     /// The nodes that the observer cannot reach.

@@ -12,18 +12,22 @@ use tidings_core::Moment;
 /// The estimate stays constant under steady demand, which avoids needless gossip, but follows a jump at once.
 #[derive(Debug, Clone)]
 pub(super) struct DemandEstimator {
-    /// The sum of the request costs since `sampled_at`, and the sum of their squares.
+    /// The sum of the costs of the requests since `sampled_at`, and the sum of the squared costs, which gives
+    /// the variance. A request's cost is the number of rate-limit tokens that it needs.
     unsampled_cost_and_square_sums: [f64; 2],
     sampled_at: Moment,
     /// One moving average for each of the [`AVERAGING_WINDOW_SECONDS`], shortest first.
     moving_averages: [MovingAverage; AVERAGING_WINDOW_SECONDS.len()],
-    /// The current per-second estimates of two sums: the request costs, and the squares of the request costs.
+    /// The current estimate, as `[sum of request costs per second, sum of squared costs per second]`. The
+    /// first is the demand, and the second gives its variance. A request's cost is the number of rate-limit
+    /// tokens that it needs.
     estimated_cost_and_square_rates: [f64; 2],
     /// When the estimator last sampled the demand and found that at least one request had arrived.
     last_request_at: Moment,
 }
 
-/// A moving average, over the last `window_seconds`, of the request costs per second and of their squares.
+/// A moving average, over the last `window_seconds`, of the rate-limit tokens requested per second. It also
+/// averages the square of each request's token count, to estimate the variance.
 #[derive(Debug, Clone, Copy, Default)]
 struct MovingAverage {
     cost_and_square_rates: [f64; 2],

@@ -15,8 +15,10 @@ use tidings_core::Moment;
 
 use super::{ACQUIRE_FREE_CAPACITY_DELAY, PeerLedger, Quota, count_as_f64, round_capacity};
 
-/// The state of a quota during its fast start, in which it takes capacity without the usual wait. The fast
-/// start lasts for two seconds, or until the node's claim to free capacity is decided.
+/// The state of a node's fast start: the initial phase in which the node takes a share of a rate limit at
+/// once, instead of after the usual wait of one second. The phase normally lasts two seconds. If the node
+/// claims more of the limit during it, the phase ends when the peers have confirmed that claim, or one second
+/// after the claim.
 #[derive(Debug, Clone)]
 pub(super) struct FastStartState {
     /// The number of nodes in the cluster.
@@ -38,8 +40,9 @@ struct CapacityClaim {
 }
 
 impl Quota {
-    /// Lets the first [`update`](Self::update) take a share of the free capacity without the usual wait. This
-    /// provisional share is at most the limit divided by `cluster_size`.
+    /// Lets the first [`update`](Self::update) take a share of the rate limit at once. Normally, a node takes
+    /// only capacity that no node has held for one second. The share is provisional, and is at most the limit
+    /// divided by `cluster_size`.
     ///
     /// Call this only if the node has received every [`Ledger`](super::Ledger) that other nodes have
     /// published so far. It has no effect after the first update.
@@ -54,8 +57,8 @@ impl Quota {
         }
     }
 
-    /// Returns whether this node has announced that it is taking free capacity (a claim), but may not use
-    /// that capacity yet.
+    /// Returns whether this node has announced that it is taking a part of the rate limit that no node held
+    /// (a claim), but may not use that capacity yet.
     ///
     /// The claim is in the record that [`update`](Self::update) last returned. The capacity becomes usable
     /// after [`confirm_claim`](Self::confirm_claim), or after one second.
@@ -65,7 +68,7 @@ impl Quota {
     }
 
     /// Records that all live nodes have received this node's claim: the [`Ledger`](super::Ledger) in which it
-    /// announced that it is taking free capacity.
+    /// announced that it is taking a part of the rate limit that no node held.
     ///
     /// The next [`update`](Self::update) makes the claimed capacity usable. Pass all ledgers that have
     /// arrived by now to that call, so that it can detect conflicting claims.
@@ -75,13 +78,15 @@ impl Quota {
         }
     }
 
-    /// Returns the free capacity that this node has announced it is taking, but may not use yet.
+    /// Returns the previously unowned part of the rate limit that this node has announced it is taking, but
+    /// may not use yet, in requests per second.
     pub(super) fn claimed_capacity(&self) -> f64 {
         self.capacity_claim().map_or(0.0, |claim| claim.amount)
     }
 
-    /// During the fast start, marks the newly acquired capacity `amount` as provisional, so that it is given
-    /// up on a conflict. Another node may have taken the same capacity in an update that has not arrived yet.
+    /// Marks `amount`, a newly acquired part of the rate limit, as provisional: this node gives it up if all
+    /// nodes' shares turn out to exceed the limit. Another node may have taken the same part in an update
+    /// that has not arrived yet. Does nothing after the quota's initial phase (the fast start).
     pub(super) fn add_provisional_share(&mut self, amount: f64) {
         if let Some(startup) = &mut self.fast_start {
             startup.provisional_share += amount;
@@ -92,9 +97,9 @@ impl Quota {
         self.fast_start.as_ref()?.capacity_claim
     }
 
-    /// Advances the fast start. The first call takes this node's provisional share of the limit. If all
-    /// nodes' shares add up to more than the limit, this node gives up capacity. Once the fast start is over,
-    /// its state is dropped.
+    /// Advances the fast start, the initial phase in which this node takes a share of the rate limit without
+    /// waiting. The first call takes up to `limit` divided by the cluster size. Later calls give capacity
+    /// back if all nodes' shares add up to more than `limit`, and clear `fast_start` once the phase is over.
     pub(super) fn advance_fast_start(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) {
         if self.fast_start.is_none() {
             return;
@@ -124,8 +129,9 @@ impl Quota {
         }
     }
 
-    /// If the nodes together demand more than they hold, announces that this node is taking its part of the
-    /// free capacity. Returns whether it made such a claim.
+    /// Claims this node's portion of the rate-limit capacity that no node holds, if the nodes' total demand
+    /// exceeds the sum of their shares. Returns whether it made a claim. A node claims at most once, during
+    /// the quota's initial phase (the fast start).
     pub(super) fn claim_free_capacity(
         &mut self,
         limit: f64,
@@ -157,8 +163,8 @@ impl FastStartState {
     /// Gives up as much capacity as possible out of `excess`, the amount by which all nodes' shares
     /// exceed the rate limit, and returns the amount given up.
     ///
-    /// The capacity that is claimed but not yet usable goes first. The provisional share goes next, but by no
-    /// more than the node's current `share`.
+    /// The node first reduces its claim (capacity that it has announced it is taking, but may not use yet).
+    /// It then reduces the provisional share that it took at startup, by no more than its current `share`.
     fn surrender_excess_capacity(&mut self, excess: f64, share: f64) -> f64 {
         let mut from_claim = 0.0;
         if let Some(claim) = &mut self.capacity_claim {

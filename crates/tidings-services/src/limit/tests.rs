@@ -21,8 +21,8 @@ type DemandPattern = fn(usize, usize) -> usize;
 /// The configuration and the faults of one simulation run.
 #[derive(Debug, Clone, Default)]
 struct Scenario {
-    /// Whether each node has a fixed eighth of the limit and does not gossip. This is the baseline for
-    /// comparison.
+    /// Whether each of the eight nodes has a fixed, equal share of the rate limit and does not gossip. This
+    /// is the baseline for comparison.
     has_fixed_shares: bool,
     /// The seconds during which nodes 0 to 3 are partitioned from the others.
     partition_seconds: Range<usize>,
@@ -37,8 +37,8 @@ struct RunStats {
     peak_rate_to_limit_ratio: f64,
     /// The number of admitted requests, divided by the number that could have been admitted.
     utilisation: f64,
-    /// The fraction of the admissible requests that were admitted, counting only the seconds in which the
-    /// demand had been steady for two seconds.
+    /// The number of admitted requests, divided by the number that an ideal rate limiter could have admitted.
+    /// Counts only the seconds in which the demand had been steady for two seconds.
     steady_utilisation: f64,
     /// The largest number of share updates (ledgers) that one node published within a second.
     max_publishes_per_second: usize,
@@ -273,7 +273,8 @@ fn random_demand(node: usize, second: usize) -> usize {
     if rng.random_ratio(1, 5) { 500 } else { rng.random_below(140) }
 }
 
-/// Like [`random_demand`], but each rate lasts for four seconds.
+/// Returns a random request rate for `node`, like [`random_demand`], but changes the rate every four seconds
+/// instead of every second.
 fn slow_random_demand(node: usize, second: usize) -> usize {
     random_demand(node, second / 4)
 }

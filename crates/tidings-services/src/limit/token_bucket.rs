@@ -37,8 +37,8 @@ impl TokenBucket {
 
     /// Takes `cost` tokens, or returns how long to wait before retrying.
     ///
-    /// A request that costs more than the capacity needs a full bucket, and later requests wait until the
-    /// debt is repaid.
+    /// A request that costs more than the capacity is admitted only when the bucket is full. It makes the
+    /// token count negative, and later requests wait until refills have repaid that debt.
     pub(super) fn try_acquire(&mut self, cost: f64, now: Moment) -> Result<(), Duration> {
         self.refill(now);
         // Tolerate a microsecond's worth of missing tokens, because waits are rounded to whole microseconds.
@@ -59,7 +59,8 @@ impl TokenBucket {
         Err(retry_at.since(now).max(Duration::from_micros(1)))
     }
 
-    /// Returns the tokens that are still owed for requests that cost more than the capacity.
+    /// Returns how far the token count is below zero. It goes negative when the bucket admits a request that
+    /// costs more tokens than the bucket can hold.
     pub(super) fn debt(&mut self, now: Moment) -> f64 {
         self.refill(now);
         (-self.tokens).max(0.0)

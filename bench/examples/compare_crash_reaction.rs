@@ -31,8 +31,8 @@ const USE_CASES: [&str; 3] = ["members", "settings", "services"];
 struct NodeProcess {
     child: Child,
     stdout_lines: Receiver<String>,
-    /// The text that identifies this node in the output of the others: its address, the value of its setting,
-    /// or the port of its service instance.
+    /// The text that identifies this node in the output of the others: its address (`members_*` examples),
+    /// the value that it shares (`settings_*`), or the port of its service instance (`services_*`).
     marker_in_peer_output: String,
 }
 
@@ -93,8 +93,8 @@ impl NodeProcess {
 }
 
 /// Starts a cluster of `program`, kills one node, and returns the time until the last of the others stops
-/// listing it. For the settings programs, returns the time until a new node has the killed node's setting.
-/// `None` means a timeout.
+/// listing it. For the `settings_*` examples, in which each node shares a key-value setting, returns the time
+/// until a new node has the killed node's setting. `None` means a timeout.
 fn measure_kill_detection_time(program: &str) -> anyhow::Result<Option<Duration>> {
     let (seed_node, seed) = NodeProcess::start(program, None)?;
     let mut nodes = vec![seed_node];

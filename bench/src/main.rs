@@ -33,7 +33,7 @@ use result_row::Row;
 use workload::{BenchContext, Workload};
 
 /// The allocator that counts allocated bytes for the memory workload. It costs one addition per allocation,
-/// for Tidings and its peers alike.
+/// for Tidings and the compared libraries alike.
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 

@@ -75,7 +75,7 @@ fn render_cases_where_tidings_loses(rows: &[&Row]) -> String {
     text
 }
 
-/// Renders `section`, or returns an empty string if none of its measures is in `rows`.
+/// Renders `section`, or returns an empty string if `rows` has no result for any of the section's metrics.
 fn render_section(section: &ReportSection, rows: &[&Row]) -> String {
     let matches_spec = |spec: &TableRowSpec, row: &Row| {
         let has_param = |(name, value): &(&str, &str)| {
@@ -114,8 +114,8 @@ fn render_section(section: &ReportSection, rows: &[&Row]) -> String {
     page
 }
 
-/// Returns the name of the library that `row` compares Tidings with, without its version. The wire format
-/// follows if that library has several.
+/// Returns the name of the library that `row` compares Tidings with, without its version. If that library has
+/// several wire formats, the name of the measured one is appended.
 fn peer_library_label(row: &Row) -> String {
     let name = row.peer.as_deref().and_then(|peer| peer.split(' ').next()).unwrap_or_default();
     row.params.get("wire").map_or_else(|| name.to_owned(), |wire| format!("{name} {}", format_param(wire)))

@@ -20,7 +20,7 @@ pub(crate) fn node_index_at(address: SocketAddr) -> Option<usize> {
     usize::try_from(u32::from(*address.ip()).checked_sub(FIRST_NODE_IP)?).ok()
 }
 
-/// The IPv4 address of node 0, which matches the one that the simulator assigns.
+/// The IPv4 address of node 0, which is also node 0's address in the Tidings simulator.
 const FIRST_NODE_IP: u32 = 0x0a00_0001;
 
 /// Returns the name of key `number`.

@@ -177,7 +177,8 @@ pub(crate) fn chitchat_id(number: usize) -> ChitchatId {
     ChitchatId::new(synthetic_data::node_name(number), BASE_GENERATION, synthetic_data::node_address(number))
 }
 
-/// The generation of a node that started at the earliest time, in microseconds since the Unix epoch.
+/// The base to which a node's start offset is added to give its chitchat generation id, in microseconds since
+/// the Unix epoch.
 const BASE_GENERATION: u64 = 1_800_000_000_000_000;
 
 /// Returns the configuration of node `number`, without seeds and with the default failure detector.

@@ -147,8 +147,8 @@ impl FocaCluster {
         self.schedule(due_at, to, NodeEvent::PacketReceived(bytes.to_vec()));
     }
 
-    /// Records a conviction if `notification` says that a member is down, or that `observer` itself was
-    /// declared down.
+    /// Records a conviction (a declaration that a node has failed) if `notification` says that a member is
+    /// down, or that `observer` itself was declared down.
     fn record_conviction(&mut self, observer: usize, notification: &OwnedNotification<FocaId>) {
         let subject = match notification {
             OwnedNotification::MemberDown(id) => id.node_number(),

@@ -28,8 +28,8 @@ pub(crate) struct TidingsCluster {
 const UPDATE_KEY: &str = "update";
 
 impl TidingsCluster {
-    /// Records the update arrivals and convictions among the events that the nodes have emitted since the
-    /// previous call.
+    /// Records the update arrivals and convictions (a peer being marked as unreachable) among the events that
+    /// the nodes have emitted since the previous call.
     fn collect_events(&mut self) {
         for (observer, &sim_node) in self.sim_nodes.iter().enumerate() {
             let events = self.sim.events(sim_node);

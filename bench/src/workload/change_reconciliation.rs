@@ -24,8 +24,8 @@ use crate::workload::{BenchContext, Workload};
 ///
 /// Tidings misses the goal of 100 µs with a hundred owners, because the two nodes together spend 3 µs per
 /// owner. They send and compare its digest entry, and build, encode, decode, validate and apply its delta.
-/// The receiver then updates its recent changes, summary and sketch, and emits events. With ten owners of ten
-/// keys each, the cost is 11 µs per owner.
+/// The receiver then updates its list of recent changes, the hash of its digest and its set-reconciliation
+/// sketch, and emits events. With ten owners of ten keys each, the cost is 11 µs per owner.
 pub(crate) const WORKLOAD: Workload = Workload { name: "changed-exchange", run };
 
 /// One case of the workload: the cluster size, and how many owners change how many keys.

@@ -15,9 +15,9 @@ use crate::workload::{BenchContext, Workload};
 /// file. They are processes of the binary that `cargo build --release` produces, and without that binary the
 /// rows have no measurement. This workload has no peer library.
 ///
-/// Tidings misses the goal. An idle agent sends and receives two datagrams per second, and the cipher
-/// accounts for less than half of the overhead. The rest is looking up the receiver or the sender of a
-/// datagram, and checking for replays.
+/// Tidings misses its target of at most 5 % more CPU time with encryption. An idle agent sends and receives
+/// two datagrams per second, and the cipher accounts for less than half of the overhead. The rest is looking
+/// up the receiver or the sender of a datagram, and checking for replays.
 pub(crate) const WORKLOAD: Workload = Workload { name: "encryption", run };
 
 /// The number of agents in each cluster.

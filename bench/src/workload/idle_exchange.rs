@@ -12,8 +12,9 @@ use crate::tidings_nodes::directly_linked_nodes::DirectlyLinkedNodes;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
 use crate::workload::{BenchContext, Workload};
 
-/// Measures the bytes of one idle exchange, and the CPU time of both nodes including encoding and decoding.
-/// Both nodes know the same members, which own ten keys of 32 bytes each.
+/// Measures the bytes of one gossip exchange between two nodes that already agree, and the CPU time of both
+/// nodes including encoding and decoding. Both nodes know the same members, which own ten keys of 32 bytes
+/// each.
 ///
 /// The Tidings nodes impersonate all other members, so that every heartbeat advances, and their time includes
 /// timers and all other work of a round. The chitchat nodes do less: no other member's heartbeat advances,
@@ -24,7 +25,7 @@ use crate::workload::{BenchContext, Workload};
 /// Tidings misses the goal of 2 µs. The two nodes execute about 16,000 instructions, with 1,000 members as
 /// with 100: they encode and decode two datagrams, send and apply about twenty heartbeats, and run two
 /// timers. The extra time with 10,000 members is cache misses, because each heartbeat needs a lookup in the
-/// index and in a record at an arbitrary address.
+/// member index and in a member's record at an arbitrary memory address.
 pub(crate) const WORKLOAD: Workload = Workload { name: "idle-exchange", run };
 
 /// The number of batches of exchanges. The result is the median over the batches.

@@ -25,8 +25,8 @@ use crate::workload::{BenchContext, Workload};
 /// generation and an empty map) and 80 for its heartbeat and failure detection. It also has entries in the
 /// index by id, in the list of live nodes and in the address validation state. Each key string is shared by
 /// all members that have the key, and each value by all that hold or watch it. With handles, reference
-/// counts, version and expiry, a value of 32 bytes takes 105 bytes. foca's twelve bytes are only an address
-/// and a number, without state, name or heartbeat.
+/// counts, version and expiry, a value of 32 bytes takes 105 bytes. foca's twelve bytes per member are only
+/// an address and an incarnation number, without state, name or heartbeat.
 pub(crate) const WORKLOAD: Workload = Workload { name: "memory", run };
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {

@@ -16,9 +16,9 @@ use crate::workload::{BenchContext, Workload};
 /// Lets each node overwrite a 64-byte value every ten seconds, with the writes spread evenly over that time.
 ///
 /// The rows report the payload bytes and the CPU time per node and second, and the delay from each write to
-/// its arrival at each node. A write that never arrives at a node adds no delay, and the row `load/met` gives
-/// the percentage that did arrive. A write that a later one overtook counts as not arrived. foca does not
-/// repair lost broadcasts.
+/// its arrival at each node. A write that never arrives at a node is left out of the delay statistics, and
+/// the row `load/met` gives the percentage that did arrive. A write that a later one overtook counts as not
+/// arrived. foca does not repair lost broadcasts.
 ///
 /// foca uses less CPU time, because it forwards each update a few times and then forgets it. Tidings stores
 /// and compares every update, and asks whether a peer needs it before sending it, so that each node receives

@@ -265,8 +265,8 @@ mod tests {
         }
     }
 
-    /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy,
-    /// whatever the latency.
+    /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy of the
+    /// gossiped value, whatever the latency.
     #[test]
     fn lossless_exchange_between_informed_and_uninformed_nodes_sends_one_copy() {
         let no_loss = Probability::from_fraction(0.0);

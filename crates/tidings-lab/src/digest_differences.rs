@@ -148,8 +148,8 @@ fn differing_owner_fraction(node_count: usize, fanout: usize, rng: &mut LabRng) 
     differing_entries as f64 / compared_entries as f64
 }
 
-/// Measures how many symbols a rateless sketch needs to decode a set difference, per element of the
-/// difference.
+/// Measures how many coded symbols a rateless invertible Bloom lookup table (IBLT) needs to decode a set
+/// difference, per element of the difference.
 fn measure_iblt_symbol_overhead(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
     let expected_overheads =
         [(1, 1.0), (4, 1.78), (16, 1.65), (64, 1.49), (256, 1.40), (1_024, 1.38), (16_384, 1.35)];

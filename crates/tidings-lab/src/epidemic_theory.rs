@@ -41,8 +41,9 @@ pub(crate) fn expected_rounds(mode: Mode, node_count: usize, fanout: usize, loss
 /// Returns the expected mean number of synchronous rounds until the last node is informed, with no loss and a
 /// fan-out of one.
 ///
-/// For the tabulated cluster sizes, the values were computed independently. For push and pull with a million
-/// nodes, that computation had only twelve runs, so the table uses the asymptotic formulae there.
+/// For the tabulated cluster sizes, the values come from a computation that shares no code with the lab's
+/// models. For push and pull with a million nodes, that computation had only twelve runs, so the table uses
+/// the asymptotic formulae there.
 fn lossless_single_fanout_rounds(mode: Mode, node_count: usize) -> ExpectedValue {
     let margins = match mode {
         Mode::Push | Mode::Pull => [0.4, 0.4, 0.4, 0.4, 0.5],
@@ -131,8 +132,8 @@ pub(crate) fn expected_mean_infection_round(mode: Mode, node_count: usize) -> Op
     table_index(node_count).map(|index| ExpectedValue::with_margin(values[index], 0.2))
 }
 
-/// Returns the expected number of copies sent per node, with no loss and a fan-out of one, or `None` for
-/// sizes that are not tabulated.
+/// Returns the expected number of copies of a gossiped value sent per node, with no loss and a fan-out of
+/// one, or `None` for sizes that are not tabulated.
 ///
 /// With push, a node sends a copy in every round after it has learned the value. The result is therefore the
 /// total number of rounds minus the mean round in which a node learns the value.

@@ -43,7 +43,8 @@ pub enum Experiment {
     Heal,
     /// Measures how soon a joining node and the rest of the cluster learn of each other.
     Join,
-    /// Measures how long requests wait when callers choose servers from stale load reports.
+    /// Measures how long requests wait when clients choose a server based on stale reports of each server's
+    /// load.
     Balancing,
 }
 

@@ -68,8 +68,8 @@ pub(crate) fn result_row(
     Row::new(Experiment::Detection, all_params, measured)
 }
 
-/// The detection times and message cost of one crash. They give the times at which the first, the median and
-/// the last observer marked the node as unreachable, in gossip intervals after the crash. They also give the
+/// The detection times and message cost of one crash. The times are those at which the first, the median and
+/// the last observer marked the node as unreachable, in gossip intervals after the crash. The cost is the
 /// number of extra datagrams that each node sent meanwhile, beyond its regular rounds.
 struct CrashDetectionStats {
     first_observer_intervals: f64,
@@ -175,8 +175,8 @@ fn simulate_one_crash(
     }
 }
 
-/// Counts how often nodes selected by `is_subject` were marked as unreachable at or after `since`. Each
-/// observer's conviction counts separately.
+/// Counts how often nodes selected by `is_subject` were marked as unreachable at or after `since`. If several
+/// observers mark the same node, each counts separately.
 pub(crate) fn count_convictions(
     sim: &Simulation,
     since: Moment,
@@ -306,8 +306,8 @@ impl NetworkConditions {
         }
     }
 
-    /// Returns whether these conditions make `node` itself faulty, so that convicting it is not a false
-    /// positive.
+    /// Returns whether these conditions make `node` itself faulty, in which case marking it as unreachable is
+    /// not a false positive.
     fn is_faulty_node(self, node: NodeIndex) -> bool {
         match self {
             Self::Loss(_) | Self::Bursts | Self::OneWay => false,

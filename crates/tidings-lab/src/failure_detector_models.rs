@@ -157,8 +157,8 @@ struct ConvictionTimes {
 /// between probes. That last probe takes 0.5 to time out, given a round-trip time of 0.2.
 const EXPECTED_FIRST_CONVICTION_INTERVALS: f64 = 0.7 + 2.0 + 0.15 + 0.5;
 
-/// The largest cluster that gets a wider tolerance for detection time. With so few nodes, each node must rely
-/// on its own failed probes, which takes slightly longer.
+/// The largest cluster for which the experiment accepts a wider range of crash detection times. With so few
+/// nodes, each node must rely on its own failed probes, which takes slightly longer.
 const SMALL_CLUSTER_MAX_NODES: usize = 8;
 
 /// Measures crash detection on simulated Tidings nodes, and compares it with the predictions of the
@@ -239,8 +239,9 @@ fn simulate_crash(node_count: usize, loss: PerMille, rng: &mut LabRng) -> Convic
 mod tests {
     use super::*;
 
-    /// In this cluster, every node reports failed probes of the crashed node, but only some of those reports
-    /// count towards marking it as unreachable.
+    /// In a cluster of 100 nodes, all survivors mark a crashed node as unreachable within 13 gossip
+    /// intervals. Every survivor reports its failed probes, but only some of those reports count towards that
+    /// decision.
     #[test]
     fn all_nodes_detect_a_crash_despite_high_latency() {
         let lab = Lab { runs: Some(24), ..Lab::default() };

@@ -76,7 +76,7 @@ struct Setup {
     /// The approximate number of writes that fit in one datagram.
     deltas: usize,
     /// The first node's desired write rate, as a multiple of an equal share of the cluster's total write
-    /// load. If this is above 1, each other node wants only a quarter of its fair share.
+    /// load. If this is above 1, each other node wants only a quarter of an equal share.
     greed: f64,
     flow_control: bool,
     /// Whether nodes can open streams for large transfers. If `false`, the network refuses them.

@@ -26,13 +26,14 @@ const MEAN_SERVICE_TIME_MICROS: f64 = 10_000.0;
 /// The number of requests in each run. The first fifth are warm-up and are not measured.
 const REQUESTS_PER_RUN: usize = 100_000;
 const RUN_COUNT: usize = 4;
-/// The mean ages of load reports that the experiment compares, in seconds.
+/// The mean ages, in seconds, of the server load reports from which clients choose a server. The experiment
+/// compares these ages.
 const LOAD_REPORT_AGES_SECS: [f64; 4] = [0.0, 0.1, 1.0, 10.0];
 
 /// The method used to choose a server for each request.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum BalancingPolicy {
-    /// Each caller chooses independently, using the given strategy.
+    /// Each simulated client chooses a server independently, using the given strategy.
     ClientSide(BalancingStrategy),
     /// An ideal balancer that sees all current queue lengths and chooses a shortest queue.
     IdealShortestQueue,
@@ -100,18 +101,18 @@ fn simulate_mean_wait(policy: BalancingPolicy, age_secs: f64, request_count: usi
     waits_after_warm_up.iter().sum::<f64>() / waits_after_warm_up.len() as f64 / MEAN_SERVICE_TIME_MICROS
 }
 
-/// A simulation of servers with FIFO queues, and of the callers that send them requests. Times are in
-/// microseconds.
+/// A simulation of servers with FIFO queues, and of the clients (callers) that send them requests. Times are
+/// in microseconds.
 struct QueueingModel {
     now: f64,
     policy: BalancingPolicy,
     caller_pickers: Vec<Picker>,
     instances: Vec<Instance>,
     queues: Vec<ServerQueue>,
-    /// The time between two load reports of a server, in microseconds. With zero, callers always know the
-    /// current load.
+    /// The time between two load reports of a server, in microseconds. With zero, the simulated clients
+    /// always know the current load.
     load_report_interval: f64,
-    /// The queued and running requests, as `(completion time, caller, server)`.
+    /// The queued and running requests, as `(completion time, client index, server index)`.
     in_flight_requests: BTreeSet<(u64, usize, usize)>,
     rng: LabRng,
 }
@@ -183,8 +184,8 @@ impl QueueingModel {
         -libm::log(1.0 - self.rng.gen_unit_f64()) * mean
     }
 
-    /// Removes completed requests from their servers' queues, and reports each completion to the caller's
-    /// picker.
+    /// Removes completed requests from their servers' queues, and reports each completion to the load
+    /// balancer (`Picker`) of the simulated client that sent the request.
     fn complete_finished_requests(&mut self) {
         let unfinished = self.in_flight_requests.split_off(&(to_whole_micros(self.now), 0, 0));
         for (_, caller, server) in std::mem::replace(&mut self.in_flight_requests, unfinished) {
@@ -193,8 +194,9 @@ impl QueueingModel {
         }
     }
 
-    /// Publishes the load reports that are due, and passes them to the callers. When reports are always
-    /// fresh, only `caller` is updated, because only that caller is about to choose a server.
+    /// Tells the simulated clients the queue length of each server whose load report is due. If the report
+    /// interval is zero, only the client `caller` is updated, because only that client is about to choose a
+    /// server.
     fn publish_due_load_reports(&mut self, caller: usize) {
         let mut has_new_report = false;
         for (queue, instance) in self.queues.iter_mut().zip(&mut self.instances) {

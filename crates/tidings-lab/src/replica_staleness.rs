@@ -28,9 +28,11 @@ const MAX_UPDATES_PER_MESSAGE: usize = 100;
 pub(crate) struct OverloadStaleness {
     /// The number of keys of which a node holds an outdated copy, at the end of each second.
     pub(crate) stale_copies_by_second: Vec<f64>,
-    /// The peak age of the stalest copy at one observer before the overload, in seconds.
+    /// The peak age of the stalest copy of a key at one sampled node, before the write overload begins at 25
+    /// s, in seconds.
     pub(crate) baseline_staleness_secs: f64,
-    /// The peak age of the stalest copy at one observer from the start of the overload, in seconds.
+    /// The peak age of the stalest copy of a key at one sampled node, once the write overload has begun at 25
+    /// s, in seconds.
     pub(crate) peak_staleness_secs: f64,
     /// The time from the start of the run until writes had stopped and no copy was stale, in seconds.
     /// Infinite if that never happened.
@@ -242,16 +244,16 @@ struct FlowControlStats {
     writes_per_owner_interval: f64,
     /// Jain's fairness index of the allowed write rates, which is 1 if all owners have the same rate.
     jain_fairness: f64,
-    /// The peak age of the stalest copy at one observer, in seconds.
+    /// The peak age of the stalest copy of a key at one sampled node, in seconds.
     peak_staleness_secs: f64,
 }
 
 /// Simulates the flow control of section 4 of the Scuttlebutt paper. Returns the results for a capacity of
 /// 100 updates per message, and for the following period with 50.
 ///
-/// Two nodes that gossip average their allowed write rates. After three consecutive exchanges that overflow,
-/// their initiator reduces its rate by a quarter. After three that fit, it increases its rate by 0.2 writes
-/// per interval.
+/// Two nodes that gossip average their allowed write rates. After three consecutive exchanges whose updates
+/// do not fit in a message, their initiator reduces its rate by a quarter. After three that fit, it increases
+/// its rate by 0.2 writes per interval.
 fn simulate_flow_control(node_count: usize, rng: &mut LabRng) -> [FlowControlStats; 2] {
     let mut model = ScuttlebuttModel::new(node_count, UpdateOrdering::ScuttleDepth, rng);
     let phases = model.random_gossip_phases();

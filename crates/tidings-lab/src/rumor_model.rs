@@ -40,7 +40,7 @@ enum DemersTable {
 struct RumorOutcome {
     /// The fraction of sites that never received the rumor.
     residue: f64,
-    /// The number of copies sent, per site.
+    /// The number of copies of the rumor sent, per site (node).
     traffic: f64,
     mean_delay_cycles: f64,
     last_delay_cycles: f64,

@@ -30,7 +30,7 @@ enum Disturbance {
     TenPercentCrashed,
     /// The cluster has just grown by a tenth, and not all nodes know the new ones yet.
     TenPercentJustJoined,
-    /// Every other node also writes a key, within the same second.
+    /// Each of the other nodes also writes a key, within the same second.
     AllNodesWrite,
 }
 

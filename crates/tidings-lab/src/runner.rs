@@ -21,8 +21,8 @@ use crate::{
 pub struct Lab<'a> {
     /// The random seed from which all runs derive their random numbers.
     pub seed: u64,
-    /// The number of runs of each measurement. With `None`, each measurement uses as many runs as its
-    /// tolerance requires.
+    /// The number of runs of each measurement. With `None`, each measurement uses as many runs as it needs to
+    /// keep sampling noise within its accepted range.
     pub runs: Option<usize>,
     /// The number of worker threads. Results do not depend on this number.
     pub threads: usize,
@@ -108,7 +108,8 @@ impl Lab<'_> {
             .collect()
     }
 
-    /// Calls `run_once` with the index and generator of each run, in parallel on the lab's threads.
+    /// Calls `run_once` with the index and random number generator of each run, in parallel on the lab's
+    /// threads.
     ///
     /// This function is not generic, so that it is compiled only once for all experiments.
     fn for_each_run(&self, label: &str, run_count: usize, run_once: &(dyn Fn(usize, &mut LabRng) + Sync)) {

@@ -20,7 +20,7 @@ use crate::swim_cluster::{self, SwimCluster};
 use tidings_world::{LinkFault, Links, NodeIndex, PerMille, Rule};
 
 const NODE_COUNT: usize = 128;
-/// The length of a run with delayed nodes, in gossip intervals.
+/// The length of a run in which some nodes' messages are delayed, in gossip intervals.
 const RUN_LENGTH_INTERVALS: u32 = 120;
 
 /// Compares the false positives and crash detection of Tidings and plain SWIM, with suspicion timeouts

@@ -6,8 +6,8 @@
 
 use crate::rng::{LabRng, Probability};
 
-/// Returns the protocol period, counted from 1, in which a crashed member is first probed. Every other member
-/// probes one random member per period.
+/// Returns the protocol period, counted from 1, in which a crashed member is first probed. Each of the other
+/// members probes one random member per period.
 pub(crate) fn simulate_first_detection_period(member_count: usize, rng: &mut LabRng) -> u32 {
     let mut period = 0;
     loop {

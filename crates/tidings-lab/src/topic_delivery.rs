@@ -58,7 +58,7 @@ fn result_row(load: &str, system: &str, metric: &str, measured: f64) -> Row {
 }
 
 /// Measures messages that are published seconds apart, so that they do not affect each other. Returns the
-/// rows, and each message's latency to its last subscriber in milliseconds.
+/// result rows, and the time in milliseconds that each message took to reach all subscribers.
 fn measure_infrequent_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     const MESSAGES_PER_RUN: usize = 20;
     let runs = lab.collect_parallel_runs("messages, one alone", 25, |rng| {
@@ -115,8 +115,8 @@ fn copies_per_node(run: &DeliveryStats) -> f64 {
         / (NODE_COUNT - 1) as f64
 }
 
-/// Measures a cluster that publishes 100 messages per second in total. Returns the rows, and each message's
-/// latency to its last subscriber in milliseconds.
+/// Measures a cluster that publishes 100 messages per second in total. Returns the result rows, and the time
+/// in milliseconds that each message took to reach all subscribers.
 fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     const PUBLISH_DURATION: Duration = Duration::from_secs(20);
     let runs = lab.collect_parallel_runs("messages, 100 a second", 4, |rng| {

@@ -223,9 +223,8 @@ impl SpreadMeasurement<'_> {
     /// Measures how a write spreads among simulated Tidings nodes, and checks that they are about as fast and
     /// send about as many copies as the [`AsyncEpidemic`] model with the same latency.
     ///
-    /// Under loss, the protocol retries unanswered messages and the model does not. The protocol may then
-    /// take any time between that of the model with loss and that of the model without, and may send more
-    /// copies.
+    /// Under loss, Tidings retries unanswered messages and the model does not. Tidings may then take any time
+    /// between that of the model with loss and that of the model without, and may send more copies.
     fn measure_tidings(&self, (model_intervals, model_copies): (f64, f64)) -> Vec<Row> {
         let SpreadSettings { fanout, loss, .. } = *self.settings;
         #[expect(

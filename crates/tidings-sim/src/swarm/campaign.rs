@@ -305,8 +305,8 @@ mod tests {
         assert_eq!(seeds, (100..117).collect::<Vec<_>>());
     }
 
-    /// Two hundred seeds must trigger every required kind of event, violate no invariant, and produce no
-    /// unknown coverage counter.
+    /// The scenarios of two hundred random seeds must trigger every required kind of event, violate no
+    /// invariant, and count no kind of event that this test does not know.
     #[test]
     fn two_hundred_seeds_reach_full_coverage_without_failures() {
         let report = Campaign::new(0..200).run(&|_| ());

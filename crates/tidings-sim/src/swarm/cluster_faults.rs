@@ -11,7 +11,7 @@ use super::scenario_generator::{ScenarioGenerator, choose_random, sample_range};
 use super::state_transfer_faults::StateTransferFault;
 use tidings_world::scenario::{Action, LossDirection, Scenario, Topology};
 
-/// A fault pattern that affects a whole cluster. About half of all random seeds have one.
+/// A fault pattern that affects a whole cluster. About half of all generated scenarios have one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClusterFault {
     NoFault,

@@ -62,8 +62,8 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     scenario
 }
 
-/// If the scenario sets a clock back, replaces its restarts from a stale or torn disk with restarts from an
-/// intact disk.
+/// If the scenario sets a clock back, replaces its restarts from a stale disk or a torn one (which lost its
+/// last save) with restarts from an intact disk.
 ///
 /// A clock that goes back, combined with such a disk, can give two incarnations of a node the same generation
 /// number. No node could then tell the two incarnations apart.
@@ -189,7 +189,8 @@ impl<'a> ScenarioGenerator<'a> {
         self.scenario.interval * tenths / 10
     }
 
-    /// Returns a random time within the scenario's fault phase.
+    /// Returns a random time within the scenario's fault phase, the initial period in which faults are
+    /// injected.
     pub(super) fn random_fault_time(&mut self) -> Duration {
         self.scenario.chaos * u32::try_from(self.rng.random_below(1_000)).unwrap_or_default() / 1_000
     }

@@ -12,8 +12,9 @@ const MAX_SHRINK_ATTEMPTS: usize = 800;
 
 /// Returns the smallest variant of `scenario` that it can find for which `still_fails` returns `true`.
 ///
-/// The search drops steps, then nodes, then simplifies the settings, drops steps again, and finally shortens
-/// durations. It calls `still_fails` at most 800 times, and returns `scenario` unchanged if no variant fails.
+/// The search drops steps (timed faults and writes), then nodes, then simplifies the settings, drops steps
+/// again, and finally shortens durations. It calls `still_fails` at most 800 times, and returns `scenario`
+/// unchanged if no variant fails.
 #[must_use]
 pub fn shrink(scenario: Scenario, still_fails: &dyn Fn(&Scenario) -> bool) -> Scenario {
     let mut shrinker =

@@ -89,8 +89,8 @@ impl StateTransferFault {
     }
 }
 
-/// Removes all faults from the scenario, and restores the default gossip mode and timing. Only the plain key
-/// sets and deletes of the fault phase remain as steps.
+/// Removes all faults from the scenario, and restores the default gossip mode and timing. The only steps that
+/// remain are the plain writes and deletes of keys during the fault phase.
 fn remove_faults(scenario: &mut Scenario) {
     let fault_phase = scenario.chaos;
     scenario.steps.retain(|step| {

@@ -25,8 +25,8 @@ fn encode_unknown_node_syn() -> Vec<u8> {
     MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Syn(syn) })
 }
 
-/// A spoofed source address that never responds receives at most three times the bytes sent in its name,
-/// regardless of how much state there is and how many requests arrive.
+/// A spoofed source address that never responds receives at most three times the bytes of the requests that
+/// claimed to come from it, regardless of how much state there is and how many requests arrive.
 #[test]
 fn replies_to_unvalidated_addresses_respect_the_amplification_limit() {
     let mut sim = Simulation::new(1);

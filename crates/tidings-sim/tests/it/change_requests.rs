@@ -32,8 +32,8 @@ fn request_color_change(
         .expect("it asks")
 }
 
-/// Returns a cluster of three nodes that accept requests, with the invariant checker enabled. The tests use
-/// the nodes as requester, relay and owner, in that order.
+/// Returns a cluster of three nodes that accept change requests (requests to write one of their keys), with
+/// the invariant checker enabled. The tests use the nodes as requester, relay and owner, in that order.
 fn three_node_cluster(seed: u64, config: Config) -> (Simulation, [NodeIndex; 3]) {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
@@ -231,7 +231,7 @@ fn diskless_owner_applies_a_change_request_once_per_incarnation() {
 }
 
 /// When a node without a disk restarts, its old change requests end, and the owner treats its later requests
-/// as new. This holds even if the requester's clock went back by an hour, so that its old requests have a
+/// as new. This holds even if the requester's clock went back by an hour, which gives its old requests a
 /// higher generation than its new ones.
 #[test]
 fn requests_of_a_new_incarnation_are_not_treated_as_duplicates() {
@@ -317,7 +317,7 @@ fn refused_change_request_reports_the_reason() {
     assert_cluster_settles(&mut sim, requester);
 }
 
-/// The default request policy allows no keys.
+/// By default, a node refuses every request from another node to change one of its keys.
 #[test]
 fn change_requests_are_refused_by_default() {
     let mut sim = Simulation::new(7);
@@ -345,7 +345,8 @@ fn timed_out_change_request_is_withdrawn() {
 }
 
 /// A node may have at most 64 change requests pending. The owner tracks them in a single entry per requester.
-/// Once the requests are complete, that entry shrinks to a watermark of a few bytes.
+/// Once the requests are complete, that entry shrinks to a few bytes, which only record up to which request
+/// all are complete.
 #[test]
 fn change_requests_are_capped_and_cleaned_up() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(9, config());
@@ -365,7 +366,7 @@ fn change_requests_are_capped_and_cleaned_up() {
     assert!(watermark.as_bytes().len() < 16, "{} bytes", watermark.as_bytes().len());
 }
 
-/// A request that cannot be saved is never sent, and does not block later requests.
+/// A change request that the requester cannot save to disk is never sent, and does not block later requests.
 #[test]
 fn change_request_is_not_sent_after_a_failed_save() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(10, durable_config());
@@ -382,7 +383,7 @@ fn change_request_is_not_sent_after_a_failed_save() {
     assert_eq!(count_color_set_events(&sim, owner, owner, "green"), 0);
 }
 
-/// An owner that cannot save its response sends it once its disk works again.
+/// An owner that cannot save its response to a change request sends that response once its disk works again.
 #[test]
 fn owner_responds_after_recovering_from_a_disk_failure() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(11, durable_config());
@@ -471,7 +472,7 @@ fn change_request_can_set_a_ttl_or_ephemeral_lifetime() {
     assert_eq!(sim.answers(requester).len(), 2);
 }
 
-/// A request that times out before it reaches the disk is never sent.
+/// A change request that times out before the requester has saved it to disk is never sent.
 #[test]
 fn unsaved_change_request_is_not_sent_after_timing_out() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(15, durable_config());

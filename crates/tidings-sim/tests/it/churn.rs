@@ -10,7 +10,8 @@ use tidings_sim::{NodeIndex, PausedDelivery, Simulation};
 
 use crate::{MINUTE, SECOND, config, live_member_count, member_state, start_cluster, value_text};
 
-/// Starts `count` pods that join through the first node, and crashes them after `lifetime`.
+/// Starts `count` short-lived nodes (like Kubernetes pods) that join through the first node, and crashes them
+/// after `lifetime`.
 fn start_and_crash_pods(sim: &mut Simulation, count: usize, lifetime: Duration) -> Vec<NodeIndex> {
     let first_index = sim.node_indices().len();
     let start_pod = |number| sim.start(&format!("pod-{number}"), config(), &[NodeIndex(0)]);

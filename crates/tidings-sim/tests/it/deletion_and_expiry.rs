@@ -144,8 +144,8 @@ fn rolling_restart_does_not_extend_ttls_or_tombstones() {
     }
 }
 
-/// A node is paused for ten times the grace period, so the tombstone is collected before the node can receive
-/// it.
+/// A node is paused for ten times the tombstone grace period while a key is deleted. The key's tombstone is
+/// garbage collected before the node can receive it, but the node still drops the key after resuming.
 #[test]
 fn node_drops_a_deleted_key_despite_missing_the_tombstone() {
     for paused_delivery in [PausedDelivery::Wait, PausedDelivery::AreLost] {
@@ -199,8 +199,8 @@ fn ephemeral_key_cleanup_spares_the_next_incarnation() {
     }
 }
 
-/// The wall clock of each node jumps ten years forward or back while a TTL is running and a tombstone is
-/// ageing.
+/// The wall clock of each node jumps ten years forward or back while a TTL is running and a tombstone awaits
+/// garbage collection. The value still expires on time, and the tombstone is still kept for its grace period.
 #[test]
 fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
     let mut sim = simulation_with_invariant_checks(51);

@@ -175,8 +175,8 @@ fn every_mode_detects_a_crash_and_a_leave() {
 }
 
 /// In push mode, each digest covers only a window of the members, and that window rotates. A node that missed
-/// a write discovers it when the window reaches the writer, and does not report itself as converged until
-/// then.
+/// a write discovers it when the window covers the node that made the write, and does not report itself as
+/// converged until then.
 #[test]
 fn push_mode_recovers_a_write_missed_long_ago() {
     for seed in 0..5 {

@@ -78,7 +78,8 @@ fn a_restart_after_more_than_a_year_is_accepted() {
     assert!(sim.member(nodes[0], nodes[2]).unwrap().generation > old_generation);
 }
 
-/// A node restarts with its clock set back by an hour, once with its data directory and once without.
+/// A node restarts with its clock set back by an hour, once with its data directory and once without. In both
+/// cases, it ends up with a higher generation, which its peers accept.
 #[test]
 fn peers_accept_a_restart_after_a_clock_rollback() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
@@ -98,8 +99,8 @@ fn peers_accept_a_restart_after_a_clock_rollback() {
     }
 }
 
-/// A node starts with its clock ten years ahead. Two peers refuse its generation, so it falls back to a
-/// plausible one.
+/// A node starts with its clock ten years ahead. Two peers refuse its generation, which is derived from that
+/// clock, so it falls back to a plausible one.
 #[test]
 fn node_rejoins_after_starting_with_a_clock_ten_years_ahead() {
     for disk in [DiskAfterCrash::Kept, DiskAfterCrash::Lost] {

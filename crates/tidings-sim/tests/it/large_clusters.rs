@@ -57,8 +57,9 @@ fn new_node_fetches_state_despite_a_seed_refusing_streams() {
     assert!(join_times[0] <= 10 * SECOND, "{join_times:?}");
 }
 
-/// With rumors off, gossip rounds spread a write to ten thousand nodes within 1.15 times the 9.5 intervals
-/// that theory predicts for unsynchronised timers. The cluster then stays idle for ten minutes.
+/// With rumors (eager pushes of new writes) off, gossip rounds spread a write to ten thousand nodes within
+/// 1.15 times the 9.5 intervals that theory predicts for unsynchronised timers. The cluster then stays idle
+/// for ten minutes.
 #[test]
 #[ignore = "takes minutes and gigabytes: run it with --release"]
 fn ten_thousand_nodes_spread_a_write_in_the_expected_time() {

@@ -56,7 +56,7 @@ fn value_larger_than_a_datagram_arrives_despite_stream_faults() {
     }
 }
 
-/// A 64 KiB value arrives in pieces under 25 % loss, while its owner keeps writing other keys.
+/// A 64 KiB value arrives in datagram-sized pieces under 25 % loss, while its owner keeps writing other keys.
 #[test]
 fn fragmented_value_arrives_despite_packet_loss() {
     let mut sim = Simulation::new(5);
@@ -203,7 +203,7 @@ fn cluster_converges_after_a_stream_is_interrupted() {
 }
 
 /// When more streams arrive than a node serves at once, it refuses the excess. Those peers retry, and all get
-/// the value.
+/// the large value that they were fetching.
 #[test]
 fn a_node_serves_a_bounded_number_of_streams() {
     let mut sim = Simulation::new(9);
@@ -220,7 +220,8 @@ fn a_node_serves_a_bounded_number_of_streams() {
     sim.run(Duration::from_secs(5));
 }
 
-/// A single write of four million bytes arrives in pieces, over a link with a round-trip time of 100 ms.
+/// A single write of four million bytes arrives in datagram-sized pieces, over a link with a round-trip time
+/// of 100 ms.
 #[test]
 fn four_megabyte_write_arrives_in_datagram_pieces() {
     let mut sim = Simulation::new(10);

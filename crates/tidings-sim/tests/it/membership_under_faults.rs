@@ -122,7 +122,8 @@ fn sole_peer_notices_a_leave_right_after_a_restart() {
     }
 }
 
-/// A machine is suspended for a minute before any peer has learned that its node is leaving.
+/// A node starts to leave, and its machine is suspended for a minute before any peer has learned of that. The
+/// leave completes soon after the machine resumes.
 #[test]
 fn leave_completes_after_a_pause() {
     for seed in 0..10 {
@@ -362,8 +363,8 @@ fn flapping_one_way_links_do_not_affect_healthy_nodes() {
     }
 }
 
-/// During a partition, each side marks the other as unreachable. That reflects only the cut links, so it must
-/// not spread to other nodes after healing. Soon all nodes see each other as live again.
+/// During a partition, each side marks the other as unreachable. That reflects only the cut links, so those
+/// verdicts must not spread to other nodes after healing. Soon all nodes see each other as live again.
 #[test]
 fn healing_a_partition_causes_no_false_positives() {
     for (seed, seconds) in [(0, 3), (1, 6), (2, 10), (3, 20), (4, 60), (54, 60)] {

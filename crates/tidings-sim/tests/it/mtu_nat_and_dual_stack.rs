@@ -29,7 +29,8 @@ fn node_shrinks_datagrams_on_a_low_mtu_path() {
     }
 }
 
-/// A joining node's digest grows with the cluster, until it exceeds the path MTU.
+/// Sixty nodes form a cluster over paths that drop datagrams above 576 bytes, although a joining node's
+/// digest grows with the cluster until it exceeds that size.
 #[test]
 fn many_nodes_join_over_low_mtu_paths() {
     for seed in [0, 3] {

@@ -350,7 +350,8 @@ fn duplicate_name_is_detected_despite_late_or_lost_replies() {
 }
 
 /// An unknown sender that uses a node's name with the maximum generation does not stop that node. Nor does
-/// the node drop a seed because of repeated forged messages from the duplicate-name check.
+/// the node drop a seed when forged duplicate-name queries (WHO messages) in the node's own name keep
+/// arriving from that seed's address.
 #[test]
 fn forged_name_conflicts_do_not_stop_a_node() {
     let mut sim = Simulation::new(600);

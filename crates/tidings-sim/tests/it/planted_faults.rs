@@ -8,7 +8,7 @@ use tidings_sim::checker::Promise;
 use tidings_sim::scenario::{Scenario, run};
 use tidings_sim::swarm::generate_scenario;
 
-/// The number of random seeds to try before a fault counts as undetected.
+/// The number of random seeds to try before a planted fault (a deliberate bug) counts as undetected.
 const MAX_SEEDS_PER_FAULT: u64 = 1_500;
 
 /// A guard that enables a planted fault (a deliberate bug for mutation testing) on the current thread, until
@@ -28,8 +28,8 @@ impl Drop for PlantedFaultGuard {
     }
 }
 
-/// Enables the deliberate bug `fault`, and asserts that it makes the scenario of some random seed violate
-/// `promise` before any other promise.
+/// Enables the deliberate bug `fault`, and asserts that it makes the scenario of some random seed violate the
+/// invariant `promise` before any other invariant.
 ///
 /// `known_seed` has exposed the fault before, so it is tried first. The other seeds are a fallback for when a
 /// protocol change has altered that run.
@@ -121,7 +121,7 @@ fault_detection_tests! {
 }
 
 /// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.
-/// The checker must notice if other nodes trust those failed probes.
+/// The invariant checker must notice if other nodes trust those failed probes.
 #[test]
 fn f2_detects_false_positives_caused_by_inbound_loss() {
     let (cut_off, healthy): (Vec<_>, Vec<_>) = (0..100).partition(|node| *node < 5);
@@ -136,8 +136,8 @@ fn f2_detects_false_positives_caused_by_inbound_loss() {
     assert_eq!(violated_promise(), Some(Promise::F2));
 }
 
-/// The checker must notice if nodes stay overloaded after the cause is gone. Three hundred nodes share one
-/// host, and get only 1.5 % of its CPU time for twenty seconds.
+/// The invariant checker must notice if nodes stay overloaded after the cause is gone. Three hundred nodes
+/// share one host, and get only 1.5 % of its CPU time for twenty seconds.
 #[test]
 fn l6_detects_self_sustaining_overload() {
     let scenario_toml = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\
@@ -149,8 +149,8 @@ fn l6_detects_self_sustaining_overload() {
     assert_eq!(violated_promise(), Some(Promise::L6));
 }
 
-/// The checker must notice if a node knows more nodes than `max_nodes` (promise B1). The scenario has more
-/// nodes than that limit, so its cluster also fails to merge (promise L2).
+/// The invariant checker must notice if a node knows more nodes than `max_nodes` (promise B1). The scenario
+/// has more nodes than that limit, so its cluster also fails to merge (promise L2).
 #[test]
 fn b1_detects_exceeding_the_node_limit() {
     let scenario =

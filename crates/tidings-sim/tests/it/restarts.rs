@@ -308,7 +308,8 @@ fn restarted_node_ignores_replies_to_an_earlier_incarnation() {
     }
 }
 
-/// A new node crashes at each step of its startup, and another node immediately starts at its address.
+/// A new node crashes during its startup, at a different moment in each run. A node with another name
+/// immediately starts at the same address, and must be able to join.
 #[test]
 fn crash_during_startup_does_not_block_address_reuse() {
     let mut undiscovered_count = 0;

@@ -89,8 +89,8 @@ fn assert_converged_without_false_positives(sim: &Simulation, nodes: &[NodeIndex
     }
 }
 
-/// Heartbeats are old when they reach the far end of a long line. The failure detector must not mistake that
-/// delay for a crash.
+/// Heartbeats are old when they reach the far end of a long chain of nodes, in which each gossips only with
+/// its neighbours. The failure detector must not mistake that delay for a crash.
 #[test]
 fn long_line_topology_has_no_false_positives() {
     let (mut sim, nodes) = start_topology_with_config(9, &line_topology(60), &config());
@@ -198,8 +198,8 @@ fn forged_sender_id_does_not_create_a_neighbour() {
 }
 
 /// In a star topology, the hub replies to its leaves in a fixed order, with eight heartbeats per reply. The
-/// hub must vary them, so that every leaf eventually receives every heartbeat. With 48 leaves, a heartbeat
-/// can arrive about thirty rounds late.
+/// hub must vary whose heartbeats it sends, so that every leaf eventually receives every heartbeat. With 48
+/// leaves, a heartbeat can arrive about thirty rounds late.
 #[test]
 fn star_hub_relays_all_heartbeats_to_each_leaf() {
     for (seed, (count, fanout)) in [(13, 3), (17, 1), (25, 1), (49, 1)].into_iter().enumerate() {
@@ -223,8 +223,8 @@ fn star_hub_relays_all_heartbeats_to_each_leaf() {
     }
 }
 
-/// In push mode, a leaf receives heartbeats only when the hub happens to push to it. Its failure detector
-/// allows for those long gaps.
+/// In push mode, a leaf of a star topology receives heartbeats only when the hub happens to push to it. Its
+/// failure detector allows for those long gaps.
 #[test]
 fn star_leaves_have_no_false_positives_in_push_mode() {
     for seed in 0..8 {

@@ -88,8 +88,8 @@ fn write_reaches_all_nodes_despite_25_percent_loss() {
     );
 }
 
-/// However many writes there are, a node sends no more rumors than its budget allows, and every write still
-/// arrives.
+/// However many writes there are, a node sends no more rumors than its rumor rate limit allows, and every
+/// write still arrives.
 #[test]
 fn rumors_respect_the_rate_limit_under_load() {
     let limited_config = Config { rumor_datagrams: 40, ..config() };
@@ -140,7 +140,7 @@ fn update_found_by_anti_entropy_spreads_as_a_rumor() {
     assert!(last_arrival - first_arrival < 100 * MILLISECOND, "{first_arrival:?} and {last_arrival:?}");
 }
 
-/// All nodes learn of a new node right after the first one does, and a leave spreads just as fast.
+/// All nodes learn of a new node right after the first member learns of it, and a leave spreads just as fast.
 #[test]
 fn joins_and_leaves_spread_as_rumors() {
     let (mut sim, mut nodes) = lan_cluster(4, 60, &config());
@@ -229,8 +229,9 @@ fn gossip_rounds_reach_nodes_missed_by_random_rumors() {
     }
 }
 
-/// An ASK message requests the updates that a rumor advertised. If it matches no rumor that the node sent,
-/// its source address is not validated, so the reply may be at most three times as large.
+/// An ASK message requests the updates that a rumor advertised. If an ASK matches no rumor that its receiver
+/// sent, its source address counts as unvalidated, so the reply may be at most three times as large as the
+/// ASK.
 #[test]
 fn unsolicited_update_requests_respect_the_amplification_limit() {
     let mut sim = Simulation::new(7);

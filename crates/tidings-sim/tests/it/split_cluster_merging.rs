@@ -54,8 +54,8 @@ fn simultaneous_start_forms_one_cluster() {
     }
 }
 
-/// The first seed lists only itself, and every other node has a different seed list. Together the lists
-/// connect all nodes.
+/// The first seed lists only itself, and each of the other nodes has a different seed list. Together the
+/// lists connect all nodes.
 #[test]
 fn different_seed_lists_form_one_cluster() {
     let mut sim = Simulation::new(33);

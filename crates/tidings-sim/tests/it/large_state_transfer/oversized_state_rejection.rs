@@ -63,9 +63,9 @@ fn rejection_cause_names_the_exceeded_limit() {
     assert_eq!(causes, [None, Some(RejectionCause::Keys), Some(RejectionCause::Nodes)]);
 }
 
-/// Every node must soon report that it rejects an oversized owner. That is hard in a large cluster, because
-/// no node relays rejected updates, and a node gossips directly with the owner only once in hundreds of
-/// rounds.
+/// Every node must soon report that it rejects the state of an owner that exceeds its size limit. That is
+/// hard in a large cluster, because no node relays rejected updates, and a node gossips directly with the
+/// owner only once in hundreds of rounds.
 #[test]
 fn all_nodes_of_a_large_cluster_report_oversized_state() {
     for mode in [Mode::PushPull, Mode::Pull, Mode::Push] {

@@ -146,7 +146,7 @@ pub struct Gossiper {
     join_progress: JoinProgress,
     rejected_owners: RejectedOwners,
     stale_owners: StaleOwners,
-    displaced_addresses: OverriddenAddresses,
+    overridden_addresses: OverriddenAddresses,
     name_check: NameConflictDetector,
     schedule: RoundSchedule,
     round_budget: RoundBudget,
@@ -232,7 +232,7 @@ struct RoundBudget {
 }
 
 impl RoundBudget {
-    /// The budget at the start of each round.
+    /// The allowance of extra exchanges, pulls and datagrams at the start of each gossip round.
     const FULL: Self = Self { repeat_exchanges: 4, repair_pulls: 4, extra_datagrams: 8 };
 }
 

@@ -36,8 +36,8 @@ impl Gossiper {
     /// Returns the time since this node last finished an exchange holding every update that the peer had, or
     /// zero if there is no peer.
     ///
-    /// In a healthy cluster this is a few intervals. It keeps growing if the cluster writes more than its
-    /// exchanges can carry.
+    /// In a healthy cluster this is a few gossip intervals. It keeps growing if the cluster writes more than
+    /// its exchanges can carry.
     #[must_use]
     pub fn lag(&self, now: Moment) -> Duration {
         if self.routes().gossip_partners().is_empty() {
@@ -123,9 +123,9 @@ impl Gossiper {
         self.cluster.own_endpoint().heartbeat
     }
 
-    /// Returns how many consecutive recent rounds started late by an eighth of an interval or more. Late
-    /// rounds mean that the driver did not call in time: its machine may be overloaded, throttled or short of
-    /// memory.
+    /// Returns how many consecutive recent rounds started late by an eighth of a gossip interval or more.
+    /// Late rounds mean that the driver did not call in time: its machine may be overloaded, throttled or
+    /// short of memory.
     #[must_use]
     pub fn late_rounds(&self) -> u32 {
         self.detector.local_health.consecutive_late_rounds()
@@ -139,9 +139,9 @@ impl Gossiper {
         self.schedule.repair_count
     }
 
-    /// Returns how many bytes of keys and values flow control lets this node write per interval, or `None` if
-    /// there is no limit. A limit applies only while the cluster produces more updates than it can spread.
-    /// See [`Config::flow_control`](crate::Config::flow_control).
+    /// Returns how many bytes of keys and values flow control lets this node write per gossip interval, or
+    /// `None` if there is no limit. A limit applies only while the cluster produces more updates than it can
+    /// spread. See [`Config::flow_control`](crate::Config::flow_control).
     #[must_use]
     pub fn write_limit(&self) -> Option<u64> {
         self.flow_control.own_quota().map(|quota| quota.limit.into())

@@ -101,7 +101,7 @@ impl Gossiper {
             join_progress: JoinProgress::default(),
             rejected_owners: RejectedOwners::default(),
             stale_owners: StaleOwners::default(),
-            displaced_addresses: OverriddenAddresses::default(),
+            overridden_addresses: OverriddenAddresses::default(),
             name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
             schedule: RoundSchedule::new(now, &config, &mut rng),
             round_budget: RoundBudget { extra_datagrams: 0, ..RoundBudget::FULL },
@@ -250,8 +250,8 @@ impl Gossiper {
         &self.config
     }
 
-    /// Sets the patience: the number of intervals for which probes must fail before a node is marked as
-    /// unreachable.
+    /// Sets the patience: the number of gossip intervals for which probes must fail before a node is marked
+    /// as unreachable.
     ///
     /// # Errors
     /// Returns a [`ConfigError`] if `intervals` is too large. The setting is then unchanged.

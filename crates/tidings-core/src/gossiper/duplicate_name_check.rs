@@ -9,7 +9,9 @@ use std::net::SocketAddr;
 use super::Gossiper;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::name_conflict::{NameConflictDetector, NameQuery, NameResponder, OwnProcess};
+use crate::protocol::peers::name_conflict::{
+    LocalNameClaimant, NameConflictDetector, NameQuery, NameResponder,
+};
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::state::owner::LocalOwner;
@@ -168,7 +170,7 @@ impl NameChecker<'_> {
         }
         let had_acquired_name = self.name_check.has_acquired_name();
         let has_same_name = sender.id == self.cluster.local_id();
-        let own_process = OwnProcess {
+        let local_claimant = LocalNameClaimant {
             heartbeat_state: self.cluster.own_endpoint().heartbeat_state(),
             address: self.cluster.own_endpoint().address(),
         };
@@ -176,7 +178,7 @@ impl NameChecker<'_> {
         let outcome = self.name_check.on_response(
             self.rng,
             exchange_id,
-            own_process,
+            local_claimant,
             responder,
             name_holder,
             now.moment,

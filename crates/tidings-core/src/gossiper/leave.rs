@@ -49,7 +49,7 @@ impl Gossiper {
                 config: &self.config,
                 cluster: &self.cluster,
                 address_book: &self.address_book,
-                displaced_addresses: &self.displaced_addresses,
+                overridden_addresses: &self.overridden_addresses,
                 path_mtus: &self.path_mtus,
             },
             leave_state: &mut self.leave_state,

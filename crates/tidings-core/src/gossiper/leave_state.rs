@@ -16,7 +16,8 @@ pub(super) struct LeaveState {
     /// When the departure is next announced. [`Moment::NEVER`] until this node has written the reserved key
     /// that marks it as departed.
     pub(super) next_announce_at: Moment,
-    /// The minimum delay between the next announcement and the one after it. It grows with each attempt.
+    /// The minimum delay between the next two announcements of this node's departure. The delay grows with
+    /// each attempt.
     pub(super) retry_delay: Duration,
     /// Whether the departure is confirmed, or there is no node to announce it to.
     pub(super) is_confirmed: bool,

@@ -69,7 +69,7 @@ impl Gossiper {
     pub fn handle_address_changed(&mut self, now: Time, name: &NodeName, address: SocketAddr) {
         self.begin_call(now);
         self.cluster.set_address(name.id(), address);
-        self.displaced_addresses.remove(name.id());
+        self.overridden_addresses.remove(name.id());
         if *name == *self.name() {
             self.start_round_if_alone(now);
         } else {

@@ -21,8 +21,8 @@ use crate::types::time::{Moment, Time};
 use crate::wire::message::Ack;
 use crate::wire::size;
 
-/// The number of intervals for which this node waits for gossip to deliver an owner's updates, or to reveal
-/// that some are missing.
+/// The number of gossip intervals for which this node waits for gossip to deliver an owner's updates, or to
+/// reveal that some are missing.
 const UPDATE_WAIT_INTERVALS: u32 = 3;
 /// The maximum number of owners that are asked for missing updates in one round.
 const MAX_PROBES_PER_ROUND: usize = 4;

@@ -30,7 +30,7 @@ impl Gossiper {
             config: &self.config,
             cluster: &mut self.cluster,
             address_book: &mut self.address_book,
-            displaced_addresses: &mut self.displaced_addresses,
+            overridden_addresses: &mut self.overridden_addresses,
         }
     }
 
@@ -41,7 +41,7 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.address_book,
-            displaced_addresses: &self.displaced_addresses,
+            overridden_addresses: &self.overridden_addresses,
             path_mtus: &self.path_mtus,
         }
     }
@@ -53,7 +53,7 @@ impl Gossiper {
         if self.address_book.has_neighbours() {
             return; // Only the configured addresses may be contacted.
         }
-        if let Some(address) = self.displaced_addresses.next_address_to_retry(&self.cluster) {
+        if let Some(address) = self.overridden_addresses.next_address_to_retry(&self.cluster) {
             self.send_syn(now, address, None, None, self.config.datagram.min(512));
         }
     }
@@ -65,7 +65,7 @@ pub(super) struct RouteTable<'a> {
     pub config: &'a Config,
     pub cluster: &'a Cluster,
     pub address_book: &'a AddressBook,
-    pub displaced_addresses: &'a OverriddenAddresses,
+    pub overridden_addresses: &'a OverriddenAddresses,
     pub path_mtus: &'a PathMtus,
 }
 
@@ -108,7 +108,7 @@ impl<'a> RouteTable<'a> {
     pub(super) fn stream_address(&self, id: NodeId) -> Option<SocketAddr> {
         let address = self.cluster.endpoint(id)?.address();
         Some(
-            self.displaced_addresses
+            self.overridden_addresses
                 .advertised_address(id)
                 .filter(|advertised| advertised.ip() == address.ip())
                 .unwrap_or(address),
@@ -166,7 +166,7 @@ pub(super) struct AddressTracker<'a> {
     config: &'a Config,
     cluster: &'a mut Cluster,
     address_book: &'a mut AddressBook,
-    displaced_addresses: &'a mut OverriddenAddresses,
+    overridden_addresses: &'a mut OverriddenAddresses,
 }
 
 impl AddressTracker<'_> {
@@ -215,11 +215,11 @@ impl AddressTracker<'_> {
         let WrongAddressHints { observed_address, missed_answers } =
             self.address_book.wrong_address_hints(id);
         let is_current_address = endpoint.address() == address;
-        let is_advertised = self.displaced_addresses.advertised_address(id) == Some(address);
+        let is_advertised = self.overridden_addresses.advertised_address(id) == Some(address);
         if is_advertised {
-            self.displaced_addresses.remove(id);
+            self.overridden_addresses.remove(id);
         } else if !is_current_address && missed_answers >= MISSES_BEFORE_TRYING_SOURCE_ADDRESS {
-            self.displaced_addresses.insert(id, endpoint.address(), self.cluster.round());
+            self.overridden_addresses.insert(id, endpoint.address(), self.cluster.round());
         }
         if is_advertised || !is_current_address && missed_answers >= MISSES_BEFORE_TRYING_SOURCE_ADDRESS {
             self.cluster.set_address(id, address);
@@ -243,7 +243,7 @@ impl AddressTracker<'_> {
         let Some(generation) = self.cluster.endpoint(id).map(|endpoint| endpoint.generation()) else {
             return;
         };
-        self.displaced_addresses.remove(id);
+        self.overridden_addresses.remove(id);
         let observed_address = self
             .address_book
             .wrong_address_hints(id)

@@ -84,7 +84,7 @@ impl Gossiper {
 
     /// Reports that the [`PersistRequest`] identified by `mark` could not be saved. All durable writes that
     /// wait for the disk are dropped. The node requests another save of the remaining state after one
-    /// interval.
+    /// gossip interval.
     pub fn handle_persist_failed(&mut self, now: Time, mark: PersistMark) {
         self.begin_call(now);
         let retry_at = now.moment + self.config.interval;

@@ -98,8 +98,8 @@ impl Gossiper {
         }
     }
 
-    /// Notifies the features that handle change requests and topics that node `id` is new or has restarted,
-    /// with state up to `max_version`.
+    /// Tells two features, topics and change requests, about a new incarnation of node `id` (a new or
+    /// restarted node). That incarnation's state reaches up to `max_version`.
     pub(super) fn notify_programs_of_incarnation(&mut self, id: NodeId, max_version: Version) {
         self.programs.topics.on_remote_incarnation(&self.cluster, id, max_version);
         let context = self.program_context::<RequestsState>();
@@ -121,8 +121,8 @@ impl Gossiper {
         Err(RejectedMessageError::Unsolicited)
     }
 
-    /// Notifies the program that handles change requests that a save has failed, so the writes that waited
-    /// for the disk were dropped.
+    /// Reports a failed save to the change request feature. The failure dropped the writes that waited for
+    /// the disk.
     pub(super) fn notify_programs_of_lost_writes(&mut self, now: Time) {
         let context = self.program_context::<RequestsState>();
         context.state.on_writes_lost(context.cluster, context.own_replica, now.moment);

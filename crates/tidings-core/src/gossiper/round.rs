@@ -46,7 +46,7 @@ impl Gossiper {
                 config: &self.config,
                 cluster: &self.cluster,
                 address_book: &self.address_book,
-                displaced_addresses: &self.displaced_addresses,
+                overridden_addresses: &self.overridden_addresses,
                 path_mtus: &self.path_mtus,
             },
             detection_rules: DetectionRules {
@@ -74,8 +74,8 @@ impl Gossiper {
         }
     }
 
-    /// Starts the next scheduled exchange. Each interval has `fanout` evenly spaced slots, and the first slot
-    /// begins a new round.
+    /// Starts the next scheduled exchange. Each gossip interval has `fanout` evenly spaced slots, and the
+    /// first slot begins a new round.
     pub(super) fn start_scheduled_exchange(&mut self, now: Time) {
         let slot_duration = self.delay_between_exchanges();
         let lateness = now.moment.since(self.schedule.next_exchange_at);

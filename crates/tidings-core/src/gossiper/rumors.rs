@@ -37,7 +37,7 @@ use crate::wire::transport::DatagramMetadata;
 
 /// The minimum time to wait for the response to a pull before asking another node.
 const MIN_PULL_TIMEOUT: Duration = Duration::from_millis(10);
-/// The pull timeout to use until a round-trip time has been measured.
+/// The timeout for pulling an update that a rumor advertised, used until a round-trip time is measured.
 const INITIAL_PULL_TIMEOUT: Duration = Duration::from_millis(100);
 /// When rumors are sent later than scheduled, the delay before relaying further rumors is raised to this
 /// multiple of the lateness.
@@ -45,10 +45,10 @@ const LATENESS_BACKOFF_FACTOR: u32 = 20;
 /// The maximum number of times that this node pulls an update that a rumor has advertised.
 const MAX_PULL_ATTEMPTS: u32 = 12;
 /// The upper and the lower bound on the limit of newly discovered nodes that are announced by rumor per
-/// interval. The limit falls as the cluster grows. Gossip rounds spread the nodes beyond the limit.
+/// gossip interval. The limit falls as the cluster grows. Gossip rounds spread the nodes beyond the limit.
 const JOIN_RUMOR_RATE_LIMITS: (u32, u32) = (16, 8);
-/// The budget for rumors about new nodes, as the number of new nodes announced per interval times the cluster
-/// size. The budget is fixed, so that such rumors cost a large cluster no more than a small one.
+/// The budget for rumors about new nodes, as the number of new nodes announced per gossip interval times the
+/// cluster size. The budget is fixed, so that such rumors cost a large cluster no more than a small one.
 const JOIN_RUMOR_RECIPIENT_BUDGET: u32 = 4096;
 /// The maximum number of gossip intervals for which an owner's rumor stays queued while there is no budget to
 /// send it.
@@ -68,7 +68,7 @@ impl Gossiper {
                 config: &self.config,
                 cluster: &self.cluster,
                 address_book: &self.address_book,
-                displaced_addresses: &self.displaced_addresses,
+                overridden_addresses: &self.overridden_addresses,
                 path_mtus: &self.path_mtus,
             },
             detection_rules: DetectionRules {
@@ -257,7 +257,7 @@ impl RumorHandler<'_> {
         );
     }
 
-    /// Returns how many newly discovered nodes may be announced by rumor per interval.
+    /// Returns how many newly discovered nodes may be announced by rumor per gossip interval.
     fn max_join_rumors(&self) -> u32 {
         let node_count = u32::try_from(self.cluster.endpoints().len()).unwrap_or(u32::MAX);
         (JOIN_RUMOR_RECIPIENT_BUDGET / node_count.max(1))

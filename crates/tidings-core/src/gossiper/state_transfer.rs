@@ -61,7 +61,7 @@ impl Gossiper {
                 config: &self.config,
                 cluster: &self.cluster,
                 address_book: &self.address_book,
-                displaced_addresses: &self.displaced_addresses,
+                overridden_addresses: &self.overridden_addresses,
                 path_mtus: &self.path_mtus,
             },
             streams: &mut self.streams,

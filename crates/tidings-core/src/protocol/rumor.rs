@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_limits_datagrams_and_bytes_per_second() {
+    fn send_budget_limits_datagrams_and_bytes_per_second() {
         for (len, datagrams_per_second) in [(1, 100), (1_000, 50)] {
             let mut budget = new_rumors().state_queue.rumor_budget;
             let mut sent_count = 0;

@@ -47,8 +47,8 @@ pub(crate) struct Suspicion {
     /// Whether enough probes have failed to mark the node as unreachable, but that is delayed because the
     /// node recently came back from being unreachable.
     pub is_verdict_flap_damped: bool,
-    /// Whether probes have kept failing for three intervals longer than the `patience` setting, and the node
-    /// has still not been marked as unreachable.
+    /// Whether probes have kept failing for three gossip intervals longer than the `patience` setting, and
+    /// the node has still not been marked as unreachable.
     pub is_verdict_overdue: bool,
     /// What all nodes have been told about the suspected node: nothing, that many probes have failed, or that
     /// enough have failed to mark it as unreachable.

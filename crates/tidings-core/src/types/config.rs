@@ -33,9 +33,9 @@ pub struct Config {
     /// The time from the start of one gossip round to the start of the next. A shorter interval spreads
     /// updates faster and causes more traffic. The default is one second, as in Cassandra and Serf.
     pub interval: Duration,
-    /// The number of live nodes that this node gossips with in each interval. The exchanges are spread evenly
-    /// over the interval. The default of 1 is enough to spread every update; 3 halves the time that takes and
-    /// triples the traffic.
+    /// The number of live nodes that this node gossips with in each gossip interval. The exchanges are spread
+    /// evenly over the interval. The default of 1 is enough to spread every update; 3 halves the time that
+    /// takes and triples the traffic.
     pub fanout: usize,
     /// The rumor mongering strategy: how this node forwards a new update immediately, without waiting for the
     /// next gossip round.
@@ -73,8 +73,8 @@ pub struct Config {
     /// unreachable. At the default of 8, the estimated probability that a running node looks this suspicious
     /// is one in a hundred million.
     pub threshold: f64,
-    /// The number of intervals for which probes of a node must keep failing before that node is marked as
-    /// unreachable. A shorter stall never makes a node unreachable. A crash is detected after about
+    /// The number of gossip intervals for which probes of a node must keep failing before that node is marked
+    /// as unreachable. A shorter stall never makes a node unreachable. A crash is detected after about
     /// `patience` + 1 intervals, regardless of the size of the cluster.
     pub patience: u32,
     /// The maximum length of a value, in bytes. A value that does not fit in a datagram is sent over a
@@ -91,7 +91,7 @@ pub struct Config {
     /// key reappears. A shorter grace period saves memory, but makes these full transfers more frequent.
     pub grace: Duration,
     /// How long an unreachable or departed node stays in the member list before the whole cluster forgets it.
-    /// Values below sixty intervals are treated as sixty intervals.
+    /// Values below sixty gossip intervals are treated as sixty intervals.
     ///
     /// A forgotten node's death certificate is kept for twice this time, so that no stale peer brings the
     /// node back. A shorter time saves memory in clusters where nodes come and go. A forgotten node's keys
@@ -239,7 +239,7 @@ impl Config {
     pub const FANOUT_RANGE: RangeInclusive<usize> = 1..=32;
     /// The allowed range of the [`datagram`](Self::datagram) size, in bytes.
     pub const DATAGRAM_SIZE_RANGE: RangeInclusive<usize> = 512..=65_507;
-    /// The allowed range of [`patience`](field@Self::patience), in intervals.
+    /// The allowed range of [`patience`](field@Self::patience), in gossip intervals.
     pub const PATIENCE_RANGE: RangeInclusive<u32> = 0..=1_000;
     /// The allowed range of [`max_keys`](Self::max_keys).
     pub const MAX_KEYS_RANGE: RangeInclusive<usize> = 1..=1 << 24;
@@ -317,7 +317,7 @@ impl Config {
         10 * self.interval.max(Duration::from_millis(100))
     }
 
-    /// Returns `forget_after`, raised to at least sixty intervals so that a node is always marked as
+    /// Returns `forget_after`, raised to at least sixty gossip intervals so that a node is always marked as
     /// unreachable before it is forgotten.
     pub(crate) fn effective_forget_after(&self) -> Duration {
         self.forget_after.max(60 * self.interval)

@@ -22,7 +22,7 @@ use crate::types::version::{Generation, Version};
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     /// The slots that hold retained publications, oldest first.
-    occupied_slots: VecDeque<PublicationSlot>,
+    occupied_slots: VecDeque<OccupiedMessageSlot>,
     free_slots: BTreeSet<u32>,
     slot_count: u32,
     /// The topics that this node has published on, each with the time of its last publication.
@@ -53,7 +53,7 @@ struct TopicActivity {
 
 /// One of this node's numbered message keys (slots) that holds a publication.
 #[derive(Debug, Clone, Copy)]
-struct PublicationSlot {
+struct OccupiedMessageSlot {
     index: u32,
     published_at: Moment,
     entry_bytes: usize,
@@ -125,7 +125,7 @@ impl Publisher {
         if let (Some(index), Some((publication, published_at))) =
             (slot_index, PublicationEntry::from_entry(entry))
         {
-            self.occupied_slots.push_back(PublicationSlot { index, published_at, entry_bytes });
+            self.occupied_slots.push_back(OccupiedMessageSlot { index, published_at, entry_bytes });
             self.highest_seq = self.highest_seq.max(publication.seq);
             self.total_bytes += entry_bytes;
         } else if let (Some(topic), Some(range)) = (Topic::from_key(key), SequenceRange::from_entry(entry)) {
@@ -262,7 +262,7 @@ impl Publisher {
         let key = PublicationEntry::slot_key(slot_index);
         let value = publication.encode();
         let entry_bytes = key_value_bytes(&key, Some(&value));
-        self.occupied_slots.push_back(PublicationSlot {
+        self.occupied_slots.push_back(OccupiedMessageSlot {
             index: slot_index,
             published_at: now.moment,
             entry_bytes,

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn all_ids_count_as_missing_without_peer_sums() {
+    fn all_ids_count_as_missing_if_the_peer_sends_no_xor_sums() {
         let all_ids = random_ids(700);
         assert_eq!(ids_missing_from_sums(&all_ids, &[]).len(), 700);
         assert_eq!(ids_missing_from_sums(&[], &xor_sums(&all_ids)), []);

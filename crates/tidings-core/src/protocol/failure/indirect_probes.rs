@@ -174,8 +174,8 @@ impl FailureDetection<'_> {
     /// Handles another node's report that the node `id` responded at `answered_at`.
     ///
     /// Each hop makes such a report look younger by its transit time, which could keep a crashed node live
-    /// forever. A running node produces a new heartbeat every interval, so the time is capped at one and a
-    /// half intervals after the newest known heartbeat.
+    /// forever. A running node produces a new heartbeat every gossip interval, so the time is capped at one
+    /// and a half intervals after the newest known heartbeat.
     pub(crate) fn on_alive_report(&mut self, id: NodeId, answered_at: Moment) {
         if let Some(endpoint) = self.cluster.endpoint(id) {
             let latest_plausible_at = endpoint.heartbeat_authored_at + self.config.interval * 3 / 2;
@@ -267,8 +267,8 @@ impl FailureDetection<'_> {
     }
 
     /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it. The
-    /// probe is sent half an interval before those failures will have lasted for the configured `patience`.
-    /// This node can then mark `id` as unreachable even if it misses the other nodes' verdicts.
+    /// probe is sent half a gossip interval before those failures will have lasted for the configured
+    /// `patience`. This node can then mark `id` as unreachable even if it misses the other nodes' verdicts.
     fn schedule_confirmation_probe(&mut self, id: NodeId) {
         let now = self.now.moment;
         let patience = self.config.patience_duration();

@@ -2,10 +2,10 @@
 //! probes and rumors.
 //!
 //! That traffic finds crashed nodes quickly, but can keep busy nodes overloaded after the cause is gone. A
-//! crashed node never responds, whereas a busy one responds late. So an interval with many late responses or
-//! a late local round quarters the budgets, and any other interval doubles them again. Recovery is slower
-//! than backoff, because otherwise the nodes on a busy machine would saturate it again at once. The idea is
-//! Lifeguard's local health multiplier, but it scales budgets instead of probe timeouts.
+//! crashed node never responds, whereas a busy one responds late. So a gossip interval with many late
+//! responses or a late local round quarters the budgets, and any other interval doubles them again. Recovery
+//! is slower than backoff, because otherwise the nodes on a busy machine would saturate it again at once. The
+//! idea is Lifeguard's local health multiplier, but it scales budgets instead of probe timeouts.
 
 use std::time::Duration;
 

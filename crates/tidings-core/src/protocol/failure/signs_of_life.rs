@@ -24,7 +24,7 @@ const MIN_ASSUMED_UNKNOWN_NODES: usize = 32;
 impl FailureDetection<'_> {
     /// Handles the end of a pause of this process. Other nodes are not to blame for the heartbeats missed
     /// meanwhile, so their contact and probe times are shifted by `pause_duration`. No node is marked as
-    /// unreachable for the next two intervals.
+    /// unreachable for the next two gossip intervals.
     pub(crate) fn on_resume_after_pause(&mut self, pause_duration: Duration) {
         let now = self.now.moment;
         self.detector.verdicts_suspended_until = now + 2 * self.config.interval;
@@ -185,7 +185,7 @@ impl FailureDetection<'_> {
 
     /// Records that a message mentioned `unknown_count` unknown nodes, because the expected age of heartbeats
     /// depends on the cluster size. If many more are expected, no node is marked as unreachable for two
-    /// intervals.
+    /// gossip intervals.
     pub(crate) fn expect_unknown_nodes(&mut self, unknown_count: usize, are_many_more_expected: bool) {
         self.detector.unknown_nodes_in_last_message = unknown_count;
         if are_many_more_expected {
@@ -281,8 +281,8 @@ impl FailureDetection<'_> {
     }
 
     /// Records that a message has arrived from another node. If that ends a period of isolation, all
-    /// suspicions are dropped and no node is marked as unreachable for two intervals, because the fault was
-    /// probably local.
+    /// suspicions are dropped and no node is marked as unreachable for two gossip intervals, because the
+    /// fault was probably local.
     pub(crate) fn on_any_message(&mut self) {
         let now = self.now.moment;
         let interval = self.config.interval;

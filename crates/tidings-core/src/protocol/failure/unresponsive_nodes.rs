@@ -160,8 +160,8 @@ impl DetectionRules<'_> {
 
     /// Returns whether this node has had no contact with the node `id` for [`SILENCE_THRESHOLD_INTERVALS`],
     /// and has a second sign of trouble. That sign is one of the following: probes have failed for a quarter
-    /// of an interval, the phi from missing heartbeats has reached the threshold, or this node was recently
-    /// isolated.
+    /// of a gossip interval, the phi from missing heartbeats has reached the threshold, or this node was
+    /// recently isolated.
     fn has_lost_contact_with(&self, id: NodeId) -> bool {
         let last_contact_at =
             self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
@@ -174,8 +174,8 @@ impl DetectionRules<'_> {
         }) && (are_probes_failing || was_isolated || self.silence_phi(id) >= self.config.threshold)
     }
 
-    /// Returns whether this node's isolation ended less than two intervals ago. This node dropped all its
-    /// suspicions at that point, although some nodes may still be down.
+    /// Returns whether this node's isolation ended less than two gossip intervals ago. This node dropped all
+    /// its suspicions at that point, although some nodes may still be down.
     fn was_recently_isolated(&self) -> bool {
         self.detector
             .recent_contacts

@@ -90,7 +90,7 @@ const NEW_PROCESS_MAX_HEARTBEAT: Heartbeat = Heartbeat(60);
 
 /// The heartbeat and address of this process, for resolving a conflict with another process of the same name.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct OwnProcess {
+pub(crate) struct LocalNameClaimant {
     pub heartbeat_state: HeartbeatState,
     pub address: SocketAddr,
 }
@@ -231,8 +231,9 @@ impl NameConflictDetector {
         Some((exchange_id, address))
     }
 
-    /// Starts a name query to `address` while this node is running, at most once per half interval. The
-    /// address may belong to a duplicate of this node, or to a peer that knows of one.
+    /// Starts a query that asks `address` who holds this node's name. The address may belong to a duplicate
+    /// of this node, or to a peer that knows of a duplicate. Returns `None` until this node has acquired its
+    /// name, and for half a gossip interval after the previous such query.
     pub(crate) fn start_rate_limited_query(
         &mut self,
         rng: &mut Rng,
@@ -306,12 +307,12 @@ impl NameConflictDetector {
         &mut self,
         rng: &mut Rng,
         exchange_id: u32,
-        own_process: OwnProcess,
+        local_claimant: LocalNameClaimant,
         responder: NameResponder,
         holder: NameHolder,
         now: Moment,
     ) -> Option<Option<NameQuery>> {
-        let OwnProcess { heartbeat_state: own_heartbeat, address: own_address } = own_process;
+        let LocalNameClaimant { heartbeat_state: own_heartbeat, address: own_address } = local_claimant;
         self.pending_queries.remove(&exchange_id)?;
         // A process never responds to its own queries, so a response under the same name comes from a
         // duplicate.

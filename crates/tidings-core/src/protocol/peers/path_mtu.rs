@@ -42,7 +42,7 @@ struct PathMtuState {
     /// When `last_sent_deltas` were sent.
     last_sent_at: Moment,
     /// The estimated size of the message that carried `last_sent_deltas`, in bytes.
-    last_sent_len: usize,
+    last_sent_bytes: usize,
     /// The number of consecutive times that the same delta had to be sent to the peer again.
     consecutive_losses: u8,
     /// The reduced datagram size in bytes, and the time at which it expires. `None` if the size was never
@@ -107,11 +107,11 @@ impl PathMtus {
         let delta_starts = || deltas.iter().map(|delta| (delta.owner, delta.base_version()));
         let is_lost = delta_starts().any(|delta_start| path.last_sent_deltas.contains(&delta_start));
         path.consecutive_losses = if is_lost { path.consecutive_losses.saturating_add(1) } else { 0 };
-        if path.reduce_mtu_if_lossy(path.last_sent_len, path.consecutive_losses, now) {
+        if path.reduce_mtu_if_lossy(path.last_sent_bytes, path.consecutive_losses, now) {
             path.consecutive_losses = 0;
         }
         path.last_sent_deltas = delta_starts().take(MAX_TRACKED_DELTAS).collect();
-        path.last_sent_len = size::MESSAGE_OVERHEAD + deltas.iter().map(size::delta_len).sum::<usize>();
+        path.last_sent_bytes = size::MESSAGE_OVERHEAD + deltas.iter().map(size::delta_len).sum::<usize>();
         path.last_sent_at = now;
     }
 

@@ -49,7 +49,7 @@ impl RttEstimator {
     }
 
     /// Returns how long to wait for a response from the node `id` before the probe counts as failed. For
-    /// `None`, returns the default timeout: four round trips, at most half an interval, and at least
+    /// `None`, returns the default timeout: four round trips, at most half a gossip interval, and at least
     /// [`MIN_PROBE_SPACING`].
     pub(crate) fn response_timeout(&self, id: Option<NodeId>, interval: Duration) -> Duration {
         let max_default_timeout = (interval / 2).max(MIN_PROBE_SPACING);

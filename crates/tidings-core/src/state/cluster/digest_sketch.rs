@@ -47,14 +47,14 @@ impl Sketch {
 
     /// Adds a digest entry to the sketch. `entry_hash` is the hash of that entry.
     pub(crate) fn add(&mut self, entry: &DigestEntry, entry_hash: Summary) {
-        for index in CellIndices::new(entry_hash, self.0.len()) {
+        for index in SketchCellIndices::new(entry_hash, self.0.len()) {
             self.0[index].add(entry, entry_hash);
         }
     }
 
     /// Removes a digest entry that was added earlier with the same `entry_hash`.
     pub(crate) fn remove(&mut self, entry: &DigestEntry, entry_hash: Summary) {
-        for index in CellIndices::new(entry_hash, self.0.len()) {
+        for index in SketchCellIndices::new(entry_hash, self.0.len()) {
             self.0[index].remove(entry, entry_hash);
         }
     }
@@ -76,7 +76,7 @@ impl Sketch {
                 break;
             }
             remaining_entries -= 1;
-            for index in CellIndices::new(entry_hash, cells.len()) {
+            for index in SketchCellIndices::new(entry_hash, cells.len()) {
                 if is_theirs {
                     cells[index].remove(&entry, entry_hash);
                 } else {
@@ -149,19 +149,19 @@ fn cell_checksum(entry_hash: Summary) -> u32 {
 /// An iterator over the indices of the cells that an entry belongs to: always cell 0, then cells at growing
 /// pseudo-random distances. IEEE 754 specifies square roots exactly, so every machine computes the same
 /// indices.
-struct CellIndices {
+struct SketchCellIndices {
     rng_state: u64,
     next_index: usize,
     cell_count: usize,
 }
 
-impl CellIndices {
+impl SketchCellIndices {
     fn new(entry_hash: Summary, cell_count: usize) -> Self {
         Self { rng_state: entry_hash.0, next_index: 0, cell_count }
     }
 }
 
-impl Iterator for CellIndices {
+impl Iterator for SketchCellIndices {
     type Item = usize;
 
     #[allow(clippy::cast_precision_loss, clippy::cast_sign_loss, clippy::cast_possible_truncation)]

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_in_exactly_one_list() {
+    fn a_node_is_in_exactly_one_member_list() {
         let mut lists = MemberLists::default();
         let mut endpoints = endpoints_with_peers(4);
         let mut set_state =

@@ -27,11 +27,11 @@ const UNCONGESTED_ROUNDS_TO_LIFT_LIMIT: u32 = 60;
 /// The number of consecutive rounds for which a lagging peer (one that still lacks updates after this node
 /// has sent it some) counts as congestion. A peer that lags for longer has some other problem.
 const MAX_LAGGING_ROUNDS: u32 = 32;
-/// The maximum number of intervals for which one write, however large, can delay the following writes.
+/// The maximum number of gossip intervals for which one write, however large, can delay the following writes.
 const MAX_WRITE_DELAY_INTERVALS: f64 = 64.0;
 /// For how many rounds after a fast TCP transfer peers that lack updates do not count as congestion. A
-/// transfer is fast if it delivers everything requested within one interval, which shows that peers can catch
-/// up over TCP even if datagrams are not enough.
+/// transfer is fast if it delivers everything requested within one gossip interval, which shows that peers
+/// can catch up over TCP even if datagrams are not enough.
 const IGNORE_LAG_AFTER_STREAM_ROUNDS: u32 = 8;
 /// The maximum number of lagging peers that are tracked per round.
 const MAX_LAGGING_PEERS: usize = 64;
@@ -44,13 +44,13 @@ pub(crate) struct FlowControl {
     gossip_interval: Duration,
     datagram_size: f64,
     /// The floor below which the rate limit is never lowered.
-    min_rate: f64,
+    min_bytes_per_round: f64,
     limit: Option<WriteRateLimit>,
     /// The number of bytes written since the current round began.
     bytes_written_this_round: f64,
     /// The number of bytes written in a recent busy round. It decays by an eighth in each round with fewer
     /// writes.
-    recent_peak_rate: f64,
+    recent_peak_bytes_per_round: f64,
     /// The peers that were sent updates in this round, but still lack some.
     lagging_peers: Vec<NodeId>,
     /// The peers that lagged in the previous round, each with the number of consecutive rounds in which it
@@ -68,7 +68,7 @@ pub(crate) struct FlowControl {
 /// A token bucket that enforces the current rate limit.
 #[derive(Debug, Clone, Copy)]
 struct WriteRateLimit {
-    rate: f64,
+    bytes_per_round: f64,
     /// The write rate at which congestion began. Once congestion ends, the limit rises in multiples of one
     /// sixteenth of this rate.
     rate_at_congestion_start: f64,
@@ -86,10 +86,10 @@ impl FlowControl {
             is_enabled: config.flow_control,
             gossip_interval: config.interval,
             datagram_size: config.datagram as f64,
-            min_rate: 1.0,
+            min_bytes_per_round: 1.0,
             limit: None,
             bytes_written_this_round: 0.0,
-            recent_peak_rate: 0.0,
+            recent_peak_bytes_per_round: 0.0,
             lagging_peers: Vec::new(),
             lagging_rounds_by_peer: BTreeMap::new(),
             congested_rounds: 0,
@@ -122,7 +122,7 @@ impl FlowControl {
         if let Some(limit) = &mut self.limit {
             limit.refill(self.gossip_interval, self.datagram_size, now);
             limit.available_bytes =
-                (limit.available_bytes - bytes).max(-MAX_WRITE_DELAY_INTERVALS * limit.rate);
+                (limit.available_bytes - bytes).max(-MAX_WRITE_DELAY_INTERVALS * limit.bytes_per_round);
         }
         self.bytes_written_this_round += bytes;
     }
@@ -137,8 +137,8 @@ impl FlowControl {
             limit.refill(self.gossip_interval, self.datagram_size, now);
             if limit.available_bytes <= reserve {
                 limit.is_throttled = true;
-                let intervals =
-                    ((reserve - limit.available_bytes) / limit.rate).min(MAX_WRITE_DELAY_INTERVALS);
+                let intervals = ((reserve - limit.available_bytes) / limit.bytes_per_round)
+                    .min(MAX_WRITE_DELAY_INTERVALS);
                 return Err(self.gossip_interval.mul_f64(intervals) + Duration::from_millis(1));
             }
         }
@@ -164,8 +164,8 @@ impl FlowControl {
     /// Starts a new round in a cluster of `node_count` nodes, and adjusts the rate limit according to whether
     /// the previous round was congested.
     pub(crate) fn begin_round(&mut self, node_count: usize, now: Moment) {
-        self.recent_peak_rate =
-            std::mem::take(&mut self.bytes_written_this_round).max(self.recent_peak_rate * 7.0 / 8.0);
+        self.recent_peak_bytes_per_round = std::mem::take(&mut self.bytes_written_this_round)
+            .max(self.recent_peak_bytes_per_round * 7.0 / 8.0);
         let previous_lagging_rounds = std::mem::take(&mut self.lagging_rounds_by_peer);
         let lagging_rounds = |peer| {
             previous_lagging_rounds
@@ -184,7 +184,7 @@ impl FlowControl {
             self.congested_rounds = 0;
             self.uncongested_rounds = self.uncongested_rounds.saturating_add(1);
         }
-        self.min_rate = self.datagram_size / 4.0 / node_count.max(1) as f64;
+        self.min_bytes_per_round = self.datagram_size / 4.0 / node_count.max(1) as f64;
         if is_congested && self.congested_rounds.is_multiple_of(ROUNDS_PER_ADJUSTMENT) {
             self.decrease_rate(now);
         }
@@ -195,7 +195,8 @@ impl FlowControl {
             if !is_congested && self.uncongested_rounds.is_multiple_of(ROUNDS_PER_ADJUSTMENT) {
                 // Each increase is larger than the previous one, for as long as there is no congestion.
                 let streaks = f64::from(self.uncongested_rounds / ROUNDS_PER_ADJUSTMENT);
-                limit.rate = (limit.rate + streaks * limit.rate_at_congestion_start / 16.0)
+                limit.bytes_per_round = (limit.bytes_per_round
+                    + streaks * limit.rate_at_congestion_start / 16.0)
                     .min(f64::from(WriteQuota::MAX_RATE));
             }
             limit.refill(self.gossip_interval, self.datagram_size, now);
@@ -207,22 +208,22 @@ impl FlowControl {
         let initial_limit = self.initial_limit(now);
         let limit = self.limit.get_or_insert(initial_limit);
         // Start from the rate that was actually used, because unused allowance did not cause the congestion.
-        let rate = limit.rate.min(self.recent_peak_rate);
+        let rate = limit.bytes_per_round.min(self.recent_peak_bytes_per_round);
         if self.congested_rounds == ROUNDS_PER_ADJUSTMENT {
-            limit.rate_at_congestion_start = rate.max(4.0 * self.min_rate);
+            limit.rate_at_congestion_start = rate.max(4.0 * self.min_bytes_per_round);
         }
         let decrease_factor = if self.congested_rounds > ROUNDS_PER_ADJUSTMENT {
             REPEATED_DECREASE_FACTOR
         } else {
             FIRST_DECREASE_FACTOR
         };
-        limit.rate = (decrease_factor * rate).max(self.min_rate);
+        limit.bytes_per_round = (decrease_factor * rate).max(self.min_bytes_per_round);
     }
 
     /// Returns the starting token bucket for a node that had no limit. The caller sets the real rate.
     fn initial_limit(&self, now: Moment) -> WriteRateLimit {
         WriteRateLimit {
-            rate: f64::MAX,
+            bytes_per_round: f64::MAX,
             rate_at_congestion_start: 0.0,
             available_bytes: self.datagram_size,
             refilled_at: now,
@@ -233,9 +234,12 @@ impl FlowControl {
     /// Returns this node's write rate limit and the rate at which it wants to write, to send to peers.
     /// Returns `None` if this node has no limit.
     pub(crate) fn own_quota(&self) -> Option<WriteQuota> {
-        let WriteRateLimit { rate, is_throttled, .. } = self.limit?;
-        let desired_rate =
-            if is_throttled { f64::from(WriteQuota::MAX_RATE) } else { 1.25 * self.recent_peak_rate };
+        let WriteRateLimit { bytes_per_round: rate, is_throttled, .. } = self.limit?;
+        let desired_rate = if is_throttled {
+            f64::from(WriteQuota::MAX_RATE)
+        } else {
+            1.25 * self.recent_peak_bytes_per_round
+        };
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         // The value is clamped to the range of a quota.
         let to_quota_rate = |amount: f64| amount.clamp(0.0, f64::from(WriteQuota::MAX_RATE)).ceil() as u32;
@@ -276,10 +280,10 @@ impl FlowControl {
             && self.is_enabled
             && self.uncongested_rounds < UNCONGESTED_ROUNDS_TO_LIFT_LIMIT
         {
-            let rate = self.recent_peak_rate.max(self.min_rate);
+            let rate = self.recent_peak_bytes_per_round.max(self.min_bytes_per_round);
             self.limit = Some(WriteRateLimit {
-                rate,
-                rate_at_congestion_start: rate.max(4.0 * self.min_rate),
+                bytes_per_round: rate,
+                rate_at_congestion_start: rate.max(4.0 * self.min_bytes_per_round),
                 ..self.initial_limit(now)
             });
         }
@@ -295,10 +299,10 @@ impl FlowControl {
         let (Some(own_quota), Some(limit)) = (self.own_quota(), &mut self.limit) else { return };
         let own_demand = f64::from(own_quota.wants);
         let peer_demand = f64::from(peer_quota.wants);
-        let total = limit.rate + f64::from(peer_quota.limit);
+        let total = limit.bytes_per_round + f64::from(peer_quota.limit);
         let spare_per_node = (total - own_demand - peer_demand) / 2.0;
         let half = total / 2.0;
-        limit.rate = if spare_per_node >= 0.0 {
+        limit.bytes_per_round = if spare_per_node >= 0.0 {
             own_demand + spare_per_node
         } else if own_demand <= half {
             own_demand
@@ -307,23 +311,24 @@ impl FlowControl {
         } else {
             half
         };
-        limit.rate = limit.rate.clamp(self.min_rate, f64::from(WriteQuota::MAX_RATE));
+        limit.bytes_per_round =
+            limit.bytes_per_round.clamp(self.min_bytes_per_round, f64::from(WriteQuota::MAX_RATE));
     }
 }
 
 impl WriteRateLimit {
     /// Refills the token bucket for the time since the last refill. The bucket holds at most one datagram or
-    /// one interval's worth of bytes, whichever is larger.
+    /// one gossip interval's worth of bytes, whichever is larger.
     fn refill(&mut self, interval: Duration, datagram_size: f64, now: Moment) {
         let intervals = now.since(self.refilled_at).as_secs_f64() / interval.as_secs_f64();
         let max_credit = self.max_burst(datagram_size);
-        self.available_bytes = (self.available_bytes + self.rate * intervals)
-            .clamp(-MAX_WRITE_DELAY_INTERVALS * self.rate, max_credit);
+        self.available_bytes = (self.available_bytes + self.bytes_per_round * intervals)
+            .clamp(-MAX_WRITE_DELAY_INTERVALS * self.bytes_per_round, max_credit);
         self.refilled_at = now;
     }
 
     fn max_burst(&self, datagram_size: f64) -> f64 {
-        datagram_size.max(self.rate)
+        datagram_size.max(self.bytes_per_round)
     }
 }
 
@@ -334,7 +339,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn rate_limit(flow_control: &FlowControl) -> Option<f64> {
-        flow_control.limit.map(|limit| limit.rate)
+        flow_control.limit.map(|limit| limit.bytes_per_round)
     }
 
     fn at_second(second: u64) -> Moment {
@@ -449,7 +454,7 @@ mod tests {
             let rate_after_rebalance = |(limit, demand): (u32, u32), peer_quota| {
                 let rate = f64::from(limit);
                 let limit = WriteRateLimit {
-                    rate,
+                    bytes_per_round: rate,
                     rate_at_congestion_start: rate,
                     available_bytes: 0.0,
                     refilled_at: at_second(0),
@@ -458,7 +463,7 @@ mod tests {
                 let peak_rate = f64::from(demand) / 1.25;
                 let mut flow_control = FlowControl {
                     limit: Some(limit),
-                    recent_peak_rate: peak_rate,
+                    recent_peak_bytes_per_round: peak_rate,
                     ..FlowControl::new(&Config::new("test"))
                 };
                 flow_control.rebalance_with_peer(to_quota(peer_quota));

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn other_problems_are_never_called_normal() {
+    fn advice_excuses_only_seeds_without_an_agent() {
         assert!(!findings(2, 1).advice_for_all_problems(false).contains("nothing is wrong"));
         assert_eq!(findings(1, 0).seeds_not_started_note(false), None);
     }

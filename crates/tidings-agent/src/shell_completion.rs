@@ -101,7 +101,7 @@ pub(crate) fn completion_candidates(shell: Shell, words: &[String]) -> Vec<Strin
     let mut names = receiver.recv_timeout(AGENT_REQUEST_TIMEOUT).ok().flatten().unwrap_or_default();
     names.retain(|name| !name.contains(char::is_control));
     if shell == Shell::Bash {
-        names.iter().filter_map(|name| line.bash_replacement(name, replaced_suffix)).collect()
+        names.iter().filter_map(|name| line.bash_completion_text(name, replaced_suffix)).collect()
     } else {
         names
     }
@@ -150,7 +150,7 @@ impl PartialCommandLine {
 
     /// Returns the escaped text that bash must substitute for `replaced_suffix` to turn the current word into
     /// `name`. Returns `None` if `name` does not start with the current word.
-    fn bash_replacement(&self, name: &str, replaced_suffix: &str) -> Option<String> {
+    fn bash_completion_text(&self, name: &str, replaced_suffix: &str) -> Option<String> {
         let kept_prefix = self.current_word_as_typed.strip_suffix(replaced_suffix)?;
         let kept_prefix = Self::parse(&format!("tidings {kept_prefix}")).current_word;
         if !name.starts_with(&self.current_word) {
@@ -355,7 +355,7 @@ mod tests {
             ("tidings get x", "x", "my key", None),
         ] {
             assert_eq!(
-                PartialCommandLine::parse(line).bash_replacement(name, replaced_suffix).as_deref(),
+                PartialCommandLine::parse(line).bash_completion_text(name, replaced_suffix).as_deref(),
                 expected,
                 "{line}"
             );

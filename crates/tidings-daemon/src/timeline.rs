@@ -32,7 +32,7 @@ mod suspicion_monitor;
 
 pub(crate) use change_history::NodeOrInstanceState;
 
-/// How long changes are retained.
+/// How long the timeline retains the state changes of nodes and service instances.
 pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// How long the initial sync with a newly discovered node is assumed to take. If that node started before
 /// this agent, instances that appear within this time count as already existing rather than as newly
@@ -131,7 +131,8 @@ impl Timeline {
         timeline
     }
 
-    /// Records that the node has joined its cluster. Anything that it learns from now on counts as a change.
+    /// Records that the local node has joined its cluster. From now on, newly learned node and instance
+    /// states count as changes rather than as initial states.
     pub(crate) fn mark_joined(&self) {
         self.lock().joined_at.get_or_insert(WallClock(tidings_api::timestamps::unix_time_ms()));
     }

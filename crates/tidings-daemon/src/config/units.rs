@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_durations_as_they_are_written() {
+    fn durations_round_trip_through_parse_and_format() {
         for text in ["0s", "20ms", "1m 30s", "23h 59m", "24h", "24h 1ms", "36h", "48h 30m", "2d", "3650d"] {
             assert_eq!(parse_duration(&json!(text)).map(format_duration).as_deref(), Some(text));
         }

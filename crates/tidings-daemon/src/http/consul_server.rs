@@ -50,7 +50,7 @@ impl AppState {
         (&self.node, &self.registry, &self.catalog)
     }
 
-    /// Returns the zone for instances that are registered without one.
+    /// Returns the availability zone for service instances that are registered without a zone.
     pub(crate) fn default_zone(&self) -> Option<String> {
         self.default_zone.clone()
     }

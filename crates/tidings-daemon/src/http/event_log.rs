@@ -117,7 +117,7 @@ impl EventLog {
                         let state = [vec![event], watch.take_state()].concat();
                         *lock(&self.last_writes) = LastWrites::from_state(&state);
                         self.timeline.apply_snapshot(&self.node, &state).await;
-                        self.lock_ring().reset_after(seq);
+                        self.lock_ring().clear_and_resume_after(seq);
                     }
                     last_seq_sender.send_replace(seq);
                 }

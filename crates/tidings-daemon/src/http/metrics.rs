@@ -210,7 +210,7 @@ fn add_service_metrics(writer: &mut MetricsWriter, healths: Vec<(Label, Label, H
     writer.add_family("tidings_service_failing", MetricType::Gauge, help, healths.into_iter().map(to_sample));
 }
 
-/// Adds the gauges of the Cassandra cluster that the agent observes, if there is one.
+/// Adds the gauges of the observed Cassandra cluster. Adds nothing if the agent does not observe Cassandra.
 #[cfg(feature = "cassandra")]
 fn add_cassandra_metrics(writer: &mut MetricsWriter) {
     for gauge in crate::cassandra::metrics::current_gauges() {

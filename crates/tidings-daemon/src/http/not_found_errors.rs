@@ -80,8 +80,8 @@ pub(super) fn no_live_instance_problem(
     )
 }
 
-/// Formats the suggested fix of an error response. The text offers the similar name `suggestion`, if there is
-/// one, and names the `command` that lists all valid names.
+/// Formats the suggested fix for an unknown name. The text offers `suggestion` (a similar name) if given, and
+/// names the `command` that lists all valid names.
 fn format_suggestion(suggestion: Option<&str>, command: &str) -> String {
     match suggestion {
         Some(suggestion) => format!("did you mean {suggestion}? Run `{command}` for the full list"),

@@ -33,7 +33,7 @@ const API_DESCRIPTION: &str = "The HTTP API of a Tidings agent. Wherever a node 
      tolerate unknown ones.";
 
 /// Builds the operations of the OpenAPI document, and collects the schemas that they refer to.
-struct DocumentBuilder {
+struct OpenApiBuilder {
     /// The generator for the schemas of request bodies and query parameters.
     request_schema_generator: SchemaGenerator,
     /// The generator for the schemas of response bodies.
@@ -44,7 +44,7 @@ fn build_document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::openapi3();
     settings.transforms.insert(0, Box::new(allow_extra_fields_and_drop_nullable));
     let request_schemas = settings.clone().for_deserialize().into_generator();
-    let mut builder = DocumentBuilder {
+    let mut builder = OpenApiBuilder {
         request_schema_generator: request_schemas,
         response_schema_generator: settings.for_serialize().into_generator(),
     };
@@ -90,7 +90,7 @@ fn problem_example(kind: ProblemKind) -> Value {
     json!({"summary": body.title, "value": body})
 }
 
-impl DocumentBuilder {
+impl OpenApiBuilder {
     fn build_operation(&mut self, route: &Route) -> Value {
         let needs_token = !access_control::is_token_exempt(route.path);
         let mut operation = json!({

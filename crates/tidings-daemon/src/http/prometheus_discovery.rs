@@ -31,7 +31,7 @@ pub(super) struct TargetGroup {
 
 /// The query parameters of a Prometheus service discovery request.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct DiscoveryParams {
+struct PrometheusSdParams {
     /// The service whose instances to list, or `None` to list the agents themselves.
     service: Option<Label>,
     tags: Vec<(String, String)>,
@@ -39,7 +39,7 @@ struct DiscoveryParams {
     live_only: bool,
 }
 
-impl DiscoveryParams {
+impl PrometheusSdParams {
     fn from_uri(uri: &Uri) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
         let usage_hint = "use the query parameters `service=NAME`, `tag=KEY=VALUE` and `live=true`";
@@ -74,7 +74,7 @@ pub(super) async fn list_targets(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<TargetGroup>>, Problem> {
-    let params = DiscoveryParams::from_uri(&uri)?;
+    let params = PrometheusSdParams::from_uri(&uri)?;
     state.wait_for_initial_join().await;
     // A node that has not joined may know only some of the targets.
     state.catalog.ensure_joined().await?;
@@ -148,23 +148,27 @@ fn add_meta_label_prefix(labels: BTreeMap<String, String>) -> BTreeMap<String, S
 mod tests {
     use super::*;
 
-    fn parse_query(query: &str) -> Result<DiscoveryParams, ProblemKind> {
+    fn parse_query(query: &str) -> Result<PrometheusSdParams, ProblemKind> {
         let uri = format!("/v1/sd/prometheus{query}").parse().expect("it is one");
-        DiscoveryParams::from_uri(&uri).map_err(|problem| problem.kind())
+        PrometheusSdParams::from_uri(&uri).map_err(|problem| problem.kind())
     }
 
     #[test]
     fn parses_valid_queries_and_rejects_invalid_ones() {
         let web_service = || Some(Label::new("web").expect("a label"));
-        assert_eq!(parse_query("?service="), Ok(DiscoveryParams::default()));
+        assert_eq!(parse_query("?service="), Ok(PrometheusSdParams::default()));
         assert_eq!(
             parse_query("?service=Web&live"),
-            Ok(DiscoveryParams { service: web_service(), live_only: true, ..DiscoveryParams::default() })
+            Ok(PrometheusSdParams {
+                service: web_service(),
+                live_only: true,
+                ..PrometheusSdParams::default()
+            })
         );
         let tags = vec![("a".to_owned(), "b=c".to_owned()), ("canary".to_owned(), String::new())];
         assert_eq!(
             parse_query("?tag=a=b=c&tag=canary"),
-            Ok(DiscoveryParams { tags, ..DiscoveryParams::default() })
+            Ok(PrometheusSdParams { tags, ..PrometheusSdParams::default() })
         );
         for invalid_query in ["?service=a_b", "?service=web&live=perhaps"] {
             assert_eq!(parse_query(invalid_query), Err(ProblemKind::BadRequest), "{invalid_query}");

@@ -6,8 +6,8 @@ use tidings::config::RumorSpread;
 
 use crate::config::AgentConfig;
 
-/// The settings that determine how fast updates spread. These are this node's settings; the other nodes are
-/// assumed to use the same.
+/// The gossip settings that determine how fast writes spread through the cluster. These are this node's
+/// settings; the other nodes are assumed to use the same.
 #[derive(Debug, Clone, Copy)]
 pub struct GossipTiming {
     pub gossip_interval: Duration,

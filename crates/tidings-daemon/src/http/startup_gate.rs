@@ -27,7 +27,8 @@ use crate::http::server::{self, ConnectionTracker};
 const STARTUP_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
-/// Holds requests until the agent's router is available, and then forwards them to it.
+/// Holds HTTP requests while the node starts, and forwards them to the agent's router once that router
+/// exists.
 pub(crate) struct StartupGate(watch::Sender<Option<Router>>);
 
 impl StartupGate {

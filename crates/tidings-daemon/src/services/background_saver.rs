@@ -34,8 +34,8 @@ struct SaveQueue {
     pending_changes: Arc<Mutex<InstanceChanges>>,
 }
 
-/// The longest time that a caller waits for a save. The wait is bounded so that a failing disk cannot stop an
-/// instance from being taken out of service.
+/// The longest time that a caller waits for service instances to be saved to disk. The wait is bounded so
+/// that a failing disk cannot stop an instance from being taken out of service.
 const SAVE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a save may run before the node's status warns that the disk is not responding.
 const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(3);

@@ -41,7 +41,7 @@ struct InstanceJournal {
     snapshot_written_at_micros: u128,
     len_bytes: usize,
     /// The length in bytes beyond which the snapshot is rewritten instead of appending to the journal.
-    max_len: usize,
+    max_len_bytes: usize,
 }
 
 /// The minimum size limit of the journal. The journal may always grow to this size before the snapshot is
@@ -97,13 +97,14 @@ impl InstanceStore {
             journal_len_file: count_file,
             snapshot_written_at_micros: snapshot.written_at_micros,
             len_bytes: 0,
-            max_len: snapshot.len_bytes.max(MIN_JOURNAL_CAPACITY_BYTES),
+            max_len_bytes: snapshot.len_bytes.max(MIN_JOURNAL_CAPACITY_BYTES),
         })
     }
 }
 
 impl InstanceJournal {
-    /// Appends `changes` and syncs the file. Fails with `FileTooLarge` if the journal would exceed `max_len`.
+    /// Appends `changes` and syncs the file. Fails with `FileTooLarge` if the journal would exceed
+    /// `max_len_bytes`.
     fn append(mut self, changes: &InstanceChanges) -> io::Result<Self> {
         let mut lines = Vec::new();
         for (instance_key, instance) in changes {
@@ -113,7 +114,7 @@ impl InstanceJournal {
                 instance.as_ref(),
             )?);
         }
-        if self.len_bytes + lines.len() > self.max_len {
+        if self.len_bytes + lines.len() > self.max_len_bytes {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.file.write_all(&lines)?;

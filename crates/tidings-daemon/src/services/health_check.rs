@@ -178,8 +178,8 @@ fn parse_authority(
 }
 
 impl CheckSchedule {
-    /// Returns the delay before the next health check. This is the full interval if the instance's health is
-    /// stable (`is_settled`). Otherwise it is a fifth of the interval, to confirm a change quickly.
+    /// Returns the delay before the next health check: the full check interval if the instance's health is
+    /// stable (`is_settled`), and otherwise a fifth of that interval, to confirm a change quickly.
     pub(crate) fn next_check_delay(&self, is_settled: bool) -> Duration {
         if is_settled { self.interval } else { self.interval / 5 }
     }
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn rewords_errors_only_for_display() {
+    fn describe_rewords_check_errors_but_to_string_does_not() {
         let http_error = CheckError::new("it answers with status 503 Service Unavailable", "http://a:1/(b)");
         assert_eq!(http_error.describe(), "GET http://a:1/(b) returned 503 Service Unavailable");
         let tcp_error = CheckError::new("it takes no connection", "a:1: refused");

@@ -479,7 +479,7 @@ impl ServiceRegistry {
         Ok(Some(status))
     }
 
-    /// Returns the status of a local instance, or `None` if there is none with this service and ID.
+    /// Returns the status of a local service instance, or `None` if no instance has this service name and ID.
     pub(crate) async fn find_instance(&self, service: &Label, id: &Label) -> Option<LocalInstanceStatus> {
         self.entries.lock().await.get(&(service.clone(), id.clone())).map(RegistryEntry::to_status)
     }

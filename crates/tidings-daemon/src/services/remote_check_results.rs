@@ -22,9 +22,10 @@ use crate::services::registry::ServiceRegistry;
 /// The pub/sub topic on which agents ask each other for health check results. A query holds the name of a
 /// service. A reply is a JSON object that maps instance IDs to [`HealthCheckResultBody`] values.
 const CHECK_RESULTS_TOPIC: &str = "tidings/checks";
-/// How long to wait for the replies of other nodes.
+/// How long to wait for other nodes to reply to a query for their health check results.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long replies are cached, so that many clients that poll at once cause only one query.
+/// How long other nodes' health check results are cached, so that many clients that poll at once cause only
+/// one query.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The maximum number of services whose replies are cached.
 const MAX_CACHED_SERVICES: usize = 64;

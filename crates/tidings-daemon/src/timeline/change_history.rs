@@ -109,7 +109,7 @@ impl NodeOrInstanceState {
     /// Returns whether a transition from this state to `next` leaves the `state_since` timestamp unchanged.
     /// That is the case if the states are equal, or if a node that counts as live becomes `Live` or
     /// `Suspected`.
-    fn is_same_phase_as(self, next: Self) -> bool {
+    fn keeps_state_since_on_change_to(self, next: Self) -> bool {
         self == next || self.is_live() && matches!(next, Self::Live | Self::Suspected)
     }
 
@@ -209,7 +209,7 @@ impl ChangeHistory {
             .and_then(NodeOrInstanceState::parse_node_state)
             .or(existing.map(|tracked| tracked.state));
         let state_since = match existing {
-            Some(tracked) if tracked.state.is_same_phase_as(state) => tracked.state_since,
+            Some(tracked) if tracked.state.keeps_state_since_on_change_to(state) => tracked.state_since,
             _ => Some(changed_at),
         };
         let change_ids = self.subjects.remove(&subject).map(|tracked| tracked.change_ids).unwrap_or_default();
@@ -283,7 +283,11 @@ impl ChangeHistory {
         self.update_node_counts(counted_state, state);
         match self.subjects.get_mut(subject) {
             Some(tracked) => {
-                let since = if tracked.state.is_same_phase_as(state) { tracked.state_since } else { since };
+                let since = if tracked.state.keeps_state_since_on_change_to(state) {
+                    tracked.state_since
+                } else {
+                    since
+                };
                 tracked.state = state;
                 tracked.state_since = since;
                 tracked.is_from_previous_run = false;

@@ -18,7 +18,8 @@ use crate::timeline::Timeline;
 /// The contents of the history file: the changes of each node by name, oldest first.
 pub(crate) type SavedHistory = BTreeMap<String, Vec<NodeChangeBody>>;
 
-/// The delay between a change and saving it, which batches it with the changes that follow.
+/// How long to wait after a node's state change before saving the history file, so that one write covers a
+/// burst of changes.
 const SAVE_DELAY: Duration = Duration::from_secs(1);
 /// The delay before saving is retried after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -55,7 +55,7 @@ pub(crate) struct NodeChangeRecord {
 pub(crate) fn spawn_change_logger() -> UnboundedSender<NodeChangeRecord> {
     let (sender, mut changes) = unbounded_channel();
     tokio::spawn(async move {
-        let mut logger = ChangeLogger::default();
+        let mut logger = NodeChangeLogger::default();
         loop {
             // The timer runs only while there are suppressed changes, so that it does not wake an idle agent.
             let max_wait = if logger.suppressed_changes > 0 { RATE_LIMIT_WINDOW } else { Duration::MAX };
@@ -73,7 +73,7 @@ pub(crate) fn spawn_change_logger() -> UnboundedSender<NodeChangeRecord> {
 
 /// Writes node changes to the log, and suppresses those that exceed the rate limit.
 #[derive(Default)]
-struct ChangeLogger {
+struct NodeChangeLogger {
     /// The start of the current rate limit window, or `None` before the first change.
     window_started_at: Option<Instant>,
     changes_in_window: u32,
@@ -81,7 +81,7 @@ struct ChangeLogger {
     suppressed_changes: u32,
 }
 
-impl ChangeLogger {
+impl NodeChangeLogger {
     fn log_change(&mut self, change: &NodeChangeRecord) {
         let NodeChangeRecord { node, state, unreachable_for, liveness_evidence: evidence } = change;
         let EvidenceBody { phi, cause, .. } = evidence.as_deref().cloned().unwrap_or_default();
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn logs_ten_changes_per_second_and_counts_suppressed_changes() {
-        let mut logger = ChangeLogger::default();
+        let mut logger = NodeChangeLogger::default();
         let started_at = Instant::now();
         let mut count_lines =
             |offset: Duration| (0..25).filter(|_| logger.try_reserve_log_line(started_at + offset)).count();

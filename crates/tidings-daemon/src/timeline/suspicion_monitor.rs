@@ -15,7 +15,8 @@ use super::liveness_evidence;
 use super::{NodeOrInstanceState, Timeline, TimelineState};
 
 impl Timeline {
-    /// Polls for suspected nodes and records the changes, until the node stops.
+    /// Polls for suspected nodes, and records the start and end of each suspicion in the timeline, until the
+    /// local node stops.
     pub(super) async fn monitor_suspected_nodes(self: Arc<Self>, node: Node) {
         loop {
             // While no node is suspected, this task sets no timer, so that it does not wake an idle agent.

@@ -177,7 +177,7 @@ fn summary_reports_lost_writes_unanswered_requests_and_undetected_crashes() {
 }
 
 #[test]
-fn many_writes_are_summarised() {
+fn summary_reports_many_writes_as_one_total() {
     let output = run_scenario_text(
         r#"name = "many writes"
         nodes = 3

@@ -18,12 +18,12 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct OutputThrottle {
     last_published_output: String,
     /// The time at which the token bucket is full again.
-    fully_refilled_at: Instant,
+    token_bucket_full_at: Instant,
 }
 
 impl OutputThrottle {
     pub(super) fn new(published_output: &str) -> Self {
-        Self { last_published_output: published_output.to_owned(), fully_refilled_at: Instant::now() }
+        Self { last_published_output: published_output.to_owned(), token_bucket_full_at: Instant::now() }
     }
 
     /// Decides whether to publish a check result, and remembers the output if so. A status change
@@ -48,10 +48,10 @@ impl OutputThrottle {
 
     fn try_acquire_token(&mut self) -> bool {
         let now = Instant::now();
-        let refilled_at = self.fully_refilled_at.max(now) + REFILL_INTERVAL;
+        let refilled_at = self.token_bucket_full_at.max(now) + REFILL_INTERVAL;
         let is_admitted = refilled_at <= now + REFILL_INTERVAL * MAX_OUTPUTS_PER_BURST;
         if is_admitted {
-            self.fully_refilled_at = refilled_at;
+            self.token_bucket_full_at = refilled_at;
         }
         is_admitted
     }

@@ -12,7 +12,7 @@ use tidings::{Event, EventKind, Key, NodeName};
 
 use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 
-/// The average size of a chunk in bytes.
+/// The average size in bytes of the chunks into which a cluster state snapshot is split.
 const AVERAGE_CHUNK_BYTES: u64 = 32 << 10;
 
 /// The part of a cluster state snapshot that has not yet been sent to one event stream client.

@@ -37,7 +37,7 @@ impl EventRing {
     }
 
     /// Empties the ring. Its next event will have the sequence number `last_seq + 1`.
-    pub(crate) fn reset_after(&mut self, last_seq: u64) {
+    pub(crate) fn clear_and_resume_after(&mut self, last_seq: u64) {
         *self = Self::new(last_seq);
     }
 
@@ -129,7 +129,7 @@ mod tests {
     fn reset_makes_older_cursors_read_as_lagged() {
         let mut ring = EventRing::new(0);
         push_entry(&mut ring, "a", 1);
-        ring.reset_after(9);
+        ring.clear_and_resume_after(9);
         assert_eq!(ring.read_next(&mut 1, ""), RingReadResult::Lagged);
         assert_eq!(ring.read_next(&mut 9, ""), RingReadResult::UpToDate);
     }

@@ -9,26 +9,26 @@ use aws_lc_rs::digest::{Context, SHA256};
 /// hash.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ChecksummedLineFormat {
-    closing_text: &'static str,
+    text_after_checksum: &'static str,
     salt: u128,
 }
 
 impl ChecksummedLineFormat {
     /// The format of the first line of the `services` snapshot.
-    pub(super) const HEADER: Self = Self { closing_text: ",\"services\":[", salt: 0 };
+    pub(super) const HEADER: Self = Self { text_after_checksum: ",\"services\":[", salt: 0 };
     /// The format of an instance's line in the `services` snapshot, without its trailing comma.
-    pub(super) const INSTANCE_ROW: Self = Self { closing_text: "}", salt: 0 };
+    pub(super) const INSTANCE_ROW: Self = Self { text_after_checksum: "}", salt: 0 };
 
     /// Returns the format of journal lines. Their checksums are valid only for the snapshot that was written
     /// at `snapshot_written_at_micros`.
     pub(super) fn for_journal(snapshot_written_at_micros: u128) -> Self {
-        Self { closing_text: "}}", salt: snapshot_written_at_micros }
+        Self { text_after_checksum: "}}", salt: snapshot_written_at_micros }
     }
 
-    /// Inserts a JSON checksum field into `line`, just before `closing_text`, the fixed suffix (such as `}`)
-    /// with which the line must end.
+    /// Inserts a JSON checksum field into `line`, just before `text_after_checksum`, the fixed suffix (such
+    /// as `}`) with which the line must end.
     pub(super) fn add_checksum(self, line: &[u8]) -> Vec<u8> {
-        let body = line.strip_suffix(self.closing_text.as_bytes()).unwrap_or(line);
+        let body = line.strip_suffix(self.text_after_checksum.as_bytes()).unwrap_or(line);
         [body, self.checksum_suffix(body).as_bytes()].concat()
     }
 
@@ -45,6 +45,6 @@ impl ChecksummedLineFormat {
         hash.update(&self.salt.to_le_bytes());
         hash.update(body);
         let checksum = hash.finish().as_ref()[..4].iter().fold(0, |sum, byte| (sum << 8) | u32::from(*byte));
-        format!(",\"checksum\":\"{checksum:08x}\"{}", self.closing_text)
+        format!(",\"checksum\":\"{checksum:08x}\"{}", self.text_after_checksum)
     }
 }

@@ -25,16 +25,16 @@ struct ReportSection {
 /// and workload parameters that select the results to show.
 struct TableRowSpec {
     label: &'static str,
-    measure: &'static str,
-    params: &'static [(&'static str, &'static str)],
+    metric_name: &'static str,
+    workload_param_filter: &'static [(&'static str, &'static str)],
 }
 
 const fn table_row(
     label: &'static str,
-    measure: &'static str,
-    params: &'static [(&'static str, &'static str)],
+    metric_name: &'static str,
+    workload_param_filter: &'static [(&'static str, &'static str)],
 ) -> TableRowSpec {
-    TableRowSpec { label, measure, params }
+    TableRowSpec { label, metric_name, workload_param_filter }
 }
 
 /// Renders the benchmark report as Markdown. `image_markdown`, if given, embeds the false-positives chart,
@@ -46,7 +46,7 @@ pub(crate) fn render_report(results: &[(Workload, Vec<Row>)], image_markdown: Op
     for section in SECTIONS {
         page.push_str(&render_section(section, &rows));
         if let Some(image_markdown) = image_markdown
-            && section.table_rows[0].measure == workload::FALSE_POSITIVES_WORKLOAD.name
+            && section.table_rows[0].metric_name == workload::FALSE_POSITIVES_WORKLOAD.name
         {
             let _ = write!(page, "\n{image_markdown}\n\n{}\n", false_positives_chart::CAPTION);
         }
@@ -81,7 +81,7 @@ fn render_section(section: &ReportSection, rows: &[&Row]) -> String {
         let has_param = |(name, value): &(&str, &str)| {
             row.params.get(*name).is_some_and(|actual| format_param(actual) == *value)
         };
-        row.work == spec.measure && spec.params.iter().all(has_param)
+        row.work == spec.metric_name && spec.workload_param_filter.iter().all(has_param)
     };
     let matched: Vec<(&TableRowSpec, Vec<&Row>)> = section
         .table_rows
@@ -398,8 +398,8 @@ mod tests {
     fn every_table_row_refers_to_an_existing_workload() {
         let workload_names = workload::ALL_WORKLOADS.map(|workload| workload.name);
         for spec in SECTIONS.iter().flat_map(|section| section.table_rows) {
-            let name = spec.measure.split('/').next().unwrap_or_default();
-            assert!(workload_names.contains(&name), "{}", spec.measure);
+            let name = spec.metric_name.split('/').next().unwrap_or_default();
+            assert!(workload_names.contains(&name), "{}", spec.metric_name);
         }
     }
 }

@@ -18,10 +18,10 @@ pub(crate) struct ClusterSetup {
     pub(crate) failure_timeout: Option<Duration>,
     /// Whether to count how many times an update is sent over the network. Counting is slow for chitchat and
     /// foca.
-    pub(crate) counts_update_copies: bool,
+    pub(crate) should_count_update_copies: bool,
     /// Whether the workload calls [`Cluster::take_convictions`] to learn which nodes were declared failed.
     /// chitchat has to be polled for that.
-    pub(crate) tracks_convictions: bool,
+    pub(crate) should_track_convictions: bool,
     /// Whether the nodes already know each other when the workload begins. Otherwise they all start at once,
     /// with node 0 as their seed.
     pub(crate) starts_with_full_membership: bool,
@@ -36,8 +36,8 @@ impl ClusterSetup {
             seed,
             loss_per_mille: 0,
             failure_timeout: None,
-            counts_update_copies: false,
-            tracks_convictions: false,
+            should_count_update_copies: false,
+            should_track_convictions: false,
             starts_with_full_membership: true,
         }
     }

@@ -27,8 +27,8 @@ pub(crate) struct ChitchatCluster {
     convictions: Vec<Conviction>,
     /// For each node, which nodes it considered live at the last poll.
     liveness_by_observer: Vec<Vec<bool>>,
-    tracks_convictions: bool,
-    counts_update_copies: bool,
+    should_track_convictions: bool,
+    should_count_update_copies: bool,
 }
 
 /// The key under which every node writes its updates.
@@ -54,8 +54,8 @@ impl ChitchatCluster {
             update_arrivals: Arc::default(),
             convictions: Vec::new(),
             liveness_by_observer: vec![vec![false; setup.node_count]; setup.node_count],
-            tracks_convictions: setup.tracks_convictions,
-            counts_update_copies: setup.counts_update_copies,
+            should_track_convictions: setup.should_track_convictions,
+            should_count_update_copies: setup.should_count_update_copies,
         };
         cluster.spawn_nodes(protocol_version, setup);
         if setup.starts_with_full_membership {
@@ -161,9 +161,9 @@ impl Cluster for ChitchatCluster {
         let end = self.now() + duration;
         while self.now() < end {
             let remaining = end - self.now();
-            let step = if self.tracks_convictions { remaining.min(POLL_INTERVAL) } else { remaining };
+            let step = if self.should_track_convictions { remaining.min(POLL_INTERVAL) } else { remaining };
             self.runtime.block_on(async { sleep(step).await });
-            if self.tracks_convictions {
+            if self.should_track_convictions {
                 self.record_new_convictions();
             }
         }
@@ -175,7 +175,7 @@ impl Cluster for ChitchatCluster {
 
     fn write_update(&mut self, node: usize, update_id: u64) {
         let value = synthetic_data::update_payload(update_id);
-        if self.counts_update_copies {
+        if self.should_count_update_copies {
             self.network.state().tracked_payload = Some(value.clone());
         }
         let handle = self.handles[node].as_ref().expect("the node is up");

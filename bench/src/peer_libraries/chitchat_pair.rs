@@ -18,7 +18,7 @@ pub(crate) const MAX_UDP_PAYLOAD: usize = 65_507;
 
 /// The traffic between the two nodes of a [`ChitchatPair`].
 pub(crate) struct PairTraffic {
-    /// The number of messages.
+    /// The number of messages that the two nodes sent to each other.
     pub(crate) message_count: u64,
     /// The total bytes of the messages.
     pub(crate) total_bytes: u64,

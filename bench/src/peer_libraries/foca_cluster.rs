@@ -24,7 +24,7 @@ pub(crate) struct FocaCluster {
     now: Duration,
     rng: Rng,
     loss_per_mille: u16,
-    counts_update_copies: bool,
+    should_count_update_copies: bool,
     /// The payload of one update that is searched for in every message, to count how often the update is
     /// sent. `None` turns the counting off.
     tracked_payload: Option<String>,
@@ -49,7 +49,7 @@ struct ScheduledEvent {
 }
 
 enum NodeEvent {
-    /// The node starts.
+    /// The simulated foca node starts.
     Start,
     /// The node announces itself to node 0 if it still knows no members.
     AnnounceToSeed,
@@ -181,7 +181,7 @@ impl Cluster for FocaCluster {
             now: Duration::ZERO,
             rng: Rng::new(setup.seed),
             loss_per_mille: 0,
-            counts_update_copies: setup.counts_update_copies,
+            should_count_update_copies: setup.should_count_update_copies,
             tracked_payload: None,
             traffic: TrafficTotals::default(),
             update_arrivals: Vec::new(),
@@ -224,7 +224,7 @@ impl Cluster for FocaCluster {
         let payload = synthetic_data::update_payload(update_id);
         self.drive_node(node, |foca, _| foca.add_broadcast(payload.as_bytes()).map(|_| ()));
         self.update_arrivals.retain(|arrival| arrival.update_id != update_id);
-        if self.counts_update_copies {
+        if self.should_count_update_copies {
             self.tracked_payload = Some(payload);
         }
     }

@@ -29,7 +29,7 @@ pub(crate) struct DirectlyLinkedNodes {
     /// Maps each end of an open stream to the opposite end. An end is a pair of a node number and that node's
     /// id for the stream.
     opposite_stream_ends: BTreeMap<(usize, StreamId), (usize, StreamId)>,
-    /// The number of exchanges started so far.
+    /// The number of gossip exchanges that the nodes have started so far.
     pub(crate) exchange_count: u64,
     /// The total encoded bytes of all messages so far.
     pub(crate) total_bytes: u64,

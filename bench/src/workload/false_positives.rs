@@ -41,7 +41,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 ClusterSetup {
                     loss_per_mille,
                     failure_timeout: patience,
-                    tracks_convictions: true,
+                    should_track_convictions: true,
                     ..ClusterSetup::with_full_membership(node_count, 1)
                 },
                 has_stalls,

@@ -28,7 +28,8 @@ use crate::workload::{BenchContext, Workload};
 /// member index and in a member's record at an arbitrary memory address.
 pub(crate) const WORKLOAD: Workload = Workload { name: "idle-exchange", run };
 
-/// The number of batches of exchanges. The result is the median over the batches.
+/// The number of batches of gossip exchanges that are measured. The reported cost is the median over the
+/// batches.
 const BATCH_COUNT: usize = 9;
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {

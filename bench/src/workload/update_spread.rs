@@ -45,7 +45,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         for loss_per_mille in bench.full_or_quick(vec![0, 100, 250], vec![0]) {
             cases.push(ClusterSetup {
                 loss_per_mille,
-                counts_update_copies: true,
+                should_count_update_copies: true,
                 ..ClusterSetup::with_full_membership(node_count, 1)
             });
         }

@@ -16,7 +16,7 @@ use crate::agent_client;
 use crate::fault_plan::{LOW_SIZE_LIMIT_HOST, TestService};
 use crate::network_namespaces::Machine;
 use crate::run_history::ClusterCondition::{Healthy, LowLimits, MaybeHealthy, PreviousRelease, Running};
-use crate::run_history::{HOSTS, Node, Port, Sample};
+use crate::run_history::{HOSTS, Node, Port, ResourceSample};
 use crate::test_run::{TestRun, sleep_secs};
 
 /// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
@@ -123,14 +123,14 @@ fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
     }
 }
 
-fn sample_resources(run: &TestRun, node: Node, pid: u32) -> Option<Sample> {
+fn sample_resources(run: &TestRun, node: Node, pid: u32) -> Option<ResourceSample> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let rss_anon = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let files = fs::read_dir(data_dir(run, node)).into_iter().flatten().flatten();
-    Some(Sample {
+    Some(ResourceSample {
         time: run.recorder.now(),
         memory_kib: rss_anon.split_whitespace().next()?.parse().ok()?,
-        descriptors: fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64,
+        open_fd_count: fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64,
         disk_kib: files.filter_map(|entry| entry.metadata().ok()).map(|entry| entry.len()).sum::<u64>()
             / 1024,
     })

@@ -61,7 +61,7 @@ pub(crate) enum Fault {
     PauseAgent {
         host: Node,
     },
-    /// Kills the agent with SIGKILL, and damages one file in its data directory before restarting it.
+    /// Kills the agent with SIGKILL, and damages one file in its data directory before restarting the agent.
     CorruptDataFile {
         host: Node,
     },

@@ -185,10 +185,10 @@ pub(crate) enum Delivery {
 
 /// One measurement of an agent's memory, file descriptors and disk use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sample {
+pub(crate) struct ResourceSample {
     pub(crate) time: ElapsedSecs,
     pub(crate) memory_kib: u64,
-    pub(crate) descriptors: u64,
+    pub(crate) open_fd_count: u64,
     pub(crate) disk_kib: u64,
 }
 
@@ -215,7 +215,7 @@ pub(crate) struct History {
     /// The topic events received, each with its arrival time, keyed by subscriber and publisher.
     pub(crate) deliveries: BTreeMap<(Node, Node), Vec<(ElapsedSecs, Delivery)>>,
     /// The resource measurements of each agent process, keyed by node and process ID.
-    pub(crate) resource_samples: BTreeMap<(Node, u32), Vec<Sample>>,
+    pub(crate) resource_samples: BTreeMap<(Node, u32), Vec<ResourceSample>>,
     /// The cases in which an agent exited unexpectedly, ignored SIGTERM, or kept refusing a request.
     pub(crate) process_failures: Vec<TimelineEvent>,
     pub(crate) ended_at: ElapsedSecs,

@@ -91,7 +91,7 @@ impl TestRun {
     }
 
     /// Starts the cluster, injects the planned faults, waits for the cluster to recover, and returns the
-    /// history. `previous_binary` is the executable of the previous release, if there is one.
+    /// history. `previous_binary` is the executable of the previous release, or `None` if none was given.
     pub(crate) fn execute(&'static self, seed: u64, previous_binary: Option<&Path>) -> Result<History> {
         network_namespaces::create_namespaces()?;
         thread::spawn(|| self.detect_machine_stalls());

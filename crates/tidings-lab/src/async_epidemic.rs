@@ -30,16 +30,16 @@ pub(crate) struct AsyncEpidemic {
 /// Do not rename the variants: their `Debug` text seeds the random numbers of the `scale` experiment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExchangeTiming {
-    /// The node starts all of an interval's exchanges at the same moment.
+    /// The node starts all of a gossip interval's exchanges at the same moment.
     Burst,
-    /// The node spaces its exchanges evenly over the interval.
+    /// The node spaces its exchanges evenly over the gossip interval.
     Staggered,
 }
 
 /// A message that has been sent but has not yet arrived.
 struct InFlightMessage {
-    /// The arrival time, in ticks.
-    arrives_at: u64,
+    /// When the message reaches its receiver, in ticks of simulated time.
+    arrival_tick: u64,
     /// The node that started the exchange.
     initiator: u32,
     /// The node that the initiator contacted.
@@ -156,8 +156,9 @@ impl EpidemicRun<'_> {
     /// Delivers all messages that arrive at or before `now`, in order of arrival.
     fn deliver_due_messages(&mut self, now: u64) {
         loop {
-            let next_arrival =
-                |queue: &VecDeque<InFlightMessage>| queue.front().map_or(NEVER, |message| message.arrives_at);
+            let next_arrival = |queue: &VecDeque<InFlightMessage>| {
+                queue.front().map_or(NEVER, |message| message.arrival_tick)
+            };
             // When messages arrive at the same tick, those from a later step of an exchange are delivered
             // first.
             let Some(kind) = (0..4).rev().min_by_key(|&kind| next_arrival(&self.in_flight_by_kind[kind]))
@@ -168,14 +169,14 @@ impl EpidemicRun<'_> {
                 return;
             }
             let Some(message) = self.in_flight_by_kind[kind].pop_front() else { return };
-            let InFlightMessage { arrives_at, initiator, responder, initiator_is_informed } = message;
+            let InFlightMessage { arrival_tick, initiator, responder, initiator_is_informed } = message;
             match kind {
-                SYN_QUEUE_INDEX => self.on_syn(arrives_at, initiator, responder, initiator_is_informed),
-                VALUE_ACK_QUEUE_INDEX => self.mark_informed(initiator, arrives_at),
+                SYN_QUEUE_INDEX => self.on_syn(arrival_tick, initiator, responder, initiator_is_informed),
+                VALUE_ACK_QUEUE_INDEX => self.mark_informed(initiator, arrival_tick),
                 REQUEST_ACK_QUEUE_INDEX => {
-                    self.send_value(ACK2_QUEUE_INDEX, arrives_at, initiator, responder);
+                    self.send_value(ACK2_QUEUE_INDEX, arrival_tick, initiator, responder);
                 }
-                _ => self.mark_informed(responder, arrives_at),
+                _ => self.mark_informed(responder, arrival_tick),
             }
         }
     }
@@ -197,8 +198,8 @@ impl EpidemicRun<'_> {
 
     fn send(&mut self, kind: usize, now: u64, initiator: u32, responder: u32, initiator_is_informed: bool) {
         if !self.rng.gen_bool(self.model.loss_probability) {
-            let arrives_at = now + self.latency_ticks;
-            let message = InFlightMessage { arrives_at, initiator, responder, initiator_is_informed };
+            let arrival_tick = now + self.latency_ticks;
+            let message = InFlightMessage { arrival_tick, initiator, responder, initiator_is_informed };
             self.in_flight_by_kind[kind].push_back(message);
         }
     }

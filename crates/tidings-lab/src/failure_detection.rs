@@ -255,8 +255,8 @@ enum NetworkConditions {
     LossyNode,
     /// Thirty random links drop all messages in one direction.
     OneWay,
-    /// Four nodes take turns pausing for two and a half intervals. This shows whether the other, healthy
-    /// nodes are wrongly marked as unreachable as a result.
+    /// Four nodes take turns pausing for two and a half gossip intervals. This shows whether the other,
+    /// healthy nodes are wrongly marked as unreachable as a result.
     StalledObservers,
 }
 

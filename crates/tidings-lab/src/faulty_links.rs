@@ -41,9 +41,9 @@ const SWIM_SUSPICION_TIMEOUT_MICROS: u64 = 12 * swim_cluster::MICROS_PER_SECOND;
 enum FaultPattern {
     /// The faulty nodes lose 80 % of the messages that they send.
     OutboundLoss,
-    /// The faulty nodes receive nothing for 20 of every 40 intervals.
+    /// The faulty nodes receive nothing for 20 of every 40 gossip intervals.
     InboundOutages,
-    /// All messages that the faulty nodes send are lost for 20 of every 40 intervals.
+    /// All messages that the faulty nodes send are lost for 20 of every 40 gossip intervals.
     OutboundOutages,
 }
 

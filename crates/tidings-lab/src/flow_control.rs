@@ -180,7 +180,8 @@ impl FlowRunStats {
         self.staleness_by_interval.iter().copied().fold(0.0, f64::max)
     }
 
-    /// Returns the mean of the per-interval staleness values, ignoring the first `warmup_intervals`.
+    /// Returns the mean of the staleness values of all gossip intervals, ignoring the first
+    /// `warmup_intervals`.
     fn mean_staleness_after_warmup(&self, warmup_intervals: usize) -> f64 {
         Sample::new(self.staleness_by_interval[warmup_intervals..].iter().copied()).mean()
     }

@@ -120,7 +120,7 @@ struct QueueingModel {
 /// The queue of a server that processes one request at a time.
 #[derive(Debug, Clone, Copy)]
 struct ServerQueue {
-    len: usize,
+    request_count: usize,
     idle_at: f64,
     /// The time of the server's next load report, in microseconds.
     next_load_report_at: f64,
@@ -145,7 +145,7 @@ impl QueueingModel {
         };
         let callers = std::iter::repeat_with(new_picker).take(CALLER_COUNT).collect();
         let mut new_queue = || ServerQueue {
-            len: 0,
+            request_count: 0,
             idle_at: 0.0,
             next_load_report_at: rng.gen_unit_f64() * load_report_interval,
         };
@@ -175,7 +175,7 @@ impl QueueingModel {
         let starts_at = self.queues[server].idle_at.max(self.now);
         let ends_at = starts_at + self.sample_exponential(MEAN_SERVICE_TIME_MICROS);
         self.queues[server].idle_at = ends_at;
-        self.queues[server].len += 1;
+        self.queues[server].request_count += 1;
         self.in_flight_requests.insert((to_whole_micros(ends_at), caller, server));
         starts_at - self.now
     }
@@ -189,7 +189,7 @@ impl QueueingModel {
     fn complete_finished_requests(&mut self) {
         let unfinished = self.in_flight_requests.split_off(&(to_whole_micros(self.now), 0, 0));
         for (_, caller, server) in std::mem::replace(&mut self.in_flight_requests, unfinished) {
-            self.queues[server].len -= 1;
+            self.queues[server].request_count -= 1;
             self.caller_pickers[caller].release(&self.instances[server]);
         }
     }
@@ -202,7 +202,7 @@ impl QueueingModel {
         for (queue, instance) in self.queues.iter_mut().zip(&mut self.instances) {
             if queue.next_load_report_at <= self.now {
                 let version = instance.load.map_or(1, |load| load.version.0 + 1);
-                instance.load = Some(Load::new(queue.len as f64, Version(version)));
+                instance.load = Some(Load::new(queue.request_count as f64, Version(version)));
                 queue.next_load_report_at = if self.load_report_interval > 0.0 {
                     queue.next_load_report_at + self.load_report_interval
                 } else {
@@ -230,9 +230,10 @@ impl QueueingModel {
                 .position(|instance| instance.node == picked.node)
                 .expect("it is one of them");
         }
-        let min_queue_len = self.queues.iter().map(|queue| queue.len).min().expect("there are some");
+        let min_queue_len =
+            self.queues.iter().map(|queue| queue.request_count).min().expect("there are some");
         let shortest_queues: Vec<_> =
-            (0..SERVER_COUNT).filter(|server| self.queues[*server].len == min_queue_len).collect();
+            (0..SERVER_COUNT).filter(|server| self.queues[*server].request_count == min_queue_len).collect();
         shortest_queues[self.rng.gen_below(shortest_queues.len())]
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct ColumnSpec {
 pub(crate) enum CellFormat {
     /// Only the measured value.
     MeasuredOnly,
-    /// The measured value, followed by the expected value in parentheses if there is one.
+    /// The measured value, followed by the expected value in parentheses if the result has an expected value.
     MeasuredAndExpected,
 }
 

@@ -101,8 +101,8 @@ fn measure_partition_recovery(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-/// Partitions a cluster into two halves for 60 intervals, during which every node writes a key. Then heals
-/// the network and measures the recovery.
+/// Partitions a cluster into two halves for 60 gossip intervals, during which every node writes a key. Then
+/// heals the network and measures the recovery.
 fn simulate_partition(node_count: usize, fanout: usize, rng: &mut LabRng) -> PartitionRecoveryTimes {
     let (mut sim, nodes) =
         sim_cluster_setup::start_converged_cluster(node_count, &Config { fanout, ..Config::new("lab") }, rng);

@@ -102,7 +102,7 @@ pub(crate) fn evaluate_phi_thresholds(heartbeat_count: usize, rng: &mut LabRng) 
 #[derive(Debug, Default)]
 struct ArrivalWindow {
     inter_arrival_times: VecDeque<f64>,
-    sum: f64,
+    inter_arrival_sum_secs: f64,
     sum_of_squares: f64,
 }
 
@@ -111,16 +111,16 @@ impl ArrivalWindow {
         if self.inter_arrival_times.len() == WINDOW_SIZE
             && let Some(evicted) = self.inter_arrival_times.pop_front()
         {
-            self.sum -= evicted;
+            self.inter_arrival_sum_secs -= evicted;
             self.sum_of_squares -= evicted * evicted;
         }
         self.inter_arrival_times.push_back(inter_arrival_secs);
-        self.sum += inter_arrival_secs;
+        self.inter_arrival_sum_secs += inter_arrival_secs;
         self.sum_of_squares += inter_arrival_secs * inter_arrival_secs;
     }
 
     fn mean(&self) -> f64 {
-        self.sum / self.inter_arrival_times.len() as f64
+        self.inter_arrival_sum_secs / self.inter_arrival_times.len() as f64
     }
 
     fn std_deviation(&self) -> f64 {

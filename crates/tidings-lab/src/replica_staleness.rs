@@ -201,7 +201,8 @@ fn update_ordering_ranking_rows(stale_copies_by_ordering: &[f64]) -> Vec<Row> {
 }
 
 /// Measures the write rate that nodes reach with the Scuttlebutt paper's flow control. According to the
-/// paper's figure 3a, the total rate per interval is 1.28 times the number of updates that fit in a message.
+/// paper's figure 3a, the total write rate per gossip interval is 1.28 times the number of updates that fit
+/// in a message.
 fn measure_flow_control(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in [64, 128] {

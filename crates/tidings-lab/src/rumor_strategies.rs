@@ -224,8 +224,8 @@ fn start_cluster(scenario: RumorScenario, rng: &mut LabRng) -> (Simulation, Vec<
     (sim, nodes)
 }
 
-/// Runs the idle cluster for one interval, and returns the mean size in bytes of an exchange that finds no
-/// differences, including its reply.
+/// Runs the idle cluster for one gossip interval, and returns the mean size in bytes of an exchange that
+/// finds no differences, including its reply.
 fn measure_idle_exchange_bytes(sim: &mut Simulation) -> f64 {
     let counts_before = sim.counts();
     sim.run(GOSSIP_INTERVAL);

@@ -36,7 +36,7 @@ pub struct Lab<'a> {
 pub struct Progress<'a> {
     /// The label of the measurement.
     pub what: &'a str,
-    /// The number of completed runs.
+    /// The number of simulation runs that the current measurement has completed.
     pub done: usize,
     /// The total number of runs in this measurement.
     pub runs: usize,
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_progress_up_to_the_last_run() {
+    fn progress_callback_reports_all_runs_as_completed() {
         let max_done = AtomicUsize::new(0);
         let progress = |progress: &Progress<'_>| {
             max_done.fetch_max(progress.done, Ordering::Relaxed);

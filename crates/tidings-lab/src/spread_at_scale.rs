@@ -69,8 +69,8 @@ impl Setting {
     }
 
     /// Measures simulated Tidings nodes and compares them with two models. In the burst model, a node starts
-    /// all exchanges of an interval at once. In the staggered model, it spaces them over the interval, as
-    /// Tidings does.
+    /// all exchanges of a gossip interval at once. In the staggered model, it spaces them over the interval,
+    /// as Tidings does.
     fn compare_tidings_with_models(self, lab: &Lab<'_>, node_count: usize) -> Vec<Row> {
         let mut rows = Vec::new();
         let (burst, burst_rows) = self.measure_async_model(lab, node_count, ExchangeTiming::Burst);

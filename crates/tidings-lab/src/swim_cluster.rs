@@ -29,7 +29,7 @@ const MESSAGE_LATENCY_MICROS: u64 = MICROS_PER_SECOND / 1_000;
 pub(crate) struct SwimCluster<'a> {
     /// The time that a suspected member has to refute the suspicion before it is declared dead, in
     /// microseconds.
-    suspicion_timeout: u64,
+    suspicion_timeout_micros: u64,
     /// The number of times that a member transmits each membership update: four per decimal digit of the
     /// cluster size.
     retransmit_limit: u32,
@@ -105,8 +105,8 @@ enum SwimMessage {
 
 impl<'a> SwimCluster<'a> {
     /// Creates a cluster of `member_count` members that all know each other. A suspected member has
-    /// `suspicion_timeout` microseconds to refute.
-    pub(crate) fn new(member_count: usize, suspicion_timeout: u64, rng: &'a mut LabRng) -> Self {
+    /// `suspicion_timeout_micros` microseconds to refute.
+    pub(crate) fn new(member_count: usize, suspicion_timeout_micros: u64, rng: &'a mut LabRng) -> Self {
         let alive = KnownMemberState { incarnation: 0, state: SwimState::Alive };
         let new_member = |member_id| SwimMember {
             known_member_states: vec![alive; member_count],
@@ -121,7 +121,7 @@ impl<'a> SwimCluster<'a> {
         };
         let size_digits = (member_count + 1).checked_ilog10().unwrap_or(0) + 1;
         let mut cluster = Self {
-            suspicion_timeout,
+            suspicion_timeout_micros,
             retransmit_limit: 4 * size_digits,
             members: (0..member_count).map(new_member).collect(),
             event_queue: BTreeMap::new(),
@@ -331,7 +331,7 @@ impl<'a> SwimCluster<'a> {
             SwimState::Suspect => {
                 let incarnation = view.incarnation;
                 self.schedule(
-                    self.now + self.suspicion_timeout,
+                    self.now + self.suspicion_timeout_micros,
                     member_id,
                     SwimEvent::SuspicionTimeout { subject, incarnation },
                 );

@@ -24,7 +24,7 @@ const NODE_COUNT: usize = 128;
 const RUN_LENGTH_INTERVALS: u32 = 120;
 
 /// Compares the false positives and crash detection of Tidings and plain SWIM, with suspicion timeouts
-/// (`patience`) of 2 and of 10 intervals.
+/// (`patience`) of 2 and of 10 gossip intervals.
 pub(crate) fn compare_tidings_with_swim(lab: &Lab<'_>) -> Vec<Row> {
     [2, 10]
         .into_iter()

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_need_one_round() {
+    fn value_spreads_between_two_nodes_in_one_round() {
         for mode in [Mode::Push, Mode::Pull, Mode::PushPull] {
             let outcome = lossless_epidemic(mode, 2).run(&mut LabRng::new(1, "two", 0));
             assert_eq!((outcome.time_to_last_node, outcome.mean_arrival_time), (1.0, 1.0), "{mode}");

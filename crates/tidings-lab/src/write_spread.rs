@@ -58,7 +58,7 @@ impl Default for SpreadSettings {
 }
 
 /// The measurements of the `spread` experiment for one gossip mode and one cluster size.
-struct SpreadMeasurement<'a> {
+struct WriteSpreadCase<'a> {
     lab: &'a Lab<'a>,
     settings: &'a SpreadSettings,
     mode: Mode,
@@ -71,7 +71,7 @@ pub(crate) fn run(lab: &Lab<'_>, settings: &SpreadSettings) -> Findings {
     for &mode in &settings.modes {
         let first_row_of_mode = rows.len();
         for &node_count in &settings.nodes {
-            let case = SpreadMeasurement { lab, settings, mode, nodes: node_count };
+            let case = WriteSpreadCase { lab, settings, mode, nodes: node_count };
             rows.extend(case.measure_sync_model());
         }
         rows.extend(rounds_vs_log_nodes_slope_row(settings, mode, &rows[first_row_of_mode..]));
@@ -79,7 +79,7 @@ pub(crate) fn run(lab: &Lab<'_>, settings: &SpreadSettings) -> Findings {
             for &node_count in
                 settings.nodes.iter().filter(|&&node_count| node_count <= MAX_NODES_FOR_ASYNC_MODEL)
             {
-                let case = SpreadMeasurement { lab, settings, mode, nodes: node_count };
+                let case = WriteSpreadCase { lab, settings, mode, nodes: node_count };
                 rows.extend(case.measure_async_model_and_tidings());
             }
         }
@@ -101,7 +101,7 @@ fn min_runs_to_compare_with_theory(row: &Row) -> usize {
     if is_tail_or_fit { 1_000 } else { 100 }
 }
 
-impl SpreadMeasurement<'_> {
+impl WriteSpreadCase<'_> {
     fn result_row(&self, timing: &str, metric: &str, measured: f64) -> Row {
         result_row(self.settings, self.mode, self.nodes, timing, metric, measured)
     }

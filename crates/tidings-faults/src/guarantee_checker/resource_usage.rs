@@ -6,7 +6,7 @@
 use super::Guarantee::{AgentKeepsRunning, BoundedResources};
 use super::{GuaranteeCheckResults, Violation};
 use crate::run_history::ClusterCondition::PreviousRelease;
-use crate::run_history::{History, Node, Sample, Span};
+use crate::run_history::{History, Node, ResourceSample, Span};
 
 /// The limit on an agent's private memory, in KiB. The manual allows 32 MiB for responses and 16 MiB for
 /// recent changes. The rest is for the cluster state and allocator overhead.
@@ -42,7 +42,7 @@ pub(crate) fn resource_trends(history: &History) -> Vec<ResourceTrend> {
         if samples[samples.len() - 1].time - samples[0].time < MIN_TREND_UPTIME_SECS {
             continue;
         }
-        let mut add_trend = |resource, growth_tolerance, read_usage: fn(&Sample) -> u64| {
+        let mut add_trend = |resource, growth_tolerance, read_usage: fn(&ResourceSample) -> u64| {
             let usage_by_quarter = std::array::from_fn(|quarter| {
                 let mut values: Vec<_> = samples
                     .chunks(samples.len() / 4)
@@ -57,7 +57,7 @@ pub(crate) fn resource_trends(history: &History) -> Vec<ResourceTrend> {
             trends.push(ResourceTrend { node, resource, usage_by_quarter, growth_tolerance });
         };
         add_trend("memory in KiB", 2_048, |sample| sample.memory_kib);
-        add_trend("file descriptors", 4, |sample| sample.descriptors);
+        add_trend("file descriptors", 4, |sample| sample.open_fd_count);
         add_trend("disk use in KiB", 1_024, |sample| sample.disk_kib);
     }
     trends
@@ -68,7 +68,7 @@ pub(super) fn check_resource_usage(history: &History, results: &mut GuaranteeChe
         |node, time, description| Violation { time, observer: node, subject: node, description };
     for (&(node, _), samples) in &history.resource_samples {
         results.0.entry(AgentKeepsRunning).or_default().check_count += 1;
-        for &Sample { time, memory_kib, .. } in samples {
+        for &ResourceSample { time, memory_kib, .. } in samples {
             if !history.was_true_during(PreviousRelease(node), Span { start: time, end: time }) {
                 results.record_check(BoundedResources, memory_kib <= MAX_MEMORY_KIB, || {
                     make_violation(

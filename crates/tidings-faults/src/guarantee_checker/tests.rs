@@ -5,7 +5,7 @@ use super::*;
 use crate::run_history::ClusterCondition::{self, *};
 use crate::run_history::{
     Delivery, HOSTS, Instance, Key, ListedHealth, Lookup, LookupInterface, Port, Publication, Read,
-    RequestOutcome, Sample, TimelineEvent, Value, Write,
+    RequestOutcome, ResourceSample, TimelineEvent, Value, Write,
 };
 
 const OBSERVER_NODE: Node = HOSTS[0];
@@ -309,10 +309,10 @@ fn checker_flags_duplicated_reordered_and_silently_lost_messages() {
 fn memory_must_stay_bounded_and_level_off() {
     let violations_for_memory = |uptime_secs: u32, memory_kib_at: fn(u64) -> u64| {
         let mut history = healthy_history_with_conditions(&[]);
-        let sample_at = |time: u32| Sample {
+        let sample_at = |time: u32| ResourceSample {
             time: time.into(),
             memory_kib: memory_kib_at(time.into()),
-            descriptors: 20,
+            open_fd_count: 20,
             disk_kib: 0,
         };
         history.resource_samples.insert((OWNER_NODE, 1), (0..uptime_secs).map(sample_at).collect());

@@ -32,7 +32,7 @@ pub struct Campaign {
 pub struct Shard {
     /// The number of this shard, from 1 to `of`.
     pub number: u64,
-    /// The total number of shards.
+    /// The total number of shards into which the campaign's random seeds are divided.
     pub of: u64,
 }
 

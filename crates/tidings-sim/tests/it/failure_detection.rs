@@ -219,9 +219,9 @@ fn new_node_sees_all_members_of_an_idle_cluster_as_live() {
     }
 }
 
-/// A hundred nodes tell each other about failed probes, so all of them detect a crash within a few intervals
-/// (mean of twenty runs). Detection takes one interval until the first probe, two intervals of waiting for a
-/// reply (the `patience` setting), and the time to spread the failure reports.
+/// A hundred nodes tell each other about failed probes, so all of them detect a crash within a few gossip
+/// intervals (mean of twenty runs). Detection takes one interval until the first probe, two intervals of
+/// waiting for a reply (the `patience` setting), and the time to spread the failure reports.
 #[test]
 fn hundred_nodes_detect_a_crash_within_twelve_intervals() {
     let mut total_secs = 0.0;
@@ -319,8 +319,8 @@ fn five_nodes_detect_a_crash_despite_25_percent_loss() {
     assert!(detection_times[20] < 8 * SECOND && detection_times[39] < 16 * SECOND, "{detection_times:?}");
 }
 
-/// The replication lag that a node reports stays at a few intervals while all nodes write. On a partitioned
-/// node, the lag grows until the node marks its peers as unreachable.
+/// The replication lag that a node reports stays at a few gossip intervals while all nodes write. On a
+/// partitioned node, the lag grows until the node marks its peers as unreachable.
 #[test]
 fn replication_lag_grows_only_during_a_partition() {
     let mut sim = Simulation::new(7);

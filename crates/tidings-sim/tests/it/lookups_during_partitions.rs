@@ -163,9 +163,9 @@ fn relayed_updates_keep_an_instance_live() {
     }
 }
 
-/// Flap damping keeps a node that recently came back from being marked as unreachable for sixty intervals. If
-/// it crashes in that time, it is only suspected. A new node must still not report its service instances as
-/// live.
+/// Flap damping keeps a node that recently came back from being marked as unreachable for sixty gossip
+/// intervals. If it crashes in that time, it is only suspected. A new node must still not report its service
+/// instances as live.
 #[test]
 fn new_node_omits_instances_of_suspected_nodes() {
     for seed in 0..10 {

@@ -10,7 +10,7 @@ use tidings_sim::{
 
 use crate::{SECOND, config, member_state};
 
-/// Returns a converged cluster with LAN latencies that has run for about thirty intervals.
+/// Returns a converged cluster with LAN latencies that has run for about thirty gossip intervals.
 fn lan_cluster(seed: u64, node_count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 2_000, SECOND * 3 / 2_000);
@@ -205,8 +205,8 @@ fn partitioned_pairs_mark_each_other_unreachable_within_twelve_intervals() {
     }
 }
 
-/// A node that loses contact with all peers reports after three intervals that it is alone. It marks no peer
-/// as unreachable for eight intervals, and has marked them all after twelve.
+/// A node that loses contact with all peers reports after three gossip intervals that it is alone. It marks
+/// no peer as unreachable for eight intervals, and has marked them all after twelve.
 #[test]
 fn node_reports_isolation_before_marking_peers_unreachable() {
     for (seed, node_count) in [(0, 3), (1, 5), (2, 12), (3, 40)] {
@@ -244,8 +244,8 @@ fn node_reports_isolation_before_marking_peers_unreachable() {
     }
 }
 
-/// Ten of twelve nodes crash. After about three intervals, the two survivors list all ten as unresponsive
-/// (not answering probes) or unreachable.
+/// Ten of twelve nodes crash. After about three gossip intervals, the two survivors list all ten as
+/// unresponsive (not answering probes) or unreachable.
 #[test]
 fn crashed_nodes_are_listed_unresponsive_before_unreachable() {
     let mut detection_times = Vec::new();
@@ -427,8 +427,8 @@ fn sudden_packet_loss_causes_no_false_positives() {
     }
 }
 
-/// Even if the round trip takes longer than half an interval, no node is suspected once the round-trip time
-/// is known. A crash is still detected.
+/// Even if the round trip takes longer than half a gossip interval, no node is suspected once the round-trip
+/// time is known. A crash is still detected.
 #[test]
 fn probe_timeout_adapts_to_high_latency() {
     let interval = Duration::from_millis(200);
@@ -458,8 +458,8 @@ fn probe_timeout_adapts_to_high_latency() {
     }
 }
 
-/// A node is partitioned repeatedly, for up to thirty intervals each time. Its reported member state changes
-/// at most twice, and it is live again after each partition.
+/// A node is partitioned repeatedly, for up to thirty gossip intervals each time. Its reported member state
+/// changes at most twice, and it is live again after each partition.
 #[test]
 fn member_state_flapping_is_damped() {
     for (seed, phase_secs) in [(12, 12), (20, 15), (30, 30)].into_iter().enumerate() {

@@ -78,8 +78,8 @@ fn all_nodes_detect_a_crash_at_nearly_the_same_time() {
     }
 }
 
-/// Two halves of a cluster are partitioned for sixty intervals. After healing, they converge within five
-/// rounds, or within three rounds at a fan-out of three.
+/// Two halves of a cluster are partitioned for sixty gossip intervals. After healing, they converge within
+/// five rounds, or within three rounds at a fan-out of three.
 #[test]
 fn partitioned_halves_converge_within_a_few_rounds() {
     for (fanout, max_intervals) in [(1, 5.0), (3, 3.0)] {
@@ -142,7 +142,7 @@ fn new_node_in_a_large_cluster_marks_no_member_unreachable() {
     assert_eq!(count_false_positives(&sim, &[], Moment::default()), 0);
 }
 
-/// Two hundred nodes that start at the same time with one seed see each other as live within fifteen
+/// Two hundred nodes that start at the same time with one seed see each other as live within fifteen gossip
 /// intervals.
 #[test]
 fn simultaneous_start_completes_discovery_within_fifteen_intervals() {

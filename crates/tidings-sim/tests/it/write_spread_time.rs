@@ -8,8 +8,8 @@ use tidings_sim::Simulation;
 
 use crate::{MINUTE, SECOND};
 
-/// Returns the mean number of intervals until a write reaches the last of 100 nodes, and the mean number of
-/// copies sent for each node.
+/// Returns the mean number of gossip intervals until a write reaches the last of 100 nodes, and the mean
+/// number of copies sent for each node.
 fn mean_spread_time_and_copies(fanout: usize, runs: u64) -> (f64, f64) {
     let mut total_secs = 0.0;
     let mut copies = 0.0;

@@ -41,8 +41,8 @@ pub(super) struct PropagationDeadline {
 /// It also includes each node's list of recent changes, which keeps an update for twice as long as the node
 /// treats it as new.
 const STABLE_MEMBERSHIP_INTERVALS: u32 = 60;
-/// The maximum number of intervals to wait for stable membership, while nodes keep marking each other as
-/// unreachable or forgetting each other.
+/// The maximum number of gossip intervals to wait for stable membership, while nodes keep marking each other
+/// as unreachable or forgetting each other.
 const MAX_STABILITY_WAIT_INTERVALS: u32 = 10 * STABLE_MEMBERSHIP_INTERVALS;
 /// The extra convergence time allowed if streams were used. A stream that was opened during a fault may stall
 /// for ten seconds before it is closed. A state fetch that received no data is then not retried for another
@@ -52,22 +52,23 @@ const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
 /// A node refutes such a claim by starting a new generation. After two refutations, it may wait this long
 /// before the next one.
 const EXTRA_TIME_FOR_REFUTATIONS: Duration = Duration::from_secs(40);
-/// The number of intervals within which nodes must recover after an overload ends.
+/// The number of gossip intervals within which nodes must recover after an overload ends.
 const OVERLOAD_RECOVERY_INTERVALS: u32 = 10;
-/// The number of intervals over which CPU usage is measured after recovery from an overload.
+/// The number of gossip intervals over which CPU usage is measured after recovery from an overload.
 const CPU_SAMPLE_INTERVALS: u32 = 3;
-/// The number of intervals within which a running node must refute reports that probes to it have failed.
+/// The number of gossip intervals within which a running node must refute reports that probes to it have
+/// failed.
 const MAX_INTERVALS_TO_REFUTE_SUSPICION: u32 = 12;
 /// The number of running peers that a node may wrongly suspect at any moment, if the network delays some
 /// replies for a very long time.
 const MAX_TRANSIENT_SUSPECTS: usize = 2;
-/// The number of intervals within which a node re-evaluates every peer that it considers live.
+/// The number of gossip intervals within which a node re-evaluates every peer that it considers live.
 const LIVENESS_RECHECK_INTERVALS: u32 = 12;
-/// The maximum number of intervals until a node marks a crashed peer as unreachable because of missing
+/// The maximum number of gossip intervals until a node marks a crashed peer as unreachable because of missing
 /// heartbeats alone, without any failed probe.
 const MAX_INTERVALS_TO_DETECT_WITHOUT_PROBES: u32 = 1_500;
-/// The extra convergence intervals allowed if a node is still starting when the fault phase ends. A starting
-/// node first checks whether another process uses its name.
+/// The extra gossip intervals allowed for convergence if a node is still starting when the fault phase ends.
+/// A starting node first checks whether another process uses its name.
 const EXTRA_INTERVALS_FOR_STARTUP: u32 = 12;
 
 /// Returns the number of gossip intervals within which a cluster of n = `node_count` running nodes must
@@ -90,7 +91,7 @@ pub(crate) fn max_convergence_rounds(node_count: usize) -> u32 {
     3 * (ceil_log2 + ceil_ln)
 }
 
-/// Returns the number of whole intervals in `duration`.
+/// Returns the number of whole gossip intervals in `duration`.
 fn whole_intervals(duration: Duration, interval: Duration) -> u32 {
     u32::try_from(duration.as_millis() / interval.as_millis().max(1)).unwrap_or(0)
 }

@@ -12,10 +12,10 @@ use crate::simulation::Simulation;
 
 /// The largest number of crashed nodes for which [`DETECTION_INTERVALS_FEW_CRASHES`] applies.
 const FAST_DETECTION_MAX_CRASHES: usize = 2;
-/// The number of intervals within which every node must detect a crash, if at most
+/// The number of gossip intervals within which every node must detect a crash, if at most
 /// [`FAST_DETECTION_MAX_CRASHES`] nodes are down.
 const DETECTION_INTERVALS_FEW_CRASHES: u32 = 15;
-/// The number of intervals within which every node must detect a crash, if more than
+/// The number of gossip intervals within which every node must detect a crash, if more than
 /// [`FAST_DETECTION_MAX_CRASHES`] nodes are down.
 const DETECTION_INTERVALS_MANY_CRASHES: u32 = 30;
 

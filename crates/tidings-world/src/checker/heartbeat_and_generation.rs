@@ -28,9 +28,9 @@ pub(super) struct PeerClaimsAboutNode {
     baseline_heartbeat: Heartbeat,
 }
 
-/// The amount by which a heartbeat may exceed one increment per interval. At startup, two rounds may fall
-/// into one simulated interval, and a node that knows no peers starts a round at once when its seed addresses
-/// change.
+/// The amount by which a heartbeat may exceed one increment per gossip interval. At startup, two rounds may
+/// fall into one simulated interval, and a node that knows no peers starts a round at once when its seed
+/// addresses change.
 const MAX_EXTRA_HEARTBEATS: u64 = 4;
 
 impl PeerClaimsAboutNode {

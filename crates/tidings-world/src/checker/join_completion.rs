@@ -15,8 +15,8 @@ use crate::sim_node::{NodeIndex, SimNode};
 /// The minimum time for which a new node searches for a member of an existing cluster before it bootstraps a
 /// cluster of its own.
 const MIN_BOOTSTRAP_WAIT: Duration = Duration::from_secs(2);
-/// The number of intervals for which an ACK from a joined node prevents a new node from bootstrapping a
-/// cluster.
+/// The number of gossip intervals for which an ACK from a joined node prevents a new node from bootstrapping
+/// a cluster.
 const BOOTSTRAP_DELAY_INTERVALS: u32 = 60;
 
 /// The generation and highest version that a node holds for each owner.

@@ -14,13 +14,13 @@ use tidings_core::{
 use super::{Checker, NodeObservations, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
 
-/// The minimum number of intervals before a node may mark the same incarnation of a peer as unreachable a
-/// second time.
+/// The minimum number of gossip intervals before a node may mark the same incarnation of a peer as
+/// unreachable a second time.
 const MIN_INTERVALS_BETWEEN_UNREACHABLE_EVENTS: u32 = 45;
 /// The maximum time that a starting node spends checking for another process with its name before it gossips.
 const MAX_DUPLICATE_NAME_CHECK_TIME: Duration = Duration::from_secs(2);
-/// The number of intervals after a node's start, pause or slowdown during which peers may legitimately mark
-/// that node as unreachable.
+/// The number of gossip intervals after a node's start, pause or slowdown during which peers may legitimately
+/// mark that node as unreachable.
 const STARTUP_GRACE_INTERVALS: u32 = 12;
 
 impl Checker {

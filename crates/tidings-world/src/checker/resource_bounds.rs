@@ -31,7 +31,7 @@ pub(super) struct SendRateCounters {
     /// The number of RUMOR messages that carried only topic messages, but counted against the general rate
     /// limit instead of the one for topics.
     topic_rumors_on_general_budget: u32,
-    /// Counts the datagrams sent in the current interval to broadcast failed probes to other nodes.
+    /// Counts the datagrams sent in the current gossip interval to broadcast failed probes to other nodes.
     failure_reports_sent: WindowedCounter,
 }
 
@@ -95,7 +95,8 @@ impl ExchangeLimits {
         Self { max_per_round: fanout.saturating_add(2), max_extra_between_rounds: 2 * max_retries + 4 + 4 }
     }
 
-    /// Returns the maximum number of exchanges in one simulated interval, which may contain two rounds.
+    /// Returns the maximum number of exchanges in one simulated gossip interval, which may contain two
+    /// rounds.
     fn max_per_interval(self) -> u32 {
         2 * (self.max_per_round + self.max_extra_between_rounds)
     }
@@ -164,9 +165,9 @@ impl Checker {
         }
     }
 
-    /// Checks that a node broadcasts its failed probes at most ten times per interval (promise B3). The check
-    /// counts datagrams. It assumes eight recipients per broadcast, or about log2 of the cluster size if that
-    /// is more.
+    /// Checks that a node broadcasts its failed probes at most ten times per gossip interval (promise B3).
+    /// The check counts datagrams. It assumes eight recipients per broadcast, or about log2 of the cluster
+    /// size if that is more.
     fn check_failure_broadcast_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let interval = node.config.interval;
         let recipients_per_broadcast = (usize::BITS - self.node_observations.len().leading_zeros()).max(8);
@@ -328,7 +329,7 @@ impl Checker {
     }
 
     /// Checks that a node's member list, replicas and other tables (promise B1) and its queues (promise B5)
-    /// are within their size limits. Runs at most twice per interval for each node.
+    /// are within their size limits. Runs at most twice per gossip interval for each node.
     pub(super) fn check_memory_bounds(
         &mut self,
         now: Moment,

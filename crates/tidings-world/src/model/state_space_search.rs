@@ -302,8 +302,8 @@ impl BreadthFirstSearch {
         }
     }
 
-    /// Returns the invariant that is violated when the replica `receiver` changes as `result` describes, if
-    /// there is one.
+    /// Returns the invariant that is violated when the replica `receiver` changes as `result` describes, or
+    /// `None` if all invariants hold.
     fn find_step_violation(
         &self,
         owner: &ModelOwner,

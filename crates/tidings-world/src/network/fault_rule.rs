@@ -75,7 +75,7 @@ pub enum LinkFault {
     Hold {
         /// The fraction of datagrams that are delayed.
         share: PerMille,
-        /// The maximum extra delay.
+        /// The maximum extra delay of a datagram.
         most: Duration,
     },
     /// All datagrams are held back until a fixed time, while the nodes and their clocks keep running.

@@ -29,8 +29,8 @@ pub struct Measurements {
     pub marked_while_running: usize,
     /// The traffic of the whole run.
     pub traffic: Traffic,
-    /// The traffic of the idle cluster during the last thirty intervals, or `None` if the run ended before
-    /// the cluster was idle for that long.
+    /// The traffic of the idle cluster during the last thirty gossip intervals, or `None` if the run ended
+    /// before the cluster was idle for that long.
     pub at_rest: Option<Traffic>,
 }
 

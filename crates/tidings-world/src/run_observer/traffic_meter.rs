@@ -21,8 +21,8 @@ pub(crate) struct TrafficMeter {
     started_at: BTreeMap<NodeIndex, Duration>,
     /// The summed gossip round counts and uptime of the node processes that have stopped.
     stopped_process_rounds_and_uptime: Traffic,
-    /// Samples of the cumulative traffic, one for each of the latest fault-free intervals at the end of the
-    /// scenario, oldest first.
+    /// Samples of the cumulative traffic, one for each of the latest fault-free gossip intervals at the end
+    /// of the scenario, oldest first.
     idle_traffic_samples: VecDeque<Traffic>,
 }
 

@@ -242,8 +242,8 @@ impl<'a> ScenarioRunner<'a> {
             * f64::from(u32::try_from(self.scenario.nodes * self.scenario.fanout).unwrap_or(u32::MAX))
     }
 
-    /// Ends a CPU overload by restoring the normal CPU capacity of the host that the nodes share, if there is
-    /// one.
+    /// Ends a CPU overload by restoring the normal CPU capacity of the host that the nodes share. Does
+    /// nothing if the nodes do not share a host.
     fn end_overload(&mut self) {
         if let Some(host) = self.shared_host {
             self.sim.set_cpu_share(host, self.provisioned_cpu_share());

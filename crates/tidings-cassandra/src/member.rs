@@ -309,8 +309,8 @@ impl Member {
         self.has_answered
     }
 
-    /// Returns the other members of whose gossip state this member held an outdated copy, as of its last
-    /// reply to the observer's poll.
+    /// Returns which of this member's copies of other members' gossip state were outdated when this member
+    /// last replied to the observer's poll.
     #[must_use]
     pub fn replica_lags(&self) -> &[ReplicaLag] {
         &self.replica_lags

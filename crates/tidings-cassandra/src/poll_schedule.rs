@@ -15,7 +15,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two polling rounds until the first seed replies. It is long because a seed that belongs
 /// to another cluster logs a warning for each poll.
 const SEED_ROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between two rounds during a survey, which polls every running member once.
+/// The time between two polling rounds during a survey, which polls every running member once.
 const SURVEY_ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of extra members that one round polls during a survey (a pass that polls every running
 /// member once).
@@ -104,7 +104,7 @@ impl PollSchedule {
         self.pending_full_fetch_node = None;
     }
 
-    /// Schedules the next round, and returns the nodes to poll in this one.
+    /// Schedules the next polling round, and returns the Cassandra nodes to poll in the current round.
     pub(crate) fn begin_round(
         &mut self,
         now: Duration,

@@ -49,7 +49,7 @@ pub struct Check {
     pub id: String,
     /// The check's human-readable name.
     pub name: String,
-    /// The type of check, with the target to probe if it has one.
+    /// The type of check, with the target to probe for an HTTP or TCP check.
     pub kind: CheckKind,
     /// The interval between runs of an HTTP or TCP check, or the TTL of a TTL check.
     pub every: Duration,

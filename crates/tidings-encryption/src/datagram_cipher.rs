@@ -82,7 +82,7 @@ pub struct DatagramCipher {
     /// The random input from which session ids are derived, together with `hash_secret` and
     /// `started_session_count`.
     session_id_entropy: [u8; 32],
-    /// The number of sessions that this process has started.
+    /// The number of encryption sessions that this process has started.
     started_session_count: u64,
     /// The packet number of the most recently encrypted datagram.
     last_packet_number: u64,

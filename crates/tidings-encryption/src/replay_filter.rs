@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn many_sessions_share_the_total_window_capacity() {
+    fn replay_windows_of_many_sessions_share_one_total_capacity() {
         let mut filter = ReplayFilter::default();
         for session_id in 0..2_048 {
             for packet_number in 1..1_100 {

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_check_fails_only_health_checked_instances_outside_maintenance() {
+    fn lost_check_marks_only_checked_instances_outside_maintenance_as_failing() {
         let checked = r#"{"port":80,"checked":true,"consul":{"Checks":[["a","b","passing",""]]},"later":1}"#;
         let failed = mark_check_lost(&Value::from(checked)).expect("it claims a check");
         let expected = json!({

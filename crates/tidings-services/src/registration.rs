@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_only_instance_keys() {
+    fn parse_key_accepts_only_instance_registration_keys() {
         let key = Registration::key(&label("Web"), &label("8080"));
         assert_eq!(key.as_str(), "service/web/8080");
         assert_eq!(Registration::parse_key(key.as_str()), Some((label("web"), label("8080"))));

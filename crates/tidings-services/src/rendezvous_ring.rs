@@ -323,7 +323,7 @@ mod tests {
 
         /// A new member replaces at most one owner of a key, and no other owner changes.
         #[test]
-        fn a_new_member_replaces_at_most_one_owner(
+        fn a_new_member_replaces_at_most_one_owner_of_each_key(
             nodes in 1_usize..30, zones in 0_usize..5, max_owners in 1_usize..6, key: u64
         ) {
             let mut specs = weighted_members(nodes + 1, zones);

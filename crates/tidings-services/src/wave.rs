@@ -19,7 +19,7 @@ pub struct SpreadModel {
     pub link: Duration,
     /// The gossip interval, which is the length of one round.
     pub interval: Duration,
-    /// The number of exchanges that each node starts per round.
+    /// The number of gossip exchanges that each node starts per round.
     pub fanout: u32,
     /// How long the node that made a write waits, to batch further updates, before it pushes the write to
     /// peers as a rumor.
@@ -43,7 +43,7 @@ pub struct SpreadEstimate {
     pub most: Duration,
 }
 
-/// The maximum number of Monte Carlo runs for one estimate.
+/// The maximum number of Monte Carlo runs for one estimate of how fast a write spreads.
 const MAX_SIMULATION_RUNS: usize = 100;
 /// The upper limit on the number of nodes multiplied by the number of Monte Carlo runs. Large clusters
 /// therefore get fewer runs.
@@ -126,9 +126,9 @@ impl<'a> SpreadSimulationRun<'a> {
             has_requested_write: is_pulling,
             unreached_node_count: remaining_nodes,
         };
-        let exchange_interval = run.exchange_interval();
+        let exchange_interval_micros = run.exchange_interval_micros();
         for node in 0..model.nodes {
-            let first_exchange_at = run.random_delay(exchange_interval);
+            let first_exchange_at = run.random_delay_micros(exchange_interval_micros);
             run.schedule(first_exchange_at, node, SpreadEvent::StartExchange);
         }
         run
@@ -157,17 +157,17 @@ impl<'a> SpreadSimulationRun<'a> {
     }
 
     /// Returns a random delay below `max_micros`.
-    fn random_delay(&mut self, max_micros: u64) -> u64 {
+    fn random_delay_micros(&mut self, max_micros: u64) -> u64 {
         max_micros * self.rng.random_below(1_000) as u64 / 1_000
     }
 
-    /// Returns the time between two exchanges that one node starts, in microseconds.
-    fn exchange_interval(&self) -> u64 {
+    /// Returns the time between two gossip exchanges that one node starts, in microseconds.
+    fn exchange_interval_micros(&self) -> u64 {
         (clamped_micros(self.model.interval) / u64::from(self.model.fanout.max(1))).max(1)
     }
 
     /// Returns the minimum time between two rumor sends of one node, in microseconds.
-    fn relay_interval(&self) -> u64 {
+    fn relay_interval_micros(&self) -> u64 {
         let is_random = matches!(self.model.spread, RumorSpread::Random { .. });
         clamped_micros(if is_random { self.model.hold.max(MAX_RELAY_DELAY) } else { MAX_RELAY_DELAY })
     }
@@ -184,7 +184,7 @@ impl<'a> SpreadSimulationRun<'a> {
         let delay = if node == 0 {
             clamped_micros(self.model.hold)
         } else {
-            self.random_delay(self.relay_interval())
+            self.random_delay_micros(self.relay_interval_micros())
         };
         self.schedule(now + delay, node, SpreadEvent::SendRumor(0, 0));
     }
@@ -235,7 +235,7 @@ impl<'a> SpreadSimulationRun<'a> {
                 let max_sends = 4 * (usize::BITS - self.model.nodes.leading_zeros()) + 100;
                 if keeps_sending && sent_count < max_sends {
                     self.schedule(
-                        now + self.relay_interval(),
+                        now + self.relay_interval_micros(),
                         node,
                         SpreadEvent::SendRumor(sent_count, redundant_count),
                     );
@@ -261,7 +261,7 @@ impl<'a> SpreadSimulationRun<'a> {
         } else if self.received_at[node].is_some() && self.received_at[partner].is_none() {
             self.schedule(now + 3 * self.latency_micros, partner, SpreadEvent::ReceiveWrite);
         }
-        self.schedule(now + self.exchange_interval(), node, SpreadEvent::StartExchange);
+        self.schedule(now + self.exchange_interval_micros(), node, SpreadEvent::StartExchange);
     }
 }
 

@@ -122,7 +122,8 @@ impl Balancer {
         Ok(Self { inner, _keep_alive: Some(node.keep_alive()) })
     }
 
-    /// Converts this balancer into one that does not keep the node running. Earlier clones still do.
+    /// Converts this balancer into one that does not keep the node running. Clones that were made before this
+    /// call still keep the node running.
     #[must_use]
     pub fn detached(self) -> Self {
         Self { _keep_alive: None, ..self }

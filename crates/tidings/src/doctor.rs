@@ -99,7 +99,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let targets = prober.probe_all(&probe_socket.socket, own_address).await;
 
     let generation_at = |address| {
-        targets.iter().find(|target| target.address == address)?.responder_generation_if_named(&name)
+        targets.iter().find(|target| target.address == address)?.responder_generation_if_name_matches(&name)
     };
     let running_generation: Option<Generation> = port_owner.and_then(generation_at);
     startup_errors.extend(probe_socket.bind_error);
@@ -109,14 +109,14 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     }
     let is_name_conflict = |target: &&ProbeTarget| {
         target
-            .responder_generation_if_named(&name)
+            .responder_generation_if_name_matches(&name)
             .is_some_and(|generation| Some(generation) != running_generation)
     };
     let conflicting_address = targets.iter().find(is_name_conflict).map(|target| target.address);
     let diagnose_address = |address: SocketAddr| {
         let target = targets.iter().find(|target| target.address == address)?;
-        let is_this_node =
-            running_generation.is_some() && target.responder_generation_if_named(&name) == running_generation;
+        let is_this_node = running_generation.is_some()
+            && target.responder_generation_if_name_matches(&name) == running_generation;
         Some(target.to_diagnosis(is_this_node))
     };
     let seeds = resolved_seeds

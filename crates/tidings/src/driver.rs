@@ -126,7 +126,7 @@ pub(crate) enum Command {
     UpdateSeeds(Vec<Seed>, bool, oneshot::Sender<()>),
     /// Replies with the gossip exchanges that this node started recently.
     ListExchanges(oneshot::Sender<Vec<Exchange>>),
-    /// Replaces the faults, such as loss and delay, that are injected into outgoing traffic.
+    /// Replaces the network faults, such as packet loss and delay, that are injected into outgoing traffic.
     InjectFaults(Box<FaultInjector>, oneshot::Sender<()>),
     /// Pauses the driver until the sender of the first channel is dropped. Replies once the driver is paused.
     Pause(oneshot::Receiver<()>, oneshot::Sender<()>),
@@ -502,7 +502,7 @@ impl Driver {
         self.core.handle_timeout(now);
         self.address_updater().check_local_address().await;
         self.save_peers_and_check_seeds_if_due();
-        self.unresponsive_node_waiters.check_and_notify(&self.core, now.moment);
+        self.unresponsive_node_waiters.notify_if_any_node_unresponsive(&self.core, now.moment);
     }
 
     /// Returns whether the node has left, failed to start, or lost a name conflict. As a side effect,

@@ -71,7 +71,8 @@ pub(crate) enum FaultAction {
     Delay,
 }
 
-/// The maximum delay. It bounds how many datagrams a node has to hold.
+/// The maximum delay that can be injected into outgoing datagrams. It bounds how many datagrams a node has to
+/// hold.
 const MAX_INJECTED_DELAY: Duration = Duration::from_secs(10);
 
 impl FaultInjector {

@@ -25,7 +25,7 @@ pub struct Exchange {
     pub is_answered: bool,
 }
 
-/// The most recent exchanges, and when they were last read.
+/// The most recent gossip exchanges that this node initiated, and when a caller last read this log.
 #[derive(Debug)]
 pub(crate) struct ExchangeLog {
     last_read_at: Instant,

@@ -28,8 +28,8 @@ struct LoadReport {
     report_interval: Option<Duration>,
     /// The last publication of this instance's load: the text that was written to its key, the load as a
     /// number, and the time of the write.
-    last_published: Option<(String, f64, Instant)>,
-    change_notify: Arc<Notify>,
+    last_published_text_load_and_time: Option<(String, f64, Instant)>,
+    publisher_wakeup: Arc<Notify>,
 }
 
 /// The minimum interval between two publications of one instance's load.
@@ -47,7 +47,8 @@ impl LoadReport {
         let interval_suffix =
             self.report_interval.map_or_else(String::new, |interval| format!(" {}", interval.as_millis()));
         let value = format!("{}{interval_suffix}", self.latest_load);
-        let Some((published_value, published_load, published_at)) = &self.last_published else {
+        let Some((published_value, published_load, published_at)) = &self.last_published_text_load_and_time
+        else {
             return Some(value);
         };
         let has_load_changed = (self.latest_load - published_load).abs() >= (published_load / 4.0).max(1.0);
@@ -61,7 +62,7 @@ impl LoadReport {
     /// arrives first.
     fn publish_or_delete_deadline(&self) -> Instant {
         let expires_at = self.reported_at + LOAD_TTL;
-        let Some((_, _, published_at)) = &self.last_published else { return expires_at };
+        let Some((_, _, published_at)) = &self.last_published_text_load_and_time else { return expires_at };
         let next_publish_at = *published_at + MIN_PUBLISH_INTERVAL;
         if self.value_to_publish(next_publish_at).is_some() {
             next_publish_at.min(expires_at)
@@ -83,8 +84,8 @@ impl Node {
                 latest_load: 0.0,
                 reported_at: now,
                 report_interval: None,
-                last_published: None,
-                change_notify: new_notify(),
+                last_published_text_load_and_time: None,
+                publisher_wakeup: new_notify(),
             };
             let report = reports.entry(key.clone()).or_insert_with(new_report);
             if !is_first_report {
@@ -97,9 +98,9 @@ impl Node {
             report.reported_at = now;
             let value_to_publish = report.value_to_publish(now);
             if let Some(value) = &value_to_publish {
-                report.last_published = Some((value.clone(), report.latest_load, now));
+                report.last_published_text_load_and_time = Some((value.clone(), report.latest_load, now));
             }
-            report.change_notify.notify_one();
+            report.publisher_wakeup.notify_one();
             (value_to_publish, is_first_report)
         };
         if is_first_report {
@@ -122,7 +123,7 @@ async fn run_load_publisher(node: WeakNode, key: Key) {
             .load_reports()
             .lock()
             .get(&key)
-            .map(|report| (report.publish_or_delete_deadline(), Arc::clone(&report.change_notify)))
+            .map(|report| (report.publish_or_delete_deadline(), Arc::clone(&report.publisher_wakeup)))
         else {
             return;
         };
@@ -140,7 +141,7 @@ async fn run_load_publisher(node: WeakNode, key: Key) {
                 None
             } else {
                 let Some(value) = report.value_to_publish(now) else { continue };
-                report.last_published = Some((value.clone(), report.latest_load, now));
+                report.last_published_text_load_and_time = Some((value.clone(), report.latest_load, now));
                 Some(value)
             }
         };
@@ -167,7 +168,8 @@ fn round_up_to_power_of_two_seconds(interval: Duration) -> Duration {
 }
 
 impl LoadReports {
-    /// Removes the report for `key`, because its instance is gone or the load could not be published.
+    /// Removes the load report for `key`, because the service instance is gone or the load could not be
+    /// published.
     pub(crate) fn remove(&self, key: &Key) {
         self.lock().remove(key);
     }
@@ -188,11 +190,11 @@ mod tests {
             latest_load: 8.0,
             reported_at: now,
             report_interval: None,
-            last_published: None,
-            change_notify: Arc::new(Notify::new()),
+            last_published_text_load_and_time: None,
+            publisher_wakeup: Arc::new(Notify::new()),
         };
         assert_eq!(report.value_to_publish(now).as_deref(), Some("8"));
-        report.last_published = Some(("8".to_owned(), 8.0, now));
+        report.last_published_text_load_and_time = Some(("8".to_owned(), 8.0, now));
         let mut is_published_after = |load: f64, seconds: u64| {
             report.latest_load = load;
             report.value_to_publish(now + Duration::from_secs(seconds)).is_some()

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn counts_a_drop_as_recent_for_five_minutes() {
+    async fn counts_a_dropped_message_as_recent_for_five_minutes() {
         let mut recent = RecentMessageDrops::default();
         let mut total = 0;
         for half_minutes in 0..40 {

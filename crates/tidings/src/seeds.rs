@@ -167,12 +167,13 @@ const MAX_SEED_ADDRESSES: usize = 1_024;
 const FIRST_SEED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer a starting node waits for the remaining seeds to resolve.
 const REMAINING_SEEDS_RESOLVE_TIMEOUT: Duration = Duration::from_millis(200);
-/// The interval between lookups of a name that resolves, and the upper bound of the backoff.
+/// The interval between DNS lookups of a seed name that resolves. It also caps the backoff between failed
+/// lookups.
 const MAX_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The initial delay before a seed's DNS name is looked up again, after a failure or while this node knows no
 /// other live node. The delay doubles with each lookup, up to [`MAX_RESOLVE_INTERVAL`].
 const MIN_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between two log warnings that a name does not resolve.
+/// The minimum interval between two log warnings that a seed's DNS name does not resolve.
 const RESOLVE_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 /// How long a node that is choosing its listen address waits for a seed on another machine. This applies
 /// while all usable seeds are on the node's own machine.
@@ -266,7 +267,7 @@ async fn run_resolver<R>(
 {
     let mut schedules: Vec<_> = seeds
         .iter()
-        .map(|_| ResolveSchedule {
+        .map(|_| SeedLookupSchedule {
             next_lookup_at: Some(Instant::now()),
             retry_delay: MIN_RESOLVE_INTERVAL,
             next_lookup_delay_while_isolated: MIN_RESOLVE_INTERVAL,
@@ -317,8 +318,8 @@ async fn run_resolver<R>(
     }
 }
 
-/// The lookup schedule of one seed, and the time at which its failure was last logged.
-struct ResolveSchedule {
+/// The DNS lookup schedule of one seed, and when a failed lookup of that seed was last logged.
+struct SeedLookupSchedule {
     /// When the next lookup is due. `None` while a lookup is running.
     next_lookup_at: Option<Instant>,
     retry_delay: Duration,
@@ -328,7 +329,7 @@ struct ResolveSchedule {
     failure_logged_at: Option<Instant>,
 }
 
-impl ResolveSchedule {
+impl SeedLookupSchedule {
     fn record_result(&mut self, Seed(seed): &Seed, result: &io::Result<Vec<SocketAddr>>, is_alone: bool) {
         let now = Instant::now();
         match result {

@@ -73,8 +73,8 @@ pub struct Services {
     cached_directory: Arc<Directory>,
     /// When `cached_directory` was last fetched from the node.
     refreshed_at: Instant,
-    /// The instances that `next` or `changed` last returned, or the initial ones. `changed` compares against
-    /// them.
+    /// The instances that `next` or `changed` last returned, or the initial ones. `changed` compares the
+    /// current instances with this list.
     last_returned_instances: Arc<[Instance]>,
     /// Whether `next` or `changed` has returned a list of instances at least once.
     has_returned_instances: bool,

@@ -100,7 +100,7 @@ pub(crate) struct DriverStats {
     pub(crate) keyring_save_error: Option<String>,
     /// Whether the encryption keys changed while the key file was being written, so that they must be saved
     /// again.
-    pub(crate) keys_changed_during_save: bool,
+    pub(crate) keyring_changed_during_save: bool,
     /// Whether the node exchanges unencrypted traffic although it has keys.
     pub(crate) accepts_plaintext: bool,
     /// The fingerprint of a key that another node claims to use and this node lacks, if any.

@@ -73,7 +73,7 @@ pub enum Delivery {
 #[derive(Debug)]
 pub struct Subscription {
     inbox: Arc<Mutex<SubscriptionInbox>>,
-    /// The position after the last item that `next` returned.
+    /// The position in the topic after the last item that `next` returned.
     delivered_cursor: TopicReader,
     wakeup: mpsc::Receiver<()>,
     commands: mpsc::WeakSender<Command>,

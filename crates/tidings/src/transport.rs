@@ -247,7 +247,8 @@ type TransportAndReceiveFn<T> = (Arc<dyn DynTransport>, ReceiveFn<T>);
 #[derive(Debug)]
 struct TransportReceiverState<T> {
     results: ReaderAsStream<TransportAndReceiveFn<T>, io::Result<T>>,
-    /// A result that has arrived but has not been taken yet.
+    /// An incoming datagram, stream or error that the transport has returned, but that has not been taken
+    /// yet.
     ready_result: Option<io::Result<T>>,
 }
 
@@ -273,7 +274,7 @@ impl<T: Send + 'static> TransportReceiver<T> {
         poll_fn(|context| self.poll_ready(context)).await;
     }
 
-    /// Waits for the next result and returns it. This method is cancel safe.
+    /// Waits for the transport's next incoming datagram, stream or error. This method is cancel safe.
     pub(crate) async fn next(&self) -> io::Result<T> {
         loop {
             self.ready().await;
@@ -283,7 +284,7 @@ impl<T: Send + 'static> TransportReceiver<T> {
         }
     }
 
-    /// Returns the next result if one is available, without waiting.
+    /// Returns the transport's next incoming datagram, stream or error if one has arrived, without waiting.
     pub(crate) fn try_next(&self) -> Option<io::Result<T>> {
         // A no-op waker is enough, because a caller that wants to wait polls again with its own waker.
         let _ = self.poll_ready(&mut Context::from_waker(Waker::noop()));

@@ -34,9 +34,9 @@ struct MovingAverage {
     window_seconds: f64,
 }
 
-/// The lengths of the averaging windows, in seconds.
+/// The lengths of the windows over which the request rate is averaged, in seconds.
 const AVERAGING_WINDOW_SECONDS: [f64; 4] = [0.05, 0.5, 2.0, 20.0];
-/// The minimum time between samples, because a shorter sample would be mostly noise.
+/// The minimum time between two samples of the request rate, because a shorter sample would be mostly noise.
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(40);
 /// The time without requests after which the node counts as idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ impl DemandEstimator {
         }
     }
 
-    /// Records a request that counts as `cost` requests.
+    /// Records a request that needs `cost` rate-limit tokens.
     pub(super) fn record_request(&mut self, cost: f64) {
         self.unsampled_cost_and_square_sums[0] += cost;
         self.unsampled_cost_and_square_sums[1] += cost * cost;

@@ -34,7 +34,7 @@ pub(super) struct FastStartState {
 /// use this capacity until the other nodes have seen the announcement.
 #[derive(Debug, Clone, Copy)]
 struct CapacityClaim {
-    amount: f64,
+    requests_per_second: f64,
     claimed_at: Moment,
     is_confirmed: bool,
 }
@@ -81,7 +81,7 @@ impl Quota {
     /// Returns the previously unowned part of the rate limit that this node has announced it is taking, but
     /// may not use yet, in requests per second.
     pub(super) fn claimed_capacity(&self) -> f64 {
-        self.capacity_claim().map_or(0.0, |claim| claim.amount)
+        self.capacity_claim().map_or(0.0, |claim| claim.requests_per_second)
     }
 
     /// Marks `amount`, a newly acquired part of the rate limit, as provisional: this node gives it up if all
@@ -153,7 +153,8 @@ impl Quota {
         if amount > 0.0
             && let Some(startup) = &mut self.fast_start
         {
-            startup.capacity_claim = Some(CapacityClaim { amount, claimed_at: now, is_confirmed: false });
+            startup.capacity_claim =
+                Some(CapacityClaim { requests_per_second: amount, claimed_at: now, is_confirmed: false });
         }
         amount > 0.0
     }
@@ -168,8 +169,8 @@ impl FastStartState {
     fn surrender_excess_capacity(&mut self, excess: f64, share: f64) -> f64 {
         let mut from_claim = 0.0;
         if let Some(claim) = &mut self.capacity_claim {
-            from_claim = excess.min(claim.amount);
-            claim.amount -= from_claim;
+            from_claim = excess.min(claim.requests_per_second);
+            claim.requests_per_second -= from_claim;
         }
         let from_provisional = (excess - from_claim).min(self.provisional_share).min(share);
         self.provisional_share -= from_provisional;

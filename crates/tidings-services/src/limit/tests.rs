@@ -20,7 +20,7 @@ type DemandPattern = fn(usize, usize) -> usize;
 
 /// The configuration and the faults of one simulation run.
 #[derive(Debug, Clone, Default)]
-struct Scenario {
+struct RateLimitScenario {
     /// Whether each of the eight nodes has a fixed, equal share of the rate limit and does not gossip. This
     /// is the baseline for comparison.
     has_fixed_shares: bool,
@@ -143,7 +143,7 @@ fn is_demand_steady(pattern: DemandPattern, second: usize) -> bool {
     (0..NODE_COUNT).all(is_unchanged)
 }
 
-fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u64) -> RunStats {
+fn simulate(pattern: DemandPattern, scenario: &RateLimitScenario, seconds: usize, seed: u64) -> RunStats {
     let mut simulation = Simulation::new(seed);
     let mut admitted = Vec::new();
     let mut admissible_per_second = Vec::new();
@@ -286,9 +286,9 @@ fn slow_random_demand(node: usize, second: usize) -> usize {
 /// of updates that each node gossips per second.
 #[test]
 fn cluster_nearly_reaches_the_rate_limit_without_overshooting() {
-    let no_faults = Scenario::default();
-    let partition = Scenario { partition_seconds: 20..50, ..no_faults.clone() };
-    let crash = Scenario { crashed_node_and_second: Some((0, 20)), ..no_faults.clone() };
+    let no_faults = RateLimitScenario::default();
+    let partition = RateLimitScenario { partition_seconds: 20..50, ..no_faults.clone() };
+    let crash = RateLimitScenario { crashed_node_and_second: Some((0, 20)), ..no_faults.clone() };
     let mut table = format!("{:28}{:>16}{:>28}\n", "", "a fixed eighth", "one limit");
     table += &format!(
         "{:28}{:>8}{:>8}{:>10}{:>7}{:>7}{:>6}\n",
@@ -305,7 +305,7 @@ fn cluster_nearly_reaches_the_rate_limit_without_overshooting() {
         ("random each 4 s, a crash", slow_random_demand, &crash),
     ] {
         let fixed_share_stats =
-            simulate(pattern, &Scenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
+            simulate(pattern, &RateLimitScenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
         let shared_limit_stats = simulate(pattern, scenario, 60, 1);
         assert!(
             shared_limit_stats.peak_rate_to_limit_ratio <= 1.05
@@ -408,7 +408,7 @@ fn later_claimant_releases_doubly_claimed_capacity() {
 }
 
 #[test]
-fn fast_start_takes_only_unheld_capacity() {
+fn fast_start_takes_only_capacity_that_no_peer_holds() {
     let mut now = Moment::default();
     let holding_peer =
         run_with_excess_demand(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();

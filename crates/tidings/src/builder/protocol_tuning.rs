@@ -20,8 +20,8 @@ impl Builder {
         self
     }
 
-    /// Sets how many live nodes this node gossips with per interval. The exchanges are spread evenly over the
-    /// interval. The default is one.
+    /// Sets how many live nodes this node gossips with per gossip interval. The exchanges are spread evenly
+    /// over the interval. The default is one.
     #[must_use]
     pub fn fanout(mut self, fanout: usize) -> Self {
         self.config.fanout = fanout;

@@ -215,8 +215,8 @@ impl Prober {
         }
     }
 
-    /// Handles a received datagram. Returns the index of a target that should be probed right away, if there
-    /// is one.
+    /// Handles a received datagram. If a target should be probed right away as a result, returns that
+    /// target's index.
     fn receive_datagram(
         &mut self,
         bytes: &[u8],
@@ -359,8 +359,8 @@ fn probe_sender_header(sender_id: NodeId) -> Sender {
     Sender { id: sender_id, head: heartbeat_state, max: Version(0) }
 }
 
-/// Estimates how far the responder's clock is ahead, assuming that it was read halfway through `round_trip`.
-/// Both clocks have a resolution of one millisecond.
+/// Estimates how far the responder's clock is ahead, assuming that the responder read its clock halfway
+/// through `round_trip`. Both clocks have a resolution of one millisecond.
 fn estimate_clock_difference(response: &CheckResponse, round_trip: Duration) -> ClockDifference {
     let half_round_trip_ms = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
     let [remote_ms, local_ms] =

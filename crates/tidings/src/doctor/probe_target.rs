@@ -154,7 +154,7 @@ impl ProbeTarget {
 
     /// Returns the generation of the node that answered at this address, or `None` unless that node is called
     /// `name`.
-    pub(super) fn responder_generation_if_named(&self, name: &NodeName) -> Option<Generation> {
+    pub(super) fn responder_generation_if_name_matches(&self, name: &NodeName) -> Option<Generation> {
         self.responder
             .filter(|responder| responder.id == name.id())
             .map(|responder| responder.head.generation)

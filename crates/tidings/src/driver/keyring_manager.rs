@@ -215,11 +215,11 @@ impl KeyringManager<'_> {
     /// Starts saving the keys to the key file in the background. If a save is already running, another one
     /// follows it.
     fn save_keys(&mut self) {
-        self.stats.keys_changed_during_save = true;
+        self.stats.keyring_changed_during_save = true;
         self.own_description.keys_unsaved = true;
         self.own_description.keys_save_failed = false;
         if let (Some(encryption), None) = (&self.encryptor, &self.keyring_save_task) {
-            self.stats.keys_changed_during_save = false;
+            self.stats.keyring_changed_during_save = false;
             *self.keyring_save_task = Some(tokio::task::spawn_blocking(encryption.save_keys_job()));
         }
     }
@@ -233,7 +233,7 @@ impl KeyringManager<'_> {
             );
         }
         self.stats.keyring_save_error = result.err().map(|error| error.to_string());
-        if self.stats.keys_changed_during_save {
+        if self.stats.keyring_changed_during_save {
             self.save_keys();
             return;
         }

@@ -23,8 +23,8 @@ use tidings_core::Gossiper;
 use tidings_core::Version;
 use tokio::task::JoinHandle;
 
-/// How long a save may take before it counts as overdue. Writes that need not be durable wait behind a save
-/// for at most this long.
+/// How long a save of the node's state may take before it counts as overdue. Writes that need not be durable
+/// wait behind a save for at most this long.
 const SLOW_SAVE_THRESHOLD: Duration = Duration::from_millis(250);
 /// How long a save of the node's state may run before the callers of `Command::WaitUntilSaved` get their
 /// reply anyway, although their writes are only readable and not yet on disk.

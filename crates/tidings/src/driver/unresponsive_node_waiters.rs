@@ -33,7 +33,7 @@ impl UnresponsiveNodeWaiters {
 
     /// Checks for unresponsive nodes if any caller's check interval has elapsed. If it finds any, replies to
     /// the callers that were due. Also removes callers that have stopped waiting.
-    pub(super) fn check_and_notify(&mut self, core: &Gossiper, now: Moment) {
+    pub(super) fn notify_if_any_node_unresponsive(&mut self, core: &Gossiper, now: Moment) {
         self.0.retain(|waiter| !waiter.reply.is_closed());
         let is_due = |waiter: &UnresponsiveNodeWaiter| now.since(waiter.checked_at) >= waiter.check_interval;
         if !self.0.iter().any(is_due) {

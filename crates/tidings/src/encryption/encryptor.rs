@@ -221,8 +221,8 @@ impl Encryptor {
         self.datagram_cipher.send(now, to, encode_bare(message));
     }
 
-    /// Starts a new session with fresh randomness. If this process was cloned, for example with its virtual
-    /// machine, a datagram encrypted for one clone is then rejected by the others.
+    /// Starts a new encryption session with fresh randomness. If this process was cloned, for example with
+    /// its virtual machine, a datagram encrypted for one clone is then rejected by the others.
     pub(crate) fn renew_session(&mut self) {
         self.datagram_cipher.renew_session(random_bytes().expect(RNG_EXPECT_MESSAGE));
     }

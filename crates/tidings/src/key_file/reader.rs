@@ -14,8 +14,8 @@ use tokio::sync::Semaphore;
 use super::file;
 use crate::error::Error;
 
-/// The maximum number of reads in progress at once. The limit exists because each hung read occupies a
-/// thread.
+/// The maximum number of key file reads in progress at once. The limit exists because each hung read occupies
+/// a thread.
 const MAX_CONCURRENT_READS: usize = 8;
 
 type KeyFileReadResult = Result<(Keyring, u64), Error>;

@@ -25,7 +25,8 @@ struct AddressContactAttempts {
 }
 
 impl SeedContactAttempts {
-    /// Counts an attempt if `message` is a SYN and `to` is the address of one of the `seeds`.
+    /// Counts an attempt to contact a seed if `message` is a SYN and `to` is the address of one of the
+    /// `seeds`.
     pub(crate) fn on_message_sent(&mut self, seeds: &ResolvedSeeds, to: SocketAddr, message: &Message) {
         if !matches!(message.body, Body::Syn(_)) {
             return;

@@ -20,7 +20,7 @@ const SEED_ANSWER_TIMEOUT_ROUNDS: u32 = 60;
 /// The number of gossip rounds that a seed may go without answering before the status warns, while this node
 /// knows no other live node. The limit is lower then, because the node contacts only its seeds.
 const SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE: u32 = 10;
-/// The interval at which the log repeats that seeds do not answer.
+/// How often the warning that seeds do not answer is repeated in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The time at which a warning about silent seeds was last logged. `None` while the seeds answer.
@@ -60,13 +60,13 @@ impl DriverStateView<'_> {
     /// Such a node lacks those members' state until it meets them again.
     pub(crate) fn is_first_node_of_cluster(&self) -> bool {
         let is_first_node =
-            |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.is_the_only_seed(seeds);
+            |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.all_seeds_resolve_to_self(seeds);
         self.stats.missing_previous_members.is_empty()
             && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
     }
 
     /// Returns whether every seed has resolved, and only to this node's own addresses.
-    fn is_the_only_seed(&self, seeds: &ResolvedSeeds) -> bool {
+    fn all_seeds_resolve_to_self(&self, seeds: &ResolvedSeeds) -> bool {
         let mut address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
         seeds.has_looked_up_all_seeds
             && address_lists.all(|addresses| {
@@ -86,7 +86,8 @@ impl DriverStateView<'_> {
             && is_local_ip(address.ip()) != Some(false)
     }
 
-    /// Returns a warning if all other nodes are unreachable, or else if seeds do not answer.
+    /// Returns a warning if all other nodes are unreachable. Otherwise, returns any warning about seeds that
+    /// do not answer.
     pub(crate) fn isolation_warning(&self) -> Option<String> {
         let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
         if live_count <= 1 && unreachable_count > 0 {
@@ -105,7 +106,7 @@ impl DriverStateView<'_> {
         if self.core.heartbeat().0 <= grace_rounds {
             return None;
         }
-        if live_count <= 1 && self.is_the_only_seed(&seeds) {
+        if live_count <= 1 && self.all_seeds_resolve_to_self(&seeds) {
             let warning = "the seeds resolve only to this node's own address: start the other nodes, or \
                            check the DNS records of the seeds";
             return (!self.has_joined()).then(|| warning.into());

@@ -312,8 +312,8 @@ impl Transport for ThrottledTransport {
     }
 }
 
-/// Makes a new node join, over throttled streams, a node that has a 64 KiB value. Returns the new node's
-/// status once it has joined.
+/// Starts a node with a 64 KiB value, and a new node that joins it over throttled streams. Returns the new
+/// node's status once it has joined.
 async fn join_over_throttled_streams(pause: Duration) -> tidings::diagnostics::Status {
     let hub = Arc::default();
     let ann =

@@ -122,7 +122,7 @@ async fn a_restarted_node_rejoins_through_saved_peer_addresses() {
 }
 
 #[tokio::test]
-async fn setting_and_write_errors_include_a_suggested_fix() {
+async fn configuration_errors_and_write_errors_include_a_suggested_fix() {
     let error_and_fix =
         |result: Result<Node, Error>| result.err().map(|error| (error.to_string(), error.suggested_fix()));
     let wildcard_address = (Ipv4Addr::UNSPECIFIED, 0);

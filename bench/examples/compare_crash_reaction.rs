@@ -25,7 +25,7 @@ const WARM_UP: Duration = Duration::from_secs(60);
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIBRARIES: [&str; 3] = ["tidings", "chitchat", "foca"];
-const USE_CASES: [&str; 3] = ["members", "settings", "services"];
+const USE_CASES: [&str; 3] = ["membership", "shared_settings", "service_discovery"];
 
 /// The process of one node of an example program. Dropping this value kills the process.
 struct NodeProcess {
@@ -60,7 +60,7 @@ impl NodeProcess {
         let path = std::env::current_exe()?.with_file_name(program);
         let address = format!("127.0.0.1:{}", free_port()?);
         let marker = free_port()?.to_string();
-        let takes_marker_arg = !program.starts_with("members");
+        let takes_marker_arg = !program.starts_with("membership");
         let args = [Some(address.as_str()), takes_marker_arg.then_some(&marker), seed];
         let mut child = Command::new(&path)
             .args(args.into_iter().flatten())
@@ -102,7 +102,7 @@ fn measure_kill_detection_time(program: &str) -> anyhow::Result<Option<Duration>
         nodes.push(NodeProcess::start(program, Some(&seed))?.0);
     }
     let markers: Vec<_> = nodes.iter().map(|node| node.marker_in_peer_output.clone()).collect();
-    let is_settings_program = program.starts_with("settings");
+    let is_settings_program = program.starts_with("shared_settings");
     for node in &nodes {
         // The settings programs print one line per setting. The others print all nodes on one line.
         let mut missing = BTreeSet::new();
@@ -151,7 +151,8 @@ fn count_code_lines(file: &str) -> anyhow::Result<usize> {
 
 fn main() -> anyhow::Result<()> {
     // Each program has its own cluster and its own thread, and all programs run at the same time.
-    let programs = USE_CASES.iter().flat_map(|task| LIBRARIES.map(|library| format!("{task}_{library}")));
+    let programs =
+        USE_CASES.iter().flat_map(|task| LIBRARIES.map(|library| format!("{task}_with_{library}")));
     let threads: Vec<_> = programs
         .map(|program| {
             let thread_program = program.clone();

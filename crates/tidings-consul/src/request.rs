@@ -66,7 +66,7 @@ pub(crate) enum ReadEndpoint {
     /// An endpoint that always returns an empty list, because Tidings lacks the feature. An example is
     /// Consul's sessions.
     AlwaysEmptyList,
-    /// A read from Consul's key-value store, in which no key ever exists.
+    /// A read of `/v1/kv`. The agent has no Consul key-value store, so it reports every key as missing.
     MissingKvKey,
 }
 

@@ -11,8 +11,10 @@ use tidings_core::{Member, Moment, NodeName, UnresponsiveNodes, Value};
 
 use crate::limit::Ledger;
 use crate::limit::Quota;
-use crate::wave::SpreadEstimate;
-use crate::wave::SpreadModel;
+#[doc(hidden)]
+pub use crate::spread_model as wave;
+use crate::spread_model::SpreadEstimate;
+use crate::spread_model::SpreadModel;
 use crate::{
     Assignment, BoundedLoadRing, ClientKind, Directory, Instance, Label, Load, LookupError, NodeDescription,
     Picker, Registration, Ring, RingMemberSpec, TrafficShare, ZoneAwarePicker, ZonePreference,

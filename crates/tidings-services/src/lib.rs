@@ -25,7 +25,7 @@ mod registration;
 mod rendezvous_ring;
 mod service_directory;
 mod service_instance;
-pub mod wave;
+pub mod spread_model;
 mod zone_aware_balancer;
 mod zone_routing;
 

@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 use tidings_core::{Moment, Rng, Value};
 
 use demand_estimator::DemandEstimator;
-use fast_start::FastStartState;
+use initial_share::FastStartState;
 use token_bucket::TokenBucket;
 
 mod demand_estimator;
-mod fast_start;
+mod initial_share;
 mod token_bucket;
 // Former names, kept so that existing programs still compile.
 #[doc(hidden)]

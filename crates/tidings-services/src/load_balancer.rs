@@ -30,7 +30,7 @@ pub struct Picker {
     backends: Vec<Backend>,
     /// The number of clients that send requests to the service's instances, including the client that owns
     /// this load balancer.
-    caller_count: f64,
+    client_count: f64,
     /// A moving average of the requests per second that are sent through this load balancer.
     request_rate: f64,
     last_request_at: Option<Moment>,
@@ -94,7 +94,7 @@ impl Picker {
             strategy,
             rng: Rng::new(seed),
             backends: Vec::new(),
-            caller_count: 1.0,
+            client_count: 1.0,
             request_rate: 0.0,
             last_request_at: None,
         }
@@ -103,20 +103,20 @@ impl Picker {
     /// Sets the instances to choose from: the live `instances`. If none is live, the picker uses the doubtful
     /// ones, which were last known to be healthy but cannot be confirmed.
     ///
-    /// `caller_count` is the number of callers that balance over these instances, including this one. An
+    /// `client_count` is the number of callers that balance over these instances, including this one. An
     /// instance that the picker already had keeps its count of requests in flight.
-    pub fn update(&mut self, instances: &[Instance], caller_count: usize, now: Moment) {
-        self.update_from_iter(instances, caller_count, now);
+    pub fn update(&mut self, instances: &[Instance], client_count: usize, now: Moment) {
+        self.update_from_iter(instances, client_count, now);
     }
 
     /// Does the same as [`update`](Self::update), for instances that are not in one slice.
     pub(crate) fn update_from_iter<'a>(
         &mut self,
         instances: impl IntoIterator<Item = &'a Instance>,
-        caller_count: usize,
+        client_count: usize,
         now: Moment,
     ) {
-        self.caller_count = f64::from(u32::try_from(caller_count.max(1)).unwrap_or(u32::MAX));
+        self.client_count = f64::from(u32::try_from(client_count.max(1)).unwrap_or(u32::MAX));
         let mut previous_backends = std::mem::take(&mut self.backends);
         for instance in live_or_else_doubtful_instances(instances) {
             let previous_index =
@@ -227,7 +227,7 @@ impl Picker {
         let report_count = u32::try_from(ages.len()).unwrap_or(u32::MAX).max(1);
         let mean_age = (ages.iter().sum::<Duration>() / report_count).as_secs_f64();
         let expected_requests =
-            (REQUEST_ESTIMATE_SAFETY_FACTOR * self.request_rate * self.caller_count * mean_age).max(1.0);
+            (REQUEST_ESTIMATE_SAFETY_FACTOR * self.request_rate * self.client_count * mean_age).max(1.0);
         let mean_load = self.mean_load();
         let mut loads_and_weights: Vec<_> = self
             .backends

@@ -26,6 +26,8 @@ mod compat;
 pub mod swarm;
 
 pub use tidings_lab as lab;
+pub use tidings_services::spread_model;
+#[doc(hidden)]
 pub use tidings_services::wave;
 pub use tidings_world::{
     CapturedDatagram, DiskAfterCrash, Host, HostId, LinkFault, Links, Network, NodeIndex, PausedDelivery,

@@ -18,7 +18,7 @@ use tidings::requests::{ABSENT_REVISION, Request};
 use tidings::{Key, KeyRecord, Lifetime, NodeName, Revision, Value, WriteError};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
-use tidings_services::wave::SpreadModel;
+use tidings_services::spread_model::SpreadModel;
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::Preconditions;
@@ -189,7 +189,7 @@ fn predict_write_propagation(
         spread,
     };
     let estimates = model.estimate(SPREAD_MODEL_RNG_SEED);
-    let to_body = |estimate: &tidings_services::wave::SpreadEstimate| ExpectedSpreadBody {
+    let to_body = |estimate: &tidings_services::spread_model::SpreadEstimate| ExpectedSpreadBody {
         nodes: estimate.nodes,
         after_ms: fractional_millis(estimate.after),
         least_ms: fractional_millis(estimate.least),

@@ -50,13 +50,13 @@ pub(crate) struct JoinProgress {
     joined_peer_seen_at: Option<Moment>,
     /// The last time at which a joined node responded directly to this node. `None` if none has.
     joined_peer_answered_at: Option<Moment>,
-    search: JoinedPeerSearch,
+    search: SearchForJoinedPeer,
     initial_sync: Option<InitialSync>,
 }
 
 /// The state of the search for a joined node, which runs while only other new nodes respond.
 #[derive(Debug, Default)]
-struct JoinedPeerSearch {
+struct SearchForJoinedPeer {
     started_at: Option<Moment>,
     /// The number of rounds in which another new node responded. Rounds without a response do not count,
     /// because this node may have been cut off.

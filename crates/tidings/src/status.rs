@@ -188,7 +188,7 @@ impl FromStr for Encryption {
 
 /// The error for a string that is not a valid [`Encryption`] setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected off, accept or on")]
+#[error("invalid encryption mode: use `off`, `accept` or `on`")]
 pub struct UnknownEncryption;
 
 /// The health of a node's data directory. It is displayed as one lowercase word.

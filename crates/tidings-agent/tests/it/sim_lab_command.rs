@@ -103,7 +103,7 @@ fn invalid_experiment_parameters_exit_with_2() {
         (&["all", "--loss", "0.1"], "apply only to the `spread` experiment"),
         (
             &["spread", "--mode", "shout"],
-            "expected push, pull or push-pull (separate several modes with commas)",
+            "invalid gossip mode: use `push`, `pull` or `push-pull` (separate several modes with commas)",
         ),
         (&["spread", "--nodes", "1"], "expected a number from 2 to 10000000"),
         (&["spread", "--fanout", "0"], "1..=32"),

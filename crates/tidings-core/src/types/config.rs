@@ -188,7 +188,7 @@ impl FromStr for Mode {
 
 /// The error returned when a string is not the name of a [`Mode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected push, pull or push-pull")]
+#[error("invalid gossip mode: use `push`, `pull` or `push-pull`")]
 pub struct ParseModeError;
 
 /// The rule that decides when a gossip round includes an extra exchange with a seed.

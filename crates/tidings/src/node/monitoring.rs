@@ -85,8 +85,8 @@ impl Node {
         self.inspect_state(|view| view.contacts()).await
     }
 
-    /// Returns this node's seeds, or its [neighbours](crate::Builder::neighbours), and when each last
-    /// responded.
+    /// Returns this node's seeds and when each last responded. A node that was started with
+    /// [neighbours](crate::Builder::neighbours) returns those instead.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.

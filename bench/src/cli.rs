@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-/// Compares Tidings with other libraries, such as chitchat and foca, by running the same workloads on each.
+/// Compares Tidings with its peers, such as chitchat, foca and etcd, by running the same workloads on each.
 #[derive(Debug, Parser)]
 #[command(name = "tidings-bench", max_term_width = 100)]
 pub(crate) struct Cli {
@@ -23,6 +23,12 @@ pub(crate) struct Cli {
     /// Also run the cases with 1,000 chitchat nodes, which take many minutes
     #[arg(long, conflicts_with = "quick")]
     pub(crate) slow: bool,
+    /// The `tidings` executable to measure [default: target/release/tidings in the main workspace]
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_AGENT_PATH, hide_default_value = true)]
+    pub(crate) agent: PathBuf,
+    /// An earlier `tidings` executable, which the `real-` workloads measure as one more peer
+    #[arg(long, value_name = "PATH")]
+    pub(crate) baseline: Option<PathBuf>,
     /// List the names of the workloads and exit
     #[arg(long)]
     pub(crate) list: bool,
@@ -40,6 +46,9 @@ pub(crate) enum OutputFormat {
     /// A JSON array with one object per measurement
     Json,
 }
+
+/// The path of the `tidings` binary that `cargo build --release` produces in the main workspace.
+const DEFAULT_AGENT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/release/tidings");
 
 /// The path of the report that `--docs` writes by default.
 const DEFAULT_REPORT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/report.md");

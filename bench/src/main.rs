@@ -1,4 +1,5 @@
-//! Benchmarks Tidings against its peer libraries, chitchat and foca, with the same workloads in the same run.
+//! Benchmarks Tidings against its peers, with the same workloads in the same run: the libraries chitchat and
+//! foca in virtual time, and etcd, Valkey, serf and Consul as real processes.
 //!
 //! Each workload returns rows that put a peer's measurement next to that of Tidings. The program prints them
 //! as a table or as JSON, and can write a Markdown report. `README.md` explains how to read the results.
@@ -9,6 +10,7 @@ mod false_positives_chart;
 mod library_versions;
 mod markdown_report;
 mod peer_libraries;
+mod real_systems;
 mod result_row;
 mod simulated_cluster;
 mod statistics;
@@ -127,6 +129,8 @@ fn run_workloads(workloads: &[Workload], cli: &Cli) -> Vec<(Workload, Vec<Row>)>
         let rows = (workload.run)(&BenchContext {
             is_quick: cli.quick,
             includes_slow_cases: cli.slow,
+            agent: &cli.agent,
+            baseline: cli.baseline.as_deref(),
             on_progress: &report_progress,
         });
         results.push((workload, rows));

@@ -142,7 +142,8 @@ the same workloads on each library. To regenerate it, run `cargo run --release -
 command also prints a fuller table with library versions, repetitions and goals. The file `bench/README.md` in the repository \
 explains how each library is configured.
 
-Latencies and byte counts come from clusters that are simulated in virtual time, so they do not depend on the machine. CPU times do \
+Except for the real processes in the last section, \
+latencies and byte counts come from clusters that are simulated in virtual time, so they do not depend on the machine. CPU times do \
 depend on the machine, so compare the ratios between libraries rather than the absolute values.
 
 **foca does less work than the other two libraries**: it tracks which nodes are live, but stores no shared state. chitchat has two \
@@ -358,6 +359,25 @@ const SECTIONS: &[ReportSection] = &[
         table_rows: &[
             table_row("without encryption", "encryption/cpu", &[("keys", "false")]),
             table_row("with encryption", "encryption/cpu", &[("keys", "true")]),
+        ],
+    },
+    ReportSection {
+        title: "Real processes",
+        description: "These figures come from real processes on loopback, so they all depend on the machine. Under load, \
+                Tidings batches writes, which saves traffic but adds latency. Valkey streams from one primary to its \
+                replicas, and retains no messages. A dash means that the program is not installed or that its run failed.",
+        table_rows: &[
+            table_row("write to a watcher, median", "real-write/median", &[("disk", "false")]),
+            table_row("the same with a data directory", "real-write/median", &[("disk", "true")]),
+            table_row("1,000 writes a second, 99th percentile", "real-load/p99", &[]),
+            table_row("write to all of 30 agents, median", "real-spread/median", &[]),
+            table_row("`kill -9` known to all of 2 agents", "real-crash/median", &[("nodes", "2")]),
+            table_row("`kill -9` known to all of 5 agents", "real-crash/median", &[("nodes", "5")]),
+            table_row("`kill -9` known to all of 30 agents", "real-crash/median", &[("nodes", "30")]),
+            table_row("messages a second", "real-messages/rate", &[]),
+            table_row("messages missed", "real-messages/missed", &[]),
+            table_row("Consul health queries a second", "real-consul", &[]),
+            table_row("30 idle agents, bytes per agent and second", "real-cost/bytes", &[("rate", "0")]),
         ],
     },
 ];

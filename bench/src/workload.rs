@@ -13,13 +13,22 @@ mod idle_cluster;
 mod idle_exchange;
 mod largest_cluster;
 mod memory_per_member;
+mod real_crash_detection;
+mod real_health_query;
+mod real_message_throughput;
+mod real_write_cost;
+mod real_write_latency;
+mod real_write_load;
+mod real_write_spread;
 mod simultaneous_join;
 mod update_spread;
 mod write_load;
 
 use std::num::NonZero;
+use std::path::Path;
 use std::sync::Mutex;
 use std::thread;
+use std::time::Duration;
 
 use crate::result_row::Row;
 
@@ -41,6 +50,10 @@ pub(crate) struct BenchContext<'a> {
     pub(crate) is_quick: bool,
     /// Whether to include the cases that take many minutes.
     pub(crate) includes_slow_cases: bool,
+    /// The `tidings` executable for the workloads that run real agents.
+    pub(crate) agent: &'a Path,
+    /// An earlier `tidings` executable, which the `real-` workloads measure as one more peer.
+    pub(crate) baseline: Option<&'a Path>,
     /// The callback that shows the user which case is running.
     pub(crate) on_progress: &'a (dyn Fn(&str) + Sync),
 }
@@ -49,6 +62,11 @@ impl BenchContext<'_> {
     /// Returns `quick` in a `--quick` run, and `full` otherwise.
     pub(crate) fn full_or_quick<T>(&self, full: T, quick: T) -> T {
         if self.is_quick { quick } else { full }
+    }
+
+    /// Returns how long a new cluster of real processes runs before it counts as settled.
+    pub(crate) fn settling_time(&self) -> Duration {
+        self.full_or_quick(Duration::from_secs(5), Duration::ZERO)
     }
 
     /// Shows `status` to the user as the case that is now running.
@@ -87,7 +105,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
 pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
-pub(crate) const ALL_WORKLOADS: [Workload; 14] = [
+pub(crate) const ALL_WORKLOADS: [Workload; 21] = [
     idle_exchange::WORKLOAD,
     change_reconciliation::WORKLOAD,
     cpu_instruction_count::WORKLOAD,
@@ -102,6 +120,13 @@ pub(crate) const ALL_WORKLOADS: [Workload; 14] = [
     largest_cluster::WORKLOAD,
     hash_ring::WORKLOAD,
     encryption_overhead::WORKLOAD,
+    real_write_latency::WORKLOAD,
+    real_write_load::WORKLOAD,
+    real_write_spread::WORKLOAD,
+    real_crash_detection::WORKLOAD,
+    real_message_throughput::WORKLOAD,
+    real_health_query::WORKLOAD,
+    real_write_cost::WORKLOAD,
 ];
 
 #[cfg(test)]

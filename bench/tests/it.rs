@@ -34,8 +34,11 @@ fn find_row_problem(row: &Value) -> Option<&'static str> {
         return Some("invalid comparable");
     }
     let is_valid_peer = |peer: &str| {
-        let (name, version) = peer.split_once(' ').unwrap_or_default();
-        ["chitchat", "foca", "hrw-hash", "hashring"].contains(&name)
+        let libraries = ["chitchat", "foca", "hrw-hash", "hashring"];
+        let programs = ["baseline", "etcd", "Valkey", "serf", "Consul"];
+        // A program that is not installed has no version.
+        let Some((name, version)) = peer.split_once(' ') else { return programs.contains(&peer) };
+        (libraries.contains(&name) || programs.contains(&name))
             && version.split('.').all(|part| part.parse::<u32>().is_ok())
     };
     if !(row["peer"].is_null() || row["peer"].as_str().is_some_and(is_valid_peer)) {
@@ -66,19 +69,40 @@ fn every_workload_produces_well_formed_json_rows() {
         assert_eq!(find_row_problem(row), None, "{row}");
     }
     let workloads = String::from_utf8(run_bench(&["--list"]).stdout).expect("text");
-    assert_eq!(workloads.lines().count(), 14);
+    assert_eq!(workloads.lines().count(), 21);
     for workload in workloads.lines() {
         let belongs_to_workload =
             |row: &&Value| row["work"].as_str().is_some_and(|name| name.starts_with(workload));
         let workload_rows: Vec<_> = rows.iter().filter(belongs_to_workload).collect();
         assert!(!workload_rows.is_empty(), "{workload} has no row");
-        // `instructions` needs valgrind, which may be missing, and `encryption` has no peer.
+        // `instructions` and the `real-` workloads need programs that may be missing, and
+        // `encryption` has no peer.
         let has_both_measurements = |row: &&&Value| row["ours"].is_f64() && row["theirs"].is_f64();
         assert!(
             ["instructions", "encryption"].contains(&workload)
+                || workload.starts_with("real-")
                 || workload_rows.iter().any(|row| has_both_measurements(&row)),
             "{workload} has no measurements"
         );
+    }
+}
+
+#[test]
+fn missing_programs_are_explained_in_notes() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidings-bench"));
+    command.args(["real", "--quick", "--agent", "no-agent", "--baseline", "no-baseline"]).env("PATH", "");
+    let output = command.output().expect("the program runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let table = String::from_utf8_lossy(&output.stdout);
+    for note in [
+        "cannot measure Tidings: no-agent does not exist",
+        "cannot measure baseline: no-baseline does not exist",
+        "cannot measure etcd: etcd is not on PATH",
+        "cannot measure Valkey: valkey-server is not on PATH",
+        "cannot measure serf: serf is not on PATH",
+        "cannot measure Consul: consul is not on PATH",
+    ] {
+        assert!(table.contains(note), "{note}\n{table}");
     }
 }
 

@@ -1,68 +1,106 @@
-//! Starts real agents on loopback, as processes of the release binary, and measures their CPU time through
-//! `/proc`.
+//! Starts real agents on loopback, and measures their CPU time through `/proc`.
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Deserialize;
+use tempfile::TempDir;
 
-/// The path of the `tidings` binary that `cargo build --release` produces in the main workspace.
-const AGENT_BINARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/release/tidings");
-
-/// The agent processes of one cluster. Dropping this value kills them.
+/// The agent processes of one cluster. Dropping this value kills them and deletes their data directories.
 #[derive(Debug, Default)]
-pub(crate) struct AgentCluster(Vec<Child>);
+pub(crate) struct AgentCluster {
+    processes: Vec<Child>,
+    agents: Vec<ReadyAgent>,
+    data_dirs: Vec<TempDir>,
+}
+
+/// The ways in which the agents of a cluster differ from the default settings.
+#[derive(Debug, Default)]
+pub(crate) struct AgentOptions<'a> {
+    /// The key with which the agents encrypt their traffic.
+    pub(crate) key: Option<&'a str>,
+    /// Whether each agent gets a temporary data directory.
+    pub(crate) has_data_dir: bool,
+    /// Further flags for `tidings agent`.
+    pub(crate) flags: &'a [&'a str],
+}
+
+/// The name and addresses that an agent prints when it is ready.
+#[derive(Debug, Deserialize)]
+pub(crate) struct ReadyAgent {
+    pub(crate) name: String,
+    gossip: String,
+    pub(crate) api: SocketAddr,
+    pub(crate) consul: Option<SocketAddr>,
+}
 
 /// Generates an encryption key, and returns it as a line of a key file.
-pub(crate) fn generate_encryption_key() -> io::Result<String> {
-    let output = run_to_success(tidings_command().args(["keyring", "generate"]))?;
+pub(crate) fn generate_encryption_key(program: &Path) -> io::Result<String> {
+    let output = run_to_success(tidings_command(program).args(["keyring", "generate"]))?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 impl AgentCluster {
-    /// Starts `count` agents with default settings on ephemeral ports, and waits until they all know each
-    /// other. The agents encrypt their traffic if `key` is given.
-    pub(crate) fn start(cluster_name: &str, count: usize, key: Option<&str>) -> io::Result<Self> {
-        let mut agents = Self::default();
-        let mut seed_address: Option<String> = None;
-        let mut api_addresses = Vec::new();
+    /// Starts `count` agents of the executable `program` on ephemeral ports, and waits until they all know
+    /// each other.
+    pub(crate) fn start(
+        program: &Path,
+        cluster_name: &str,
+        count: usize,
+        options: &AgentOptions<'_>,
+    ) -> io::Result<Self> {
+        let mut cluster = Self::default();
         for number in 0..count {
-            let mut command = tidings_command();
+            let mut command = tidings_command(program);
             command.args(["agent", "--cluster", cluster_name, "--name", &format!("{cluster_name}-{number}")]);
             command.args(["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
-            if let Some(seed_address) = &seed_address {
-                command.args(["--seed", seed_address]);
+            command.args(options.flags);
+            if let Some(seed) = cluster.agents.first() {
+                command.args(["--seed", &seed.gossip]);
             }
-            if key.is_some() {
+            if options.has_data_dir {
+                let data_dir = TempDir::with_prefix("tidings-bench-")?;
+                command.arg("--data-dir").arg(data_dir.path());
+                cluster.data_dirs.push(data_dir);
+            }
+            if options.key.is_some() {
                 // Passing the key on stdin leaves no file to clean up.
                 command.args(["--key-file", "/dev/stdin"]);
             }
             let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-            agents.0.push(child);
-            let ready_line = wait_until_ready(&mut agents.0[number], key.unwrap_or_default())?;
-            let address = |field: &str| ready_line[field].as_str().unwrap_or_default().to_owned();
-            seed_address.get_or_insert_with(|| address("gossip"));
-            api_addresses.push(address("api"));
+            cluster.processes.push(child);
+            cluster.agents.push(wait_until_ready(&mut cluster.processes[number], options)?);
         }
-        for api_address in &api_addresses {
-            run_to_success(tidings_command().args([
+        for agent in &cluster.agents {
+            run_to_success(tidings_command(program).args([
                 "wait",
                 "--members",
                 &count.to_string(),
                 "--api",
-                api_address,
+                &agent.api.to_string(),
             ]))?;
         }
-        Ok(agents)
+        Ok(cluster)
+    }
+
+    /// Returns the agents in the order in which they started.
+    pub(crate) fn agents(&self) -> &[ReadyAgent] {
+        &self.agents
+    }
+
+    /// Sends SIGKILL to the agent at `index`.
+    pub(crate) fn kill(&mut self, index: usize) -> io::Result<()> {
+        self.processes[index].kill()
     }
 
     /// Returns the total CPU time that all threads of all agents have used so far.
     pub(crate) fn cpu_time(&self) -> io::Result<Duration> {
         let mut nanos = 0;
-        for agent in &self.0 {
+        for agent in &self.processes {
             for thread in fs::read_dir(format!("/proc/{}/task", agent.id()))? {
                 nanos += thread_cpu_nanos(&thread?.path())?;
             }
@@ -73,7 +111,7 @@ impl AgentCluster {
 
 impl Drop for AgentCluster {
     fn drop(&mut self) {
-        for agent in &mut self.0 {
+        for agent in &mut self.processes {
             // The agent may have exited already.
             let _ = agent.kill();
             let _ = agent.wait();
@@ -81,14 +119,20 @@ impl Drop for AgentCluster {
     }
 }
 
-/// Writes `key` to the agent's stdin, and returns the JSON line that the agent prints when it is ready.
-fn wait_until_ready(agent: &mut Child, key: &str) -> io::Result<Value> {
+/// Writes any encryption key to the agent's stdin, and parses the line that the agent prints when it is ready.
+fn wait_until_ready(agent: &mut Child, options: &AgentOptions<'_>) -> io::Result<ReadyAgent> {
     let mut stdin = agent.stdin.take().expect("stdin is piped");
     let stdout = agent.stdout.as_mut().expect("stdout is piped");
-    stdin.write_all(key.as_bytes())?;
+    stdin.write_all(options.key.unwrap_or_default().as_bytes())?;
     drop(stdin);
     let mut line = String::new();
-    BufReader::new(stdout).read_line(&mut line)?;
+    if BufReader::new(stdout).read_line(&mut line)? == 0 {
+        let status = agent.wait()?;
+        return Err(io::Error::other(format!(
+            "an agent with the flags {:?} did not start ({status})",
+            options.flags
+        )));
+    }
     Ok(serde_json::from_str(&line)?)
 }
 
@@ -100,8 +144,8 @@ fn thread_cpu_nanos(thread_dir: &Path) -> io::Result<u64> {
 }
 
 /// Returns a command that runs the `tidings` binary without any inherited `TIDINGS_` variables.
-fn tidings_command() -> Command {
-    let mut command = Command::new(AGENT_BINARY);
+fn tidings_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TIDINGS_")) {
         command.env_remove(name);
     }

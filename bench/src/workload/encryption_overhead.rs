@@ -1,18 +1,19 @@
 //! The `encryption` workload: the CPU time that encryption adds to an idle agent.
 
 use std::io;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::cpu_time::as_micros_f64;
 use crate::result_row::{BetterDirection, Row};
-use crate::tidings_nodes::agent_processes::{AgentCluster, generate_encryption_key};
+use crate::tidings_nodes::agent_processes::{AgentCluster, AgentOptions, generate_encryption_key};
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the CPU time per second of idle agents, including system calls, with and without encryption.
 ///
 /// The agents run at the same time on loopback, in clusters of eight, and half of the clusters have a key
-/// file. They are processes of the binary that `cargo build --release` produces, and without that binary the
+/// file. They are processes of the binary that the option `--agent` names, and without that binary the
 /// rows have no measurement. This workload has no peer library.
 ///
 /// Tidings misses its target of at most 5 % more CPU time with encryption. An idle agent sends and receives
@@ -31,6 +32,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         "encryption, {agent_count} agents with encryption and {agent_count} without"
     ));
     let cpu_micros = measure_idle_cpu(
+        bench.agent,
         cluster_count,
         duration,
         bench.full_or_quick(Duration::from_secs(15), Duration::ZERO),
@@ -55,15 +57,26 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 /// Returns the CPU microseconds per agent and second, first without encryption and then with it, measured
 /// over `duration`. The agents first run for `warm_up`, in which nearly all agents of a cluster contact each
 /// other.
-fn measure_idle_cpu(cluster_count: usize, duration: Duration, warm_up: Duration) -> io::Result<[f64; 2]> {
-    let key = generate_encryption_key()?;
+fn measure_idle_cpu(
+    program: &Path,
+    cluster_count: usize,
+    duration: Duration,
+    warm_up: Duration,
+) -> io::Result<[f64; 2]> {
+    let key = generate_encryption_key(program)?;
+    let with_key = AgentOptions { key: Some(&key), ..AgentOptions::default() };
     let mut cluster_pairs = Vec::new();
     for number in 0..cluster_count {
         // The two kinds of cluster start alternately, so that neither has run for longer.
-        let plain = AgentCluster::start(&format!("plain-{number}"), AGENTS_PER_CLUSTER, None)?;
+        let plain = AgentCluster::start(
+            program,
+            &format!("plain-{number}"),
+            AGENTS_PER_CLUSTER,
+            &AgentOptions::default(),
+        )?;
         cluster_pairs.push([
             plain,
-            AgentCluster::start(&format!("encrypted-{number}"), AGENTS_PER_CLUSTER, Some(&key))?,
+            AgentCluster::start(program, &format!("encrypted-{number}"), AGENTS_PER_CLUSTER, &with_key)?,
         ]);
     }
     thread::sleep(warm_up);

@@ -14,6 +14,7 @@ mod json_fields;
 mod name_conversion;
 mod request;
 mod response;
+mod response_items;
 mod service_catalog;
 mod service_instance;
 

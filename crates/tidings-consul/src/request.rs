@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::error::RequestError;
 use crate::filter::Filter;
@@ -394,8 +395,8 @@ impl ReadRequest {
     }
 
     /// Returns whether `item` satisfies the request's `?filter`. Every item does if there is no filter.
-    pub(crate) fn matches_filter(&self, item: &Value) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.matches(item))
+    pub(crate) fn matches_filter(&self, item: &impl Serialize) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.matches(&json!(item)))
     }
 
     /// Returns whether this is a request for `/v1/status/leader`. Clients interpret an empty response to it

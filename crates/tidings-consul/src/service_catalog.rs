@@ -34,6 +34,9 @@ pub(crate) struct CatalogInstance {
     pub(crate) checks: Vec<GossipedHealthCheckResult>,
 }
 
+/// A service instance, with its node's name and that node's [`Host`] record.
+pub(crate) type InstanceRef<'a> = (&'a str, &'a Host, &'a CatalogInstance);
+
 /// The gossiped result of one health check of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct GossipedHealthCheckResult {
@@ -249,12 +252,19 @@ impl Directory {
         self.hosts.get_key_value(name).or_else(find_ignoring_case)
     }
 
+    /// Returns the instances of all services on `node`, or none if that node has left.
+    pub(crate) fn instances_on_node(&self, node: &str) -> Vec<InstanceRef<'_>> {
+        let Some((node, host)) = self.hosts.get_key_value(node) else { return Vec::new() };
+        self.instances
+            .range((node.clone(), String::new())..)
+            .take_while(|((owner, _), _)| owner == node)
+            .map(|(_, (_, instance))| (node.as_str(), host, instance))
+            .collect()
+    }
+
     /// Returns the instances of the service `service_name`, or of all services if it is `None`. Each instance
     /// comes with its node's name and [`Host`] record. Instances on nodes that have left are omitted.
-    pub(crate) fn instances_on_known_hosts<'a>(
-        &'a self,
-        service_name: Option<&str>,
-    ) -> Vec<(&'a str, &'a Host, &'a CatalogInstance)> {
+    pub(crate) fn instances_on_known_hosts<'a>(&'a self, service_name: Option<&str>) -> Vec<InstanceRef<'a>> {
         let with_host =
             |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
                 Some((node.as_str(), self.hosts.get(node)?, instance))
@@ -364,7 +374,11 @@ mod tests {
     fn response_json(directory: &Directory, path: &str) -> Value {
         let path: Vec<_> = path.split('/').map(str::to_owned).collect();
         match ApiRequest::parse("GET", &path, &[], b"", "dc1") {
-            Ok(ApiRequest::Question(request)) => directory.answer(&request).expect("an answer"),
+            Ok(ApiRequest::Question(request)) => {
+                let answer = directory.answer(&request).expect("an answer");
+                assert_eq!(directory.answer_text(&request), Some(answer.to_string()));
+                answer
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -410,6 +424,19 @@ mod tests {
             Some(4),
             "two node checks and two service checks"
         );
+    }
+
+    #[test]
+    fn node_queries_return_only_the_instances_of_that_node() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update("a", "service/web/a", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        directory.apply_key_update("b", "service/web/b", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        for node in ["a", "b"] {
+            let checks = response_json(&directory, &format!("health/node/{node}"));
+            assert_eq!(checks.as_array().map(Vec::len), Some(2));
+            assert_eq!(checks[1]["ServiceID"], format!("web:{node}"));
+        }
+        assert_eq!(response_json(&directory, "health/node/c"), json!([]));
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod bounded_load_ring;
 mod compat;
 mod dns_label;
 mod instance_drain;
+mod instance_index;
 pub mod limit;
 mod load_balancer;
 mod lost_health_check;

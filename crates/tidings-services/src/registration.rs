@@ -249,7 +249,8 @@ impl Registration {
 
     /// Extracts the service name from a [`pending_key`](Self::pending_key). Returns `None` for any other key.
     pub(crate) fn parse_pending_key(key: &str) -> Option<Label> {
-        Label::new(key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SERVICE_KEY_SUFFIX)?).ok()
+        let service = key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SERVICE_KEY_SUFFIX)?;
+        Label::new(service).ok().filter(|label| label.as_str() == service)
     }
 
     /// Serialises the registration as the JSON value of its key.

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tidings_core::{Member, MemberState, NodeName, NodeState, UnresponsiveNodes};
 
+use crate::address_reuse::displaced_nodes;
 use crate::dns_label::Label;
+use crate::instance_index::InstanceIndex;
 use crate::node_description::NodeDescription;
-use crate::registration::Registration;
-use crate::service_instance::{Instance, collect_instances, is_responsive};
+use crate::service_instance::{Instance, OwnerStatus, is_responsive};
 use crate::zone_routing::{
     CallersPerZone, TrafficShare, ZonePreference, single_traffic_share, split_by_zone,
 };
@@ -23,10 +24,14 @@ use crate::zone_routing::{
 /// [`traffic_shares`](Self::traffic_shares) to divide requests among zones.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Directory {
-    instances: Arc<[Instance]>,
+    services: InstanceIndex,
+    membership: Membership,
+}
+
+/// The part of a [`Directory`] that does not depend on any service key.
+#[derive(Debug, Clone, PartialEq, Default)]
+struct Membership {
     has_joined: bool,
-    /// The services whose instances are still being discovered.
-    pending_services: BTreeSet<Label>,
     nodes: BTreeMap<NodeName, NodeInfo>,
     /// The zone of the local node, if it has one.
     own_zone: Option<String>,
@@ -40,7 +45,7 @@ pub struct Directory {
 #[derive(Debug, Clone, PartialEq)]
 struct NodeInfo {
     zone: Option<String>,
-    has_left: bool,
+    status: OwnerStatus,
     /// Whether the local node lost contact with this node and with all other peers at the same time. That
     /// suggests a failure of the local network.
     was_lost_in_local_isolation: bool,
@@ -110,41 +115,80 @@ impl Directory {
         has_joined: bool,
     ) -> Self {
         let lost_in_isolation = peers_lost_in_local_isolation(nodes, unresponsive);
-        let mut directory =
-            Self { instances: collect_instances(nodes, unresponsive).into(), has_joined, ..Self::default() };
-        directory.pending_services = find_pending_services(nodes, &directory.instances);
+        let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
+        let mut membership = Membership { has_joined, ..Membership::default() };
         for NodeState { member, .. } in nodes {
             let zone = descriptions.get(&member.name).and_then(|description| description.zone.clone());
             if is_responsive(member, unresponsive) {
-                directory.live_node_count += 1;
+                membership.live_node_count += 1;
                 if let Some(zone) = &zone {
-                    *directory.live_nodes_by_zone.entry(zone.clone()).or_default() += 1;
+                    *membership.live_nodes_by_zone.entry(zone.clone()).or_default() += 1;
                 }
             }
             if member.is_self {
-                directory.own_zone.clone_from(&zone);
+                membership.own_zone.clone_from(&zone);
             }
-            let has_left = member.standing == MemberState::Departed;
+            let status = OwnerStatus::new(member, unresponsive, &displaced);
             let was_lost_in_isolation = lost_in_isolation.contains(&member.name);
-            directory.nodes.insert(
+            membership.nodes.insert(
                 member.name.clone(),
-                NodeInfo { zone, has_left, was_lost_in_local_isolation: was_lost_in_isolation },
+                NodeInfo { zone, status, was_lost_in_local_isolation: was_lost_in_isolation },
             );
         }
-        directory
+        Self { services: InstanceIndex::new(nodes, unresponsive), membership }
+    }
+
+    /// Brings the directory up to date without rebuilding the services that have not changed. Other holders
+    /// of the `Arc` keep their snapshot, and the `Arc` stays the same if nothing has changed.
+    ///
+    /// `changes` lists each changed service, with the nodes that have written or deleted a key of that
+    /// service. `partial` must be built from all current nodes, but only needs the keys that the listed nodes
+    /// have for the listed services.
+    ///
+    /// Returns `false`, and changes nothing, if the nodes themselves have changed. That can affect any
+    /// service, so the caller must build a [new](Self::new) directory instead.
+    #[must_use]
+    pub fn try_update(
+        self: &mut Arc<Self>,
+        changes: &BTreeMap<Label, BTreeSet<NodeName>>,
+        partial: &Self,
+    ) -> bool {
+        if self.membership != partial.membership {
+            return false;
+        }
+        for (service, owners) in changes {
+            let current = self.services.get(service);
+            let merged = current.merged_with(partial.services.get(service), owners);
+            if merged != *current {
+                Arc::make_mut(self).services.set(service.clone(), merged);
+            }
+        }
+        true
     }
 
     /// Returns the instances of all services, live or not, sorted by service, ID and node.
     #[must_use]
     pub fn instances(&self) -> &Arc<[Instance]> {
-        &self.instances
+        self.services.flattened()
+    }
+
+    /// Returns the instances of `service`, live or not, sorted by ID and node.
+    #[must_use]
+    pub fn instances_of(&self, service: &Label) -> &[Instance] {
+        &self.services.get(service).instances
+    }
+
+    /// Returns whether `other` has the same instances as this directory, apart from their loads.
+    #[must_use]
+    pub fn has_same_instances(&self, other: &Self) -> bool {
+        self.services.has_same_instances(&other.services)
     }
 
     /// Returns whether the node has joined its cluster. Until then, instances may be missing from the
     /// directory.
     #[must_use]
     pub fn has_joined(&self) -> bool {
-        self.has_joined
+        self.membership.has_joined
     }
 
     /// Returns whether the instances of `service` are still being discovered. That is the case if a node has
@@ -155,13 +199,19 @@ impl Directory {
     /// exists.
     #[must_use]
     pub fn is_pending(&self, service: &Label) -> bool {
-        self.pending_services.contains(service)
+        let entry = self.services.get(service);
+        !entry.pending_nodes.is_empty()
+            && entry.instances.iter().all(|instance| self.has_left(&instance.node))
+    }
+
+    fn has_left(&self, node: &NodeName) -> bool {
+        self.membership.nodes.get(node).is_some_and(|node_info| node_info.status.has_left)
     }
 
     /// Returns the zone of `instance`, falling back to the zone of its node.
     #[must_use]
     pub fn instance_zone<'a>(&'a self, instance: &'a Instance) -> Option<&'a str> {
-        let node_zone = || self.nodes.get(&instance.node)?.zone.as_deref();
+        let node_zone = || self.membership.nodes.get(&instance.node)?.zone.as_deref();
         instance.zone.as_deref().or_else(node_zone)
     }
 
@@ -187,10 +237,12 @@ impl Directory {
         service: Option<&Label>,
         filter: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<&Instance>, LookupError> {
-        let is_of_service = |instance: &&Instance| service.is_none_or(|service| instance.service == *service);
-        let service_instances: Vec<_> = self.instances.iter().filter(is_of_service).collect();
+        let service_instances: Vec<_> = match service {
+            Some(service) => self.instances_of(service).iter().collect(),
+            None => self.services.iter().collect(),
+        };
         // A monitor would conclude from a partial list that the missing instances are gone.
-        if !self.has_joined && client_kind == ClientKind::Monitor {
+        if !self.membership.has_joined && client_kind == ClientKind::Monitor {
             return Err(LookupError::Unknown);
         }
         let mut selected: Vec<_> =
@@ -198,7 +250,7 @@ impl Directory {
         let services_with_live_instances: BTreeSet<_> =
             selected.iter().filter(|instance| instance.is_live).map(|instance| &instance.service).collect();
         selected.retain(|instance| {
-            let node_info = self.nodes.get(&instance.node);
+            let node_info = self.membership.nodes.get(&instance.node);
             let is_fallback =
                 instance.is_doubtful && !services_with_live_instances.contains(&instance.service);
             match client_kind {
@@ -208,15 +260,13 @@ impl Directory {
                         node_info.is_some_and(|node_info| node_info.was_lost_in_local_isolation);
                     instance.is_live || is_fallback || instance.is_doubtful && was_lost_in_isolation
                 }
-                ClientKind::Monitor => {
-                    !instance.is_node_address_reused && !node_info.is_some_and(|node_info| node_info.has_left)
-                }
+                ClientKind::Monitor => !instance.is_node_address_reused && !self.has_left(&instance.node),
                 ClientKind::Reader => true,
             }
         });
         if !selected.is_empty() {
             Ok(selected)
-        } else if !self.has_joined || service.is_some_and(|service| self.is_pending(service)) {
+        } else if !self.membership.has_joined || service.is_some_and(|service| self.is_pending(service)) {
             Err(LookupError::Unknown)
         } else if service_instances.is_empty() {
             Err(LookupError::NoSuchService)
@@ -242,12 +292,12 @@ impl Directory {
             |instance: &Instance| self.matches_zone(instance, preference) && filter(instance);
         let selected = self.lookup(ClientKind::Caller, Some(service), zone_and_filter)?;
         if *preference != ZonePreference::Near {
-            return Ok(vec![single_traffic_share(selected, self.live_node_count)]);
+            return Ok(vec![single_traffic_share(selected, self.membership.live_node_count)]);
         }
         let callers = CallersPerZone {
-            own_zone: self.own_zone.as_deref(),
-            by_zone: &self.live_nodes_by_zone,
-            total_callers: self.live_node_count,
+            own_zone: self.membership.own_zone.as_deref(),
+            by_zone: &self.membership.live_nodes_by_zone,
+            total_callers: self.membership.live_node_count,
         };
         Ok(split_by_zone(
             selected.into_iter().map(|instance| (self.instance_zone(instance), instance)).collect(),
@@ -279,20 +329,4 @@ fn peers_lost_in_local_isolation(
     });
     let names: BTreeSet<_> = lost_together.map(|member| member.name.clone()).collect();
     if names.len() >= MIN_LOST_NODES_FOR_ISOLATION { names } else { BTreeSet::new() }
-}
-
-/// Returns the services that a node has marked as pending (still being discovered) and that have no instances
-/// yet. The state of departed nodes is ignored.
-fn find_pending_services(nodes: &[NodeState], instances: &[Instance]) -> BTreeSet<Label> {
-    let current_nodes = || nodes.iter().filter(|state| state.member.standing != MemberState::Departed);
-    let keys = current_nodes().flat_map(|state| state.entries.keys());
-    let mut pending: BTreeSet<_> =
-        keys.filter_map(|key| Registration::parse_pending_key(key.as_str())).collect();
-    if !pending.is_empty() {
-        let current_names: BTreeSet<_> = current_nodes().map(|state| &state.member.name).collect();
-        for instance in instances.iter().filter(|instance| current_names.contains(&instance.node)) {
-            pending.remove(&instance.service);
-        }
-    }
-    pending
 }

@@ -4,7 +4,7 @@
 //! that node. Together they determine whether the instance is live, not live, or doubtful (possibly live, but
 //! unconfirmed).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -170,6 +170,40 @@ impl Serialize for Instance {
     }
 }
 
+/// Everything about a node, apart from its name and keys, that determines its instances. As long as this
+/// stays the same, an instance only changes when one of its keys does.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct OwnerStatus {
+    ip: IpAddr,
+    pub(crate) has_left: bool,
+    unavailability_reason: Option<&'static str>,
+    is_rejected: bool,
+    is_stale: bool,
+    is_displaced: bool,
+}
+
+impl OwnerStatus {
+    pub(crate) fn new(
+        member: &Member,
+        unresponsive: &UnresponsiveNodes,
+        displaced: &BTreeSet<&NodeName>,
+    ) -> Self {
+        Self {
+            ip: member.address.ip(),
+            has_left: member.standing == MemberState::Departed,
+            unavailability_reason: unavailability_reason(member, unresponsive),
+            is_rejected: unresponsive.rejected.binary_search(&member.name).is_ok(),
+            is_stale: unresponsive.is_stale(&member.name),
+            is_displaced: displaced.contains(&member.name),
+        }
+    }
+
+    /// Returns whether the node has stopped responding without announcing that it leaves.
+    fn may_still_be_running(&self) -> bool {
+        !self.has_left && self.unavailability_reason.is_some()
+    }
+}
+
 /// Returns the instances that `nodes` have registered, sorted by service, ID and node.
 ///
 /// The instances of `unresponsive` nodes are not live, because these nodes do not respond or their keys are
@@ -179,10 +213,11 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
     let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
     let mut instances = Vec::new();
     for state in nodes {
+        let owner = OwnerStatus::new(&state.member, unresponsive, &displaced);
         for mut instance in
-            state.entries.iter().filter_map(|(key, entry)| parse_instance(state, key, entry, unresponsive))
+            state.entries.iter().filter_map(|(key, entry)| parse_instance(state, key, entry, &owner))
         {
-            if displaced.contains(&state.member.name) && instance.address.ip() == state.member.address.ip() {
+            if owner.is_displaced && instance.address.ip() == owner.ip {
                 instance.is_doubtful = false;
                 instance.is_node_address_reused = true;
                 instance.reason = Some("another node has taken over its node's address".to_owned());
@@ -209,11 +244,6 @@ pub(crate) fn is_responsive(member: &Member, unresponsive: &UnresponsiveNodes) -
     unavailability_reason(member, unresponsive).is_none()
 }
 
-/// Returns whether `member` has stopped responding without announcing that it leaves.
-fn may_still_be_running(member: &Member, unresponsive: &UnresponsiveNodes) -> bool {
-    member.standing != MemberState::Departed && !is_responsive(member, unresponsive)
-}
-
 /// Returns the reason why `member` should get no requests, or `None` if it is live and responsive.
 fn unavailability_reason(member: &Member, unresponsive: &UnresponsiveNodes) -> Option<&'static str> {
     match member.standing {
@@ -232,21 +262,19 @@ fn parse_instance(
     state: &NodeState,
     key: &Key,
     entry: &VersionedValue,
-    unresponsive: &UnresponsiveNodes,
+    owner: &OwnerStatus,
 ) -> Option<Instance> {
     let (service, id) = Registration::parse_key(key.as_str())?;
     let Registration { address, port, tags, weight, zone, health, doubtful, reason, checked, .. } =
         Registration::from_value(&entry.value)?;
     let load_entry = state.entries.get(&load_key(&service, &id));
     let load = load_entry.and_then(|entry| Load::from_value(&entry.value, entry.version));
-    let ip: IpAddr = address.unwrap_or_else(|| state.member.address.ip());
-    let is_rejected = unresponsive.rejected.binary_search(&state.member.name).is_ok();
-    let is_stale = unresponsive.is_stale(&state.member.name);
-    let reason = unavailability_reason(&state.member, unresponsive).map(str::to_owned).or(match health {
-        Health::Passing if is_rejected => Some(
+    let ip = address.unwrap_or(owner.ip);
+    let reason = owner.unavailability_reason.map(str::to_owned).or(match health {
+        Health::Passing if owner.is_rejected => Some(
             "its health may be stale, because this node rejects updates from the instance's node".to_owned(),
         ),
-        Health::Passing if is_stale => Some(
+        Health::Passing if owner.is_stale => Some(
             "its health may be stale, because the latest updates from its node may not have arrived"
                 .to_owned(),
         ),
@@ -261,7 +289,7 @@ fn parse_instance(
         }
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
-    let is_unobserved = (doubtful || is_stale) && is_responsive(&state.member, unresponsive);
+    let is_unobserved = (doubtful || owner.is_stale) && owner.unavailability_reason.is_none();
     Some(Instance {
         service,
         id,
@@ -272,8 +300,7 @@ fn parse_instance(
         zone,
         health,
         is_live: reason.is_none(),
-        is_doubtful: health == Health::Passing
-            && (is_unobserved || may_still_be_running(&state.member, unresponsive)),
+        is_doubtful: health == Health::Passing && (is_unobserved || owner.may_still_be_running()),
         reason,
         load,
         checked,

@@ -11,16 +11,19 @@
 //! | List or follow the instances of all services | [`Services`], from [`Node::services`] |
 //! | Take this node's instances out of service before a shutdown | [`Node::drain`] |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::EventKind;
+use tidings_core::NodeState;
 use tidings_services::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard, WeakNode};
+use crate::service_change_log::{ServiceChangeLog, ServiceChanges};
+use crate::status_builder::DriverStateView;
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
@@ -59,23 +62,20 @@ pub use crate::service_drain::DrainReport;
 /// The async methods return [`Error::Stopped`] once the node has stopped.
 ///
 /// # Cancel safety
-/// All async methods are cancel safe: no change is lost if a future is dropped. After a cancelled call, the
-/// reader may return the previous instances for up to half a second.
+/// All async methods are cancel safe: no change is lost if a future is dropped.
 #[derive(Debug)]
 pub struct Services {
     node: WeakNode,
     _keep_alive: Option<NodeKeepAliveGuard>,
-    /// Signals that an event may have affected services.
-    ///
-    /// The signal carries no data, because subscribing to the events themselves would keep their key values
-    /// in memory for as long as this reader is idle.
-    change_signal: watch::Receiver<()>,
+    change_log: watch::Receiver<ServiceChangeLog>,
     cached_directory: Arc<Directory>,
+    /// The position in `change_log` up to which `cached_directory` is current.
+    log_position: u64,
     /// When `cached_directory` was last fetched from the node.
     refreshed_at: Instant,
-    /// The instances that `next` or `changed` last returned, or the initial ones. `changed` compares the
-    /// current instances with this list.
-    last_returned_instances: Arc<[Instance]>,
+    /// The directory whose instances `next` or `changed` last returned, or the initial one. `changed`
+    /// compares the current instances with these.
+    last_returned_directory: Arc<Directory>,
     /// Whether `next` or `changed` has returned a list of instances at least once.
     has_returned_instances: bool,
 }
@@ -84,40 +84,77 @@ pub struct Services {
 /// sooner, but no event reports that a live node has stopped responding.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
+/// A directory that was built from the node's state.
+struct FetchedDirectory {
+    directory: Directory,
+    /// The changes to which `directory` is limited, or `None` if it has all instances.
+    changes: Option<ServiceChanges>,
+    log_position: u64,
+}
+
 impl Node {
-    /// Builds a directory of all service instances from the node's current state.
+    /// Builds a directory from the node's current state. If the change log reaches back to the position
+    /// `since`, the directory only covers the later changes. Otherwise it has all instances.
     ///
     /// `had_joined` is true if the node had already joined its cluster when an earlier directory was built.
     /// The node then still counts as joined, even if its seeds have changed since.
-    async fn build_directory(&self, had_joined: bool) -> Result<Arc<Directory>, Error> {
-        let (snapshot, unresponsive, descriptions, has_joined) = self
-            .inspect_state(|view| {
+    async fn fetch_directory(&self, since: Option<u64>, had_joined: bool) -> Result<FetchedDirectory, Error> {
+        let (nodes, unresponsive, descriptions, has_joined, changes, log_position) = self
+            .inspect_state(move |view| {
                 let now = view.now.moment;
-                let nodes = view.core.snapshot_with_prefix(Registration::PREFIX, now);
-                (nodes, view.core.unresponsive_nodes(now), view.core.descriptions(), view.has_joined())
+                let log = view.stats.service_change_log.borrow();
+                let changes = since.and_then(|position| log.changes_since(position));
+                let nodes = match &changes {
+                    Some(changes) => read_changed_services(view, changes),
+                    None => view.core.snapshot_with_prefix(Registration::PREFIX, now).nodes,
+                };
+                let unresponsive = view.core.unresponsive_nodes(now);
+                (nodes, unresponsive, view.core.descriptions(), view.has_joined(), changes, log.position())
             })
             .await?;
         let descriptions = descriptions
             .into_iter()
             .map(|(name, value)| (name, NodeDescription::from_value(&value)))
             .collect();
-        Ok(Directory::new(&snapshot.nodes, &unresponsive, &descriptions, had_joined || has_joined).into())
+        let directory = Directory::new(&nodes, &unresponsive, &descriptions, had_joined || has_joined);
+        Ok(FetchedDirectory { directory, changes, log_position })
     }
+}
+
+/// Returns all nodes, each with only the keys of the services that it has changed.
+fn read_changed_services(view: &DriverStateView<'_>, changes: &ServiceChanges) -> Vec<NodeState> {
+    let now = view.now.moment;
+    let mut entries_by_node = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (service, owners) in changes {
+        let prefix = format!("{}{service}/", Registration::PREFIX);
+        for state in owners.iter().filter_map(|owner| view.core.state_with_prefix(owner, &prefix, now)) {
+            entries_by_node.entry(state.member.name).or_default().extend(state.entries);
+        }
+    }
+    view.core
+        .members(now)
+        .into_iter()
+        .map(|member| {
+            let entries = entries_by_node.remove(&member.name).unwrap_or_default();
+            NodeState { member, entries, suspected: None }
+        })
+        .collect()
 }
 
 impl Services {
     pub(crate) async fn new(node: &Node) -> Result<Self, Error> {
         // Subscribe before reading the state, so that no change is missed in between.
-        let changes = node.inspect_state(|view| view.stats.service_change_signal.subscribe()).await?;
-        let directory = node.build_directory(false).await?;
-        let instances = Arc::clone(directory.instances());
+        let change_log = node.inspect_state(|view| view.stats.service_change_log.subscribe()).await?;
+        let fetched = node.fetch_directory(None, false).await?;
+        let directory = Arc::new(fetched.directory);
         Ok(Self {
             node: node.downgrade(),
             _keep_alive: Some(node.keep_alive()),
-            change_signal: changes,
-            cached_directory: directory,
+            change_log,
+            cached_directory: Arc::clone(&directory),
+            log_position: fetched.log_position,
             refreshed_at: Instant::now(),
-            last_returned_instances: instances,
+            last_returned_directory: directory,
             has_returned_instances: false,
         })
     }
@@ -161,11 +198,11 @@ impl Services {
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn directory(&mut self) -> Result<Arc<Directory>, Error> {
         // No event reports that the node has joined, so the cache is bypassed until then.
-        if self.take_instances_changed_flag()
+        if self.has_unread_changes()
             || self.refreshed_at.elapsed() > CACHE_TTL
             || !self.cached_directory.has_joined()
         {
-            self.cached_directory = self.refresh_directory().await?;
+            self.refresh_directory().await?;
         }
         Ok(Arc::clone(&self.cached_directory))
     }
@@ -201,7 +238,7 @@ impl Services {
             return self.changed().await;
         }
         let instances = self.current().await?;
-        self.last_returned_instances = Arc::clone(&instances);
+        self.last_returned_directory = Arc::clone(&self.cached_directory);
         self.has_returned_instances = true;
         Ok(instances)
     }
@@ -220,14 +257,13 @@ impl Services {
     /// # Cancel safety
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
-        let previous = Arc::clone(&self.last_returned_instances);
+        let previous = Arc::clone(&self.last_returned_directory);
         let instances = self
             .wait_for_directory(|directory| {
-                let instances = directory.instances();
-                if eq_ignoring_loads(instances, &previous) { None } else { Some(Arc::clone(instances)) }
+                (!directory.has_same_instances(&previous)).then(|| Arc::clone(directory.instances()))
             })
             .await?;
-        self.last_returned_instances = Arc::clone(&instances);
+        self.last_returned_directory = Arc::clone(&self.cached_directory);
         self.has_returned_instances = true;
         Ok(instances)
     }
@@ -242,47 +278,37 @@ impl Services {
             if let Some(extracted) = extract(&*self.directory().await?) {
                 return Ok(extracted);
             }
-            if let Ok(Err(_)) = timeout(CACHE_TTL, self.change_signal.changed()).await {
+            if let Ok(Err(_)) = timeout(CACHE_TTL, self.change_log.changed()).await {
                 return Err(Error::Stopped);
             }
-            self.cached_directory = self.refresh_directory().await?;
+            self.refresh_directory().await?;
         }
     }
 
-    /// Fetches the current service directory (the list of all instances) from the node. The caller stores it
-    /// in the cache.
-    async fn refresh_directory(&mut self) -> Result<Arc<Directory>, Error> {
+    /// Brings the cached directory up to date. Only the changed services are fetched, unless a node's state
+    /// has changed too.
+    async fn refresh_directory(&mut self) -> Result<(), Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
-        let directory = node.build_directory(self.cached_directory.has_joined()).await?;
-        self.refreshed_at = Instant::now();
-        // Keep the old `Arc` if nothing changed, because readers detect changes by comparing pointers.
-        Ok(if directory == self.cached_directory { Arc::clone(&self.cached_directory) } else { directory })
-    }
-
-    /// Returns whether an event since the last call may have changed the instances, and clears that flag.
-    fn take_instances_changed_flag(&mut self) -> bool {
-        // If the node has stopped, the cache is invalid, and the refresh reports the error.
-        self.change_signal.has_changed().is_err() || self.change_signal.borrow_and_update().has_changed()
-    }
-}
-
-/// Returns whether two lists of instances are equal apart from their loads.
-pub(crate) fn eq_ignoring_loads(left: &[Instance], right: &[Instance]) -> bool {
-    left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.eq_ignoring_load(right))
-}
-
-/// Returns whether an event of this kind may change the service instances.
-pub(crate) fn affects_services(kind: &EventKind) -> bool {
-    match kind {
-        EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => {
-            key.as_str().starts_with(Registration::PREFIX)
+        let had_joined = self.cached_directory.has_joined();
+        let mut fetched = node.fetch_directory(Some(self.log_position), had_joined).await?;
+        if let Some(changes) = &fetched.changes
+            && !self.cached_directory.try_update(changes, &fetched.directory)
+        {
+            fetched = node.fetch_directory(None, had_joined).await?;
         }
-        EventKind::StreamFailed { .. } => false,
-        EventKind::Joined
-        | EventKind::Live
-        | EventKind::Unreachable { .. }
-        | EventKind::Departed
-        | EventKind::Forgotten { .. }
-        | EventKind::Restarted => true,
+        // Keep the old `Arc` if nothing changed, because readers detect changes by comparing pointers.
+        if fetched.changes.is_none() && fetched.directory != *self.cached_directory {
+            self.cached_directory = Arc::new(fetched.directory);
+        }
+        self.log_position = fetched.log_position;
+        self.refreshed_at = Instant::now();
+        Ok(())
+    }
+
+    /// Returns whether an event since the last refresh may have changed the instances.
+    fn has_unread_changes(&mut self) -> bool {
+        // If the node has stopped, the cache is invalid, and the refresh reports the error.
+        self.change_log.has_changed().is_err()
+            || self.change_log.borrow_and_update().position() != self.log_position
     }
 }

@@ -92,13 +92,15 @@ impl ConsulApi {
             }
             self.wait_for_catalog_change(scope, read_request).await?;
         } else if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
-            return Ok(json_response(&Value::from(""), false));
+            return Ok(json_response(Value::from("").to_string(), false));
         }
         let (index, mut body) = self.catalog_view.evaluate_query(read_request);
-        if let Some(checks) = body.as_mut().filter(|_| is_agent_checks_request) {
-            self.insert_latest_check_outputs(checks).await;
+        if let Some(body) = body.as_mut().filter(|_| is_agent_checks_request) {
+            let mut checks = parse_response_body(body);
+            self.insert_latest_check_outputs(&mut checks).await;
+            *body = checks.to_string();
         }
-        let is_empty = body.as_ref().and_then(Value::as_array).is_some_and(Vec::is_empty);
+        let is_empty = body.as_deref() == Some("[]");
         if !is_complete && is_empty {
             // Only a node that has joined its cluster can be sure that the result is really empty.
             return Err(no_leader_response());
@@ -107,7 +109,7 @@ impl ConsulApi {
             self.refuse_if_service_pending(name).await?;
         }
         let mut response = match body {
-            Some(body) => json_response(&body, read_request.is_pretty),
+            Some(body) => json_response(body, read_request.is_pretty),
             None => StatusCode::NOT_FOUND.into_response(),
         };
         if read_request.subject.is_some() {
@@ -141,10 +143,8 @@ impl ConsulApi {
     /// Returns whether the [`CatalogView`](super::CatalogView) contains the instances of the whole cluster.
     /// Fails with Consul's "No cluster leader" error if the node is not yet ready to answer lookups.
     async fn is_catalog_complete(&self) -> Result<bool, Response> {
-        // Readiness comes first. The other way round, a node that joins between the two calls would count as
-        // ready alone, and would answer from a view that has not caught up.
-        self.catalog.ensure_ready().await.map_err(|_| no_leader_response())?;
-        Ok(self.catalog.ensure_joined().await.is_ok() && self.catalog_view.resync_once_after_join().await)
+        let directory = self.catalog.directory_if_ready().await.map_err(|_| no_leader_response())?;
+        Ok(directory.has_joined() && self.catalog_view.resync_once_after_join().await)
     }
 
     /// Returns an error if the service `name` is pending, which means that some node is still discovering the
@@ -187,7 +187,11 @@ fn no_leader_response() -> Response {
     request_error_response(RequestError::new(500, message))
 }
 
-fn json_response(body: &Value, is_pretty: bool) -> Response {
-    let text = if is_pretty { format!("{body:#}\n") } else { body.to_string() };
+fn parse_response_body(body: &str) -> Value {
+    serde_json::from_str(body).expect("the catalog answers with valid JSON")
+}
+
+fn json_response(body: String, is_pretty: bool) -> Response {
+    let text = if is_pretty { format!("{:#}\n", parse_response_body(&body)) } else { body };
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }

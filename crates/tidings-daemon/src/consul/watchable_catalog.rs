@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde_json::Value;
 use tidings::services::{Label, Registration};
 use tidings::{Event, EventKind, MemberState, Node, Notice, Watch};
 use tidings_api::timestamps::unix_time_ms;
@@ -115,11 +114,11 @@ impl CatalogView {
     }
 
     /// Evaluates a read request. Returns the Consul index of the last change to the requested data, and the
-    /// response body (`None` means not found).
-    pub(super) fn evaluate_query(&self, read_request: &ReadRequest) -> (u64, Option<Value>) {
+    /// response body as compact JSON (`None` means not found).
+    pub(super) fn evaluate_query(&self, read_request: &ReadRequest) -> (u64, Option<String>) {
         let state = self.lock();
         let index = read_request.subject.as_ref().map_or(0, |scope| state.directory.index(scope));
-        (index, state.directory.answer(read_request))
+        (index, state.directory.answer_text(read_request))
     }
 
     /// Waits until the Consul index of `scope` (the part of the catalog that a query reads) is greater than

@@ -57,7 +57,7 @@ pub(super) fn no_live_instance_problem(
 ) -> Problem {
     let mut fix = format!("run `tidings services {service}` to see the state of each instance");
     let filter_description = if let ZonePreference::Zone(requested_zone) = &filter.zone_preference {
-        let instances = directory.instances().iter().filter(|instance| instance.service == *service);
+        let instances = directory.instances_of(service).iter();
         let zones: BTreeSet<_> = instances.filter_map(|instance| directory.instance_zone(instance)).collect();
         if zones.is_empty() {
             "omit the zone, because no instance of this service has one".clone_into(&mut fix);

@@ -457,7 +457,7 @@ pub(super) async fn list_rendezvous_nodes(
             Some(service),
             state.node.name().as_str(),
         )?;
-        if !directory.instances().iter().any(|instance| instance.service == *service) {
+        if directory.instances_of(service).is_empty() {
             return Err(state.service_not_found(service).await);
         }
         let ring = Ring::from_instances(instances);
@@ -482,8 +482,12 @@ impl AppState {
 
     /// Waits until the node is ready, but no longer than [`INITIAL_JOIN_TIMEOUT`] after the agent's start.
     pub(super) async fn wait_for_initial_join(&self) {
-        // If the node is still not ready, the lookup that follows reports that.
-        let _ = timeout_at((self.started_at + INITIAL_JOIN_TIMEOUT).into(), self.wait_until_ready()).await;
+        let deadline = Instant::from(self.started_at + INITIAL_JOIN_TIMEOUT);
+        // Checking readiness builds the node's whole status, which is too costly to do for every lookup.
+        if Instant::now() < deadline {
+            // If the node is still not ready, the lookup that follows reports that.
+            let _ = timeout_at(deadline, self.wait_until_ready()).await;
+        }
     }
 
     fn instance_name_body(&self, service: &Label, id: &Label) -> Json<InstanceName> {
@@ -559,9 +563,8 @@ impl From<InstanceDefinitionError> for Problem {
 pub(super) async fn instance_not_found(state: &AppState, service: &Label, id: &Label) -> Problem {
     let detail = format!("service {service} has no instance with ID {id} on node {}", state.node.name());
     // An error is ignored, because the instances are only needed for the hint.
-    let instances = state.catalog.known_instances().await.unwrap_or_default();
-    let remote_instance =
-        instances.iter().find(|instance| (&instance.service, &instance.id) == (service, id));
+    let directory = state.catalog.current_directory().await.unwrap_or_default();
+    let remote_instance = directory.instances_of(service).iter().find(|instance| instance.id == *id);
     let fix = match remote_instance {
         Some(Instance { node, .. }) => {
             format!("use the agent on node {node}, where this instance is registered")

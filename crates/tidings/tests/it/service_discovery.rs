@@ -1,11 +1,14 @@
 //! Tests of the readers of service instances, including detached readers, which do not keep their node
 //! running.
 
+use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
-use tidings::services::{BalancingStrategy, Instance, Registration};
+use tidings::services::{BalancingStrategy, Directory, Instance, Label, Registration, Services};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Lifetime, Node};
+use tokio::time::sleep;
 
 fn web_node_builder(network: &Network, name: &str) -> Builder {
     Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))
@@ -98,4 +101,82 @@ async fn start_reports_the_first_invalid_builder_setting() {
         .await
         .unwrap();
     assert_eq!(node.live_nodes().await.unwrap().nodes().get("ann").unwrap().keys_with_prefix("b").count(), 1);
+}
+
+/// Lets virtual time pass until the reader's cache has expired, and compares the reader with a new one.
+async fn assert_matches_new_reader(services: &mut Services, node: &Node) {
+    sleep(Duration::from_secs(1)).await;
+    let updated = services.directory().await.unwrap();
+    let rebuilt = node.services().await.unwrap().directory().await.unwrap();
+    assert_eq!(updated, rebuilt);
+    assert_eq!(updated.instances(), rebuilt.instances());
+}
+
+#[tokio::test(start_paused = true)]
+async fn updated_directory_equals_a_rebuilt_one() {
+    let network = Network::new();
+    let ann = web_node_builder(&network, "ann").start().await.unwrap();
+    let mut services = ann.services().await.unwrap();
+    let bob = web_node_builder(&network, "bob").start().await.unwrap();
+    let writes = [
+        ("service/web/0", r#"{"port": 81}"#),
+        ("service/web/1/load", "7"),
+        ("service/db/_pending", ""),
+        ("service/DB/_pending", ""),
+        ("service/db/1", r#"{"port": 82}"#),
+        ("service/web/1", "malformed"),
+    ];
+    for (key, value) in writes {
+        for owner in [&ann, &bob] {
+            owner.set(key, value).await.unwrap();
+            assert_matches_new_reader(&mut services, &ann).await;
+        }
+    }
+    for (key, _) in writes {
+        for owner in [&ann, &bob] {
+            owner.delete(key).await.unwrap();
+            assert_matches_new_reader(&mut services, &ann).await;
+        }
+    }
+    bob.stop().await;
+    let _restarted = web_node_builder(&network, "bob").start().await.unwrap();
+    for _ in 0..10 {
+        assert_matches_new_reader(&mut services, &ann).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partial_update_is_refused_when_a_node_becomes_stale() {
+    let ann = web_node_builder(&Network::new(), "ann").start().await.unwrap();
+    let nodes = ann.snapshot().await.unwrap().nodes;
+    let build = |unresponsive: &_| Directory::new(&nodes, unresponsive, &[].into(), true);
+    let mut unresponsive = ann.unresponsive_nodes().await.unwrap();
+    let mut directory = Arc::new(build(&unresponsive));
+    assert!(directory.try_update(&[].into(), &build(&unresponsive)));
+    unresponsive.outdated.push(ann.name().clone());
+    assert!(!directory.try_update(&[].into(), &build(&unresponsive)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_of_one_service_does_not_rebuild_the_others() {
+    let ann = web_node_builder(&Network::new(), "ann").start().await.unwrap();
+    let mut services = ann.services().await.unwrap();
+    assert_matches_new_reader(&mut services, &ann).await;
+    let before = services.directory().await.unwrap();
+    ann.register("db", "1", &Registration::new(81)).await.unwrap();
+    let after = services.directory().await.unwrap();
+    assert_eq!((before.instances().len(), after.instances().len()), (1, 2));
+    let web = Label::new("web").unwrap();
+    assert!(std::ptr::eq(before.instances_of(&web), after.instances_of(&web)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_catches_up_after_the_change_log_overflows() {
+    let ann = web_node_builder(&Network::new(), "ann").start().await.unwrap();
+    let mut services = ann.services().await.unwrap();
+    assert_matches_new_reader(&mut services, &ann).await;
+    for number in 0..1_100 {
+        ann.register(&format!("db-{number}"), "1", &Registration::new(81)).await.unwrap();
+    }
+    assert_eq!(services.current().await.unwrap().len(), 1_101);
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings::NodeName;
-use tidings::config::{Mode, RumorSpread};
+use tidings::config::{Mode, RumorSpread, TopicOverflow};
 use tidings::diagnostics::Encryption;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
@@ -91,12 +91,14 @@ pub struct AgentConfig {
     pub topic_retention: Duration,
     pub max_topic_keys: usize,
     pub max_topic_bytes: usize,
+    pub topic_overflow: TopicOverflow,
     /// The maximum number of datagrams per second that this node sends to spread pub/sub messages by rumor
     /// mongering.
     pub topic_datagrams_per_second: u32,
     pub topic_bytes_per_second: u32,
     pub is_flow_control_enabled: bool,
     pub patience_intervals: u32,
+    pub is_crash_watch_enabled: bool,
     pub max_datagram_bytes: usize,
     pub max_keys_per_node: usize,
     pub max_state_bytes_per_node: usize,
@@ -160,10 +162,12 @@ impl Default for AgentConfig {
             topic_retention: core_defaults.retention,
             max_topic_keys: core_defaults.topic_keys,
             max_topic_bytes: core_defaults.topic_bytes,
+            topic_overflow: core_defaults.topic_overflow,
             topic_datagrams_per_second: core_defaults.topic_datagrams,
             topic_bytes_per_second: core_defaults.topic_rate,
             is_flow_control_enabled: core_defaults.flow_control,
             patience_intervals: core_defaults.patience,
+            is_crash_watch_enabled: true,
             max_datagram_bytes: core_defaults.datagram,
             max_keys_per_node: core_defaults.max_keys,
             max_state_bytes_per_node: core_defaults.max_bytes,

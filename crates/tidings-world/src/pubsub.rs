@@ -63,7 +63,8 @@ impl Simulation {
             self.trace.record_event_as_text(self.now, node_index, format_args!("publishes {seq} on {topic}"));
             // The checker must know of the message before any subscriber receives it.
             if let Some(checker) = &mut self.checker {
-                checker.on_publish(self.now, node_index, &topic, seq, value);
+                let overflow = self.nodes[node_index.0].config.topic_overflow;
+                checker.on_publish(self.now, node_index, &topic, seq, value, overflow);
             }
         }
         self.mark_node_for_recheck(node_index);

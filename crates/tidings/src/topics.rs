@@ -135,7 +135,8 @@ impl Subscription {
     /// already fetched from it have been read.
     ///
     /// A slow caller loses nothing until it falls behind by more than the
-    /// [retention](crate::Builder::retention) time. It then gets a [`Delivery::Gap`].
+    /// [retention](crate::Builder::retention) time, or until a publisher
+    /// [drops its oldest messages](crate::Builder::topic_overflow). It then gets a [`Delivery::Gap`].
     ///
     /// # Cancel safety
     /// This method is cancel safe. Nothing is lost if the future is dropped.

@@ -138,10 +138,12 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("retention", "30s"),
         ("topic_keys", "9"),
         ("topic_bytes", "32KiB"),
+        ("topic_overflow", "drop-oldest"),
         ("topic_datagrams", "10"),
         ("topic_rate", "16KiB"),
         ("flow_control", "off"),
         ("patience", "3"),
+        ("crash_watch", "off"),
         ("datagram", "1400B"),
         ("max_keys", "6"),
         ("max_bytes", "64KiB"),
@@ -243,10 +245,12 @@ fn config_table_shows_the_origin_of_each_value() {
         retention              1m                  default
         topic_keys             4096                default
         topic_bytes            2MiB                default
+        topic_overflow         refuse              default
         topic_datagrams        2048                default
         topic_rate             2MiB                default
         flow_control           on                  default
         patience               2                   default
+        crash_watch            on                  default
         datagram               1200B               default
         max_keys               16384               default
         max_bytes              8MiB                default

@@ -155,3 +155,18 @@ fn subscribers_answer_queries_via_cli_and_http() {
         .assert_problem_json(410, "query-over");
     ann.request("POST", "/v1/topics/load/query?wait=2h", b"").assert_problem_json(400, "bad-request");
 }
+
+#[test]
+fn full_topic_storage_names_the_setting_that_drops_old_messages() {
+    let refusing = Agent::start("ann", &["--topic-keys", "2"]);
+    publish(&refusing, "news", b"old");
+    let response = refusing.request("POST", "/v1/topics/news", b"new");
+    assert!(response.body.contains("--topic-overflow drop-oldest"), "{}", response.body);
+    response.assert_problem_json(429, "too-fast");
+
+    let dropping = Agent::start("bob", &["--topic-keys", "2", "--topic-overflow", "drop-oldest"]);
+    publish(&dropping, "news", b"old");
+    publish(&dropping, "news", b"new");
+    let mut events = EventStream::open_route(dropping.api_address, "/v1/topics/news?since=1m", None);
+    assert_eq!(events.next_event().expect("a message")["value"], "new");
+}

@@ -25,7 +25,9 @@ use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 enum ProgramKey<'a> {
     /// The node's description of itself.
     Description,
-    /// A key that holds the node's publications on this topic.
+    /// A key that holds one of the node's publications.
+    Publication,
+    /// The key that holds the node's sequence numbers on this topic.
     Topic(Topic),
     /// The key that holds the node's query in this numbered slot.
     Query(u8),
@@ -41,6 +43,7 @@ impl<'a> ProgramKey<'a> {
     fn parse(key: &'a Key) -> Option<Self> {
         match key.as_str() {
             Key::NODE_DESCRIPTION_KEY => Some(Self::Description),
+            _ if key.is_publication() => Some(Self::Publication),
             key_text if key_text.starts_with(Key::TOPIC_SEQUENCE_PREFIX) => {
                 Topic::from_key(key).map(Self::Topic)
             }
@@ -85,6 +88,11 @@ impl Gossiper {
             }
             match ProgramKey::parse(&key) {
                 Some(ProgramKey::Description) => self.programs.descriptions.record_change(id),
+                Some(ProgramKey::Publication) => {
+                    if let Some(publication) = &value {
+                        self.programs.topics.on_publication_stored(id, publication);
+                    }
+                }
                 Some(ProgramKey::Topic(topic)) => self.programs.topics.record_publication(id, topic),
                 Some(ProgramKey::Query(slot)) => self.program_kernel(now).on_query_entry_changed(id, slot),
                 Some(ProgramKey::Request) => {

@@ -7,6 +7,7 @@
 
 mod cursor;
 mod gossiper_methods;
+mod numbering;
 mod publisher;
 mod reader;
 pub(crate) mod state;
@@ -60,7 +61,7 @@ impl Topic {
             return Err(TopicError::TooLong(name.len()));
         }
         match Key::new(name) {
-            Ok(_) => Ok(Self(Key::new_reserved(&format!("{}{name}", Key::TOPIC_SEQUENCE_PREFIX)))),
+            Ok(_) => Ok(Self(Key::new_reserved(&[Key::TOPIC_SEQUENCE_PREFIX, name].concat()))),
             Err(KeyError::Empty) => Err(TopicError::Empty),
             Err(KeyError::TooLong(len)) => Err(TopicError::TooLong(len)),
             Err(KeyError::Control(character)) => Err(TopicError::Control(character)),
@@ -195,11 +196,15 @@ pub(crate) struct PublicationEntry {
     pub ttl: Duration,
     pub published_at: WallClock,
     pub value: Value,
+    /// Whether the publisher made room for this publication by dropping one within its retention time.
+    pub has_displaced_another: bool,
 }
 
 impl PublicationEntry {
     /// The maximum size of an encoded entry without its payload, in bytes.
     pub(crate) const MAX_OVERHEAD_BYTES: usize = Topic::MAX_LEN + 48;
+    /// The bit for `has_displaced_another` in the optional flags that follow the payload.
+    const DISPLACED_FLAG: u64 = 1;
 
     pub(crate) fn slot_key(slot: u32) -> Key {
         Key::new_reserved(&format!("{}{slot}", Key::PUBLICATION_PREFIX))
@@ -213,14 +218,24 @@ impl PublicationEntry {
         writer.write_varint(saturating_millis(self.ttl));
         writer.write_varint(self.published_at.0);
         writer.write_length_prefixed(self.value.as_bytes());
+        if self.has_displaced_another {
+            writer.write_varint(Self::DISPLACED_FLAG);
+        }
         Value::from(writer.into_bytes())
     }
 
     pub(crate) fn decode(value: &Value) -> Result<Self, WireError> {
         let reader = &mut Reader::new(value.as_bytes());
         let header = Self::decode_header(reader)?;
+        let value = Value::from(reader.read_length_prefixed()?);
+        let has_displaced_another = reader.read_varint().is_ok_and(|flags| flags & Self::DISPLACED_FLAG != 0);
         // Trailing bytes are ignored, because later releases may add fields.
-        Ok(Self { value: Value::from(reader.read_length_prefixed()?), ..header })
+        Ok(Self { value, has_displaced_another, ..header })
+    }
+
+    /// Returns the topic name of an encoded publication, without decoding the rest or allocating.
+    pub(crate) fn peek_topic_name(value: &Value) -> Option<&str> {
+        Reader::new(value.as_bytes()).read_length_prefixed().and_then(decode_utf8).ok()
     }
 
     /// Decodes the fields of a publication that precede its payload. The result has an empty payload, and the
@@ -232,7 +247,15 @@ impl PublicationEntry {
         let seq = checked_sequence_number(first_seq, reader.read_varint()?)?;
         let ttl = Duration::from_millis(reader.read_varint()?);
         let published_at = WallClock(reader.read_varint()?);
-        Ok(Self { topic, first_seq, seq, ttl, published_at, value: Value::from("") })
+        Ok(Self {
+            topic,
+            first_seq,
+            seq,
+            ttl,
+            published_at,
+            value: Value::from(""),
+            has_displaced_another: false,
+        })
     }
 
     /// Decodes the publication in `entry`, and returns it with its publication time on this node's monotonic

@@ -26,7 +26,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
     ),
     (Some("Service discovery"), &["zone", "weight", "dns", "consul", "consul_datacenter"]),
     (Some("Logging"), &["log_level", "log_format"]),
-    (Some("Failure detection"), &["interval", "patience", "forget_after"]),
+    (Some("Failure detection"), &["interval", "patience", "crash_watch", "forget_after"]),
     (Some("Storage limits"), &["max_keys", "max_bytes", "grace", "retention"]),
     (
         Some("Observing a Cassandra cluster"),
@@ -51,6 +51,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
             "rumor_bytes",
             "topic_keys",
             "topic_bytes",
+            "topic_overflow",
             "topic_datagrams",
             "topic_rate",
         ],
@@ -91,7 +92,7 @@ mod tests {
         let (earlier_groups, advanced_group) = help.split_once(last_heading).unwrap();
         let is_advanced = |flag: &String| flag.starts_with("rumor") || flag.starts_with("topic-");
         assert!(!flags_in(earlier_groups).iter().any(is_advanced));
-        assert_eq!(flags_in(advanced_group).into_iter().filter(is_advanced).count(), 7);
+        assert_eq!(flags_in(advanced_group).into_iter().filter(is_advanced).count(), 8);
         assert!(!help.contains("1day"), "{help}");
     }
 }

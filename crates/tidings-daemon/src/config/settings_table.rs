@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings::NodeName;
-use tidings::config::Mode;
+use tidings::config::{Mode, TopicOverflow};
 use tidings_api::listen_address::ApiAddress;
 use tidings_api::user_input::{parse_list, parse_path};
 use tidings_core::Config;
@@ -553,8 +553,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "hold",
         value_name: "DURATION",
-        help: "How long to batch this node's writes before sending them to other nodes. A longer delay \
-               sends fewer datagrams, but updates arrive later",
+        help: "How long to batch this node's writes. A write after at least this long without one is sent \
+               at once, and those that follow are batched for this long. A longer time sends fewer \
+               datagrams, but updates arrive later",
         valid_values_hint: "a duration such as 20ms or 1s, up to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -643,6 +644,19 @@ pub const SETTINGS: &[SettingSpec] = &[
         to_json: |config| json!(format_size(config.max_topic_bytes)),
     },
     SettingSpec {
+        key: "topic_overflow",
+        value_name: "REFUSE|DROP-OLDEST",
+        help: "What to do with a new message when this node has reached --topic-keys or --topic-bytes. \
+               `refuse` keeps every message for the --retention time. `drop-oldest` allows much higher \
+               message rates, but subscribers that fall behind miss messages",
+        valid_values_hint: "refuse or drop-oldest",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.topic_overflow, parse_topic_overflow(value)?)
+        },
+        to_json: |config| json!(config.topic_overflow.to_string()),
+    },
+    SettingSpec {
         key: "topic_datagrams",
         value_name: "NUMBER",
         help: "The maximum number of datagrams per second that this node sends to forward topic messages. \
@@ -698,6 +712,18 @@ pub const SETTINGS: &[SettingSpec] = &[
             )
         },
         to_json: |config| json!(config.patience_intervals),
+    },
+    SettingSpec {
+        key: "crash_watch",
+        value_name: "ON|OFF",
+        help: "Whether to detect the crash of another node's process within milliseconds, by keeping an \
+               idle TCP connection to it",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.is_crash_watch_enabled, parse_on_off(value)?)
+        },
+        to_json: |config| json!(if config.is_crash_watch_enabled { "on" } else { "off" }),
     },
     SettingSpec {
         key: "datagram",
@@ -881,6 +907,13 @@ fn parse_cluster_name(value: &Value) -> Option<String> {
 
 fn parse_gossip_mode(value: &Value) -> Option<Mode> {
     value.as_str()?.parse().ok()
+}
+
+fn parse_topic_overflow(value: &Value) -> Option<TopicOverflow> {
+    let text = value.as_str()?;
+    [TopicOverflow::Refuse, TopicOverflow::DropOldest]
+        .into_iter()
+        .find(|overflow| overflow.to_string().eq_ignore_ascii_case(text))
 }
 
 fn parse_key_patterns(value: &Value) -> Option<Vec<String>> {

@@ -144,6 +144,20 @@ impl ProblemKind {
 }
 
 impl Problem {
+    /// Converts an error from publishing a message. Queries fail with the same errors, but `topic_overflow`
+    /// does not apply to them.
+    pub(super) fn from_publish_error(error: Error) -> Self {
+        if !matches!(error, Error::Publish(PublishError::Full { .. })) {
+            return error.into();
+        }
+        let fix = "retry later, raise `topic_keys` and `topic_bytes`, or set `topic_overflow` to drop the \
+                   oldest messages instead (--topic-overflow drop-oldest)";
+        Self {
+            retry_after: error.retry_after(),
+            ..Self::new(ProblemKind::RateLimited, error.to_string(), fix)
+        }
+    }
+
     /// Creates an error response. `detail` says what went wrong, and `fix` tells the user what to do about
     /// it.
     pub fn new(kind: ProblemKind, detail: impl Into<String>, fix: impl Into<String>) -> Self {

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Node;
@@ -18,6 +19,7 @@ use tidings::topics::{Delivery, Subscription};
 use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_BLOCKING_WAIT};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep_until};
 
 use crate::http::agent_handlers::OkBody;
 use crate::http::app_state::AppState;
@@ -53,6 +55,13 @@ pub(super) struct TopicQueryParams {
 }
 
 const DEFAULT_QUERY_WAIT: Duration = Duration::from_secs(3);
+/// How long a busy subscription collects events before it writes them. A write per event would cost more
+/// than publishing the message did.
+const BATCH_WINDOW: Duration = Duration::from_millis(5);
+/// The number of events within one [`BATCH_WINDOW`] from which a subscription counts as busy.
+const BUSY_EVENT_COUNT: usize = 16;
+/// The size from which no further events are added to a batch.
+const MAX_BATCH_BYTES: usize = 16 << 10;
 
 /// Handles `GET /v1/topics`: lists the topics on which nodes have published.
 pub(super) async fn list_topics(State(state): State<Arc<AppState>>) -> Result<Json<Vec<TopicBody>>, Problem> {
@@ -66,7 +75,7 @@ pub(super) async fn publish(
     body: Body,
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
-    let seq = state.node.publish(&topic, message).await?;
+    let seq = state.node.publish(&topic, message).await.map_err(Problem::from_publish_error)?;
     Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq }))
 }
 
@@ -103,6 +112,8 @@ pub(super) async fn subscribe(
         node,
         _watcher_permit: permit,
         was_first_frame_requested: false,
+        window_ends_at: Instant::now(),
+        events_in_window: 0,
     }))
 }
 
@@ -154,9 +165,35 @@ struct TopicStreamReader {
     node: Node,
     _watcher_permit: OwnedSemaphorePermit,
     was_first_frame_requested: bool,
+    /// The end of the current [`BATCH_WINDOW`].
+    window_ends_at: Instant,
+    events_in_window: usize,
 }
 
 impl TopicStreamReader {
+    /// Encodes `first` together with the deliveries that are ready after it.
+    fn encode_batch(&mut self, first: &Delivery) -> SseFrame {
+        let first_frame = self.delivery_frame(first);
+        let mut batch_bytes = first_frame.len();
+        let mut frames = vec![first_frame];
+        while batch_bytes < MAX_BATCH_BYTES
+            && let Some(delivery) = self.subscription.next().now_or_never().flatten()
+        {
+            let frame = self.delivery_frame(&delivery);
+            batch_bytes += frame.len();
+            frames.push(frame);
+        }
+        let now = Instant::now();
+        if now >= self.window_ends_at {
+            self.window_ends_at = now + BATCH_WINDOW;
+            self.events_in_window = 0;
+        }
+        // A full batch means that there is a backlog, which must not wait for the window to end.
+        self.events_in_window =
+            if batch_bytes < MAX_BATCH_BYTES { self.events_in_window + frames.len() } else { 0 };
+        SseFrame::concat(&frames)
+    }
+
     fn delivery_frame(&self, delivery: &Delivery) -> SseFrame {
         SseFrame::event(&self.event_id(), &DeliveryBody::new(self.subscription.topic(), delivery))
     }
@@ -168,6 +205,9 @@ impl TopicStreamReader {
 
 impl FrameSource for TopicStreamReader {
     async fn next_frame(&mut self) -> Option<SseFrame> {
+        if self.events_in_window >= BUSY_EVENT_COUNT {
+            sleep_until(self.window_ends_at).await;
+        }
         let delivery = if std::mem::replace(&mut self.was_first_frame_requested, true) {
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.subscription.next()).await.ok()
         } else {
@@ -180,7 +220,7 @@ impl FrameSource for TopicStreamReader {
             }
         };
         match delivery {
-            Some(delivery) => Some(self.delivery_frame(&delivery?)),
+            Some(delivery) => Some(self.encode_batch(&delivery?)),
             // The marker tells the client where to resume. Its ID also encodes the time of that position.
             None => Some(SseFrame::event_id_update(&self.event_id())),
         }

@@ -1,6 +1,8 @@
 //! Topics (publish and subscribe): a subscriber receives each message once and in order, or is notified of a
 //! gap, whatever happens to the nodes.
 
+mod high_rates;
+
 use std::time::Duration;
 
 use tidings_core::{Config, Delivery, EventKind, Gap, Moment};
@@ -101,8 +103,9 @@ fn only_unclean_publisher_restart_causes_a_delivery_gap() {
     ] {
         let (mut sim, nodes) = cluster_with_invariant_checks(seed, 4, &durable_config());
         let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
-        publish_numbers(&mut sim, nodes[3], 0, 3, SECOND);
-        sim.publish(nodes[3], "news", "3");
+        publish_numbers(&mut sim, nodes[3], 0, 2, SECOND);
+        // The first of these is sent at once, but the second is still being held when the node stops.
+        publish_numbers(&mut sim, nodes[3], 2, 4, Duration::ZERO);
         if leaves_gracefully {
             sim.leave(nodes[3]);
             sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings_core::{Delivery, Generation, Gossiper, MemberState, Moment, NodeId, Topic, Value, Version};
+use tidings_core::{
+    Delivery, Generation, Gossiper, MemberState, Moment, NodeId, Topic, TopicOverflow, Value, Version,
+};
 
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
@@ -25,6 +27,8 @@ pub(super) struct TopicOracle {
     /// The publishers whose disk was rolled back to an older state. Such a publisher no longer knows of the
     /// messages that it published after that state.
     rolled_back_publishers: BTreeSet<NodeId>,
+    /// The publishers that may drop messages before the retention period ends.
+    dropping_publishers: BTreeSet<NodeId>,
     /// The nodes at which a save has failed.
     nodes_with_failed_saves: BTreeSet<NodeIndex>,
     /// Whether any node's wall clock was changed. If so, a resuming subscriber may not know how long it was
@@ -216,6 +220,7 @@ impl TopicOracle {
             .find(|publication| is_retained(publication));
         if is_exact
             && unclean_restarts == 0
+            && !self.dropping_publishers.contains(&id)
             && let Some(retained) = retained
         {
             return Some(format!(
@@ -236,6 +241,7 @@ impl Checker {
         topic: &Topic,
         seq: u64,
         value: Value,
+        overflow: TopicOverflow,
     ) {
         let (Some(own_id), Some(own_heartbeat)) = (
             self.node_observations_mut(node_index).node_id,
@@ -243,6 +249,9 @@ impl Checker {
         ) else {
             return;
         };
+        if overflow == TopicOverflow::DropOldest {
+            self.topic_oracle.dropping_publishers.insert(own_id);
+        }
         let publication = PublicationRecord {
             seq,
             value,
@@ -427,6 +436,7 @@ impl Checker {
             self.topic_oracle.unclean_restart_counts.get(&publisher).copied().unwrap_or_default();
         let may_have_missed_expired = !progress.has_received_message
             && (now.since(subscriber.subscribed_at) > subscriber.retention
+                || self.topic_oracle.dropping_publishers.contains(&publisher)
                 || self.topic_oracle.was_wall_clock_changed);
         let key = format!("tidings/topic/{}", subscriber.topic);
         let was_topic_dropped =

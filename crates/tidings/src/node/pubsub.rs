@@ -24,7 +24,8 @@ impl Node {
     ///
     /// Messages are retained for nodes that are temporarily unreachable, by default for a minute: see
     /// [`Builder::retention`](crate::Builder::retention). If the retained messages are at their limit, this
-    /// method waits up to three seconds for space.
+    /// method waits up to three seconds for space. For high message rates, see
+    /// [`Builder::topic_overflow`](crate::Builder::topic_overflow).
     ///
     /// # Examples
     /// ```

@@ -2,7 +2,7 @@
 //!
 //! Cursors are encoded into a reader's position, so that reading can resume on any node.
 
-use super::CleanShutdownHistory;
+use super::{CleanShutdownHistory, numbering};
 use crate::types::time::WallClock;
 use crate::types::version::Generation;
 use crate::wire::{Reader, WireError, Writer};
@@ -28,12 +28,9 @@ impl TopicCursor {
     /// cursor's sequence range belongs to an earlier incarnation that crashed, the cursor gets generation 0
     /// instead. The reader is then told that messages may have been lost.
     pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdownHistory, generation: Generation) {
-        self.generation =
-            if self.range_start_seq < clean_shutdowns.first_generation_of_clean_restarts(generation).0 {
-                Generation(0)
-            } else {
-                generation
-            };
+        let has_crashed = numbering::latest_generation_of(self.range_start_seq)
+            < clean_shutdowns.first_generation_of_clean_restarts(generation);
+        self.generation = if has_crashed { Generation(0) } else { generation };
     }
 
     /// The minimum size of an encoded cursor, in bytes.

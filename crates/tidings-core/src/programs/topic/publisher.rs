@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{CleanShutdownHistory, PublicationEntry, PublishError, SequenceRange, Topic};
+use super::{CleanShutdownHistory, PublicationEntry, PublishError, SequenceRange, Topic, numbering};
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
-use crate::types::config::Config;
-use crate::types::key_value::{Entry, Key, Lifetime, Value};
+use crate::types::config::rumor_spread::RumorSpread;
+use crate::types::config::{Config, TopicOverflow};
+use crate::types::key_value::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
@@ -29,8 +30,10 @@ pub(crate) struct Publisher {
     topics: BTreeMap<Topic, TopicActivity>,
     /// The keys to delete with the next publication in order to free space, each with its size in bytes.
     pending_deletes: Vec<(Key, usize)>,
-    /// The highest sequence number used on any topic, or this incarnation's generation minus one if that is
-    /// higher.
+    /// Whether a publication within its retention time was dropped to make room for the next one.
+    has_dropped_early: bool,
+    /// The highest sequence number used on any topic, or the number before this incarnation's first if that
+    /// is higher.
     highest_seq: u64,
     /// The threshold that keeps sequence numbers from being reused, for example after a crash. A topic's next
     /// message continues its range of consecutive numbers only if that range starts at or above this value,
@@ -62,9 +65,15 @@ struct OccupiedMessageSlot {
 /// How far sequence numbers jump ahead when peers report an incarnation of this node that this node has no
 /// record of.
 ///
-/// Sequence numbers normally start at the generation. After a clock went back, the unknown incarnation may
+/// Sequence numbers are derived from the generation. After a clock went back, the unknown incarnation may
 /// have started higher, by as many messages as were published since.
 const UNKNOWN_INCARNATION_SEQ_MARGIN: u64 = 1 << 20;
+
+/// How long other nodes get to fetch a publication after its rumor, before it may be dropped early. This
+/// covers a delayed rumor, a few round trips and a busy processor.
+const FETCH_ALLOWANCE: Duration = Duration::from_millis(280);
+/// The number of gossip intervals that a publication gets to spread if rumors are off.
+const SPREAD_INTERVALS_WITHOUT_RUMORS: u32 = 3;
 
 impl Publisher {
     /// Restores the publisher from the `entries` that an earlier incarnation saved. Returns it with the
@@ -151,7 +160,11 @@ impl Publisher {
     /// Makes every topic start a new sequence range in the incarnation `generation`, because the numbers that
     /// earlier incarnations used are unknown.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
-        self.highest_seq = self.highest_seq.max(generation.0.saturating_sub(1));
+        self.start_ranges_from(numbering::first_seq_of(generation));
+    }
+
+    fn start_ranges_from(&mut self, min_seq: u64) {
+        self.highest_seq = self.highest_seq.max(min_seq - 1);
         if planted!(ReusesSequenceNumbers) {
             self.highest_seq = 0;
         }
@@ -159,10 +172,10 @@ impl Publisher {
     }
 
     /// Starts new ranges of sequence numbers, after peers reported an incarnation of this node that this node
-    /// has no record of. The new ranges start well above `generation`, because the unknown incarnation may
-    /// have used numbers above its own generation.
+    /// has no record of. The new ranges start well above the first number of `generation`, because the
+    /// unknown incarnation may have used that number.
     pub(crate) fn begin_after_unknown_incarnation(&mut self, generation: Generation) {
-        self.begin_incarnation(Generation(generation.0.saturating_add(UNKNOWN_INCARNATION_SEQ_MARGIN)));
+        self.start_ranges_from(numbering::first_seq_of(generation) + UNKNOWN_INCARNATION_SEQ_MARGIN);
     }
 
     /// Frees space for a publication of `payload_len` bytes on `topic`, by dropping old publications and idle
@@ -170,6 +183,8 @@ impl Publisher {
     ///
     /// # Errors
     /// Returns [`PublishError::Full`] if everything that could be dropped is younger than the retention time.
+    /// With [`TopicOverflow::DropOldest`], returns [`WriteError::Busy`] instead while the oldest publication
+    /// is still spreading.
     pub(crate) fn ensure_capacity(
         &mut self,
         config: &Config,
@@ -178,11 +193,14 @@ impl Publisher {
         now: Moment,
     ) -> Result<(), PublishError> {
         let limits = config.topic_limits();
-        let needed_bytes = payload_len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN;
         let is_new_topic = !self.topics.contains_key(topic);
+        let needed = StateSize {
+            keys: 1 + usize::from(is_new_topic),
+            bytes: payload_len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN,
+        };
         loop {
-            let keys = self.occupied_slots.len() + self.topics.len() + 1 + usize::from(is_new_topic);
-            let is_full = keys > limits.keys || self.total_bytes + needed_bytes > limits.bytes;
+            let keys = self.occupied_slots.len() + self.topics.len() + needed.keys;
+            let is_full = keys > limits.keys || self.total_bytes + needed.bytes > limits.bytes;
             let oldest = self.occupied_slots.front().map(|slot| (slot.published_at, slot.index));
             match oldest {
                 Some((published_at, slot_index))
@@ -193,14 +211,24 @@ impl Publisher {
                 Some((published_at, slot_index))
                     if is_full && now.since(published_at) >= config.retention =>
                 {
-                    let entry_bytes = self.release_oldest_slot(slot_index);
-                    self.pending_deletes.push((PublicationEntry::slot_key(slot_index), entry_bytes));
+                    self.delete_oldest_publication(slot_index);
                 }
                 Some((_, slot_index)) if planted!(ReusesTopicSlotEarly) && self.occupied_slots.len() > 2 => {
                     self.release_oldest_slot(slot_index);
                 }
                 _ if !is_full => return Ok(()),
                 _ if self.drop_idle_topic(topic, config.retention, now) => {}
+                Some((published_at, slot_index))
+                    if config.topic_overflow == TopicOverflow::DropOldest
+                        && self.fits_without_publications(needed, limits) =>
+                {
+                    let wait = (published_at + self.spread_time(config)).since(now);
+                    if !wait.is_zero() {
+                        return Err(WriteError::Busy { wait }.into());
+                    }
+                    self.delete_oldest_publication(slot_index);
+                    self.has_dropped_early = true;
+                }
                 oldest => {
                     let free_at = oldest.map_or(now, |(published_at, _)| published_at) + config.retention;
                     return Err(PublishError::Full {
@@ -209,6 +237,34 @@ impl Publisher {
                 }
             }
         }
+    }
+
+    /// Returns whether dropping all publications would leave room for `needed`.
+    fn fits_without_publications(&self, needed: StateSize, limits: StateSize) -> bool {
+        let range_bytes: usize = self.topics.values().map(|activity| activity.entry_bytes).sum();
+        StateSize { keys: self.topics.len() + needed.keys, bytes: range_bytes + needed.bytes }
+            .is_within(limits)
+    }
+
+    /// Returns how long a publication is kept before it may be dropped early.
+    ///
+    /// This paces the publisher, which can refill its space only once in this time. The time depends on
+    /// nothing that other nodes do, so a slow node cannot hold the publisher back.
+    fn spread_time(&self, config: &Config) -> Duration {
+        let announce_time = if config.mongering == RumorSpread::Off {
+            SPREAD_INTERVALS_WITHOUT_RUMORS * config.interval
+        } else {
+            config.hold
+        };
+        let transfer_time = Duration::from_secs(self.total_bytes as u64) / config.topic_rate;
+        (announce_time + FETCH_ALLOWANCE).max(transfer_time).min(config.retention)
+    }
+
+    /// Frees the slot of the oldest publication, which must be `slot_index`, before that publication expires.
+    /// The next publication overwrites or deletes its entry.
+    fn delete_oldest_publication(&mut self, slot_index: u32) {
+        let entry_bytes = self.release_oldest_slot(slot_index);
+        self.pending_deletes.push((PublicationEntry::slot_key(slot_index), entry_bytes));
     }
 
     /// Frees the slot of the oldest publication, which must be `slot_index`, and returns the size of its
@@ -257,8 +313,15 @@ impl Publisher {
             self.slot_count += 1;
             self.slot_count - 1
         });
-        let publication =
-            PublicationEntry { topic: topic.clone(), first_seq, seq, ttl, published_at: now.wall, value };
+        let publication = PublicationEntry {
+            topic: topic.clone(),
+            first_seq,
+            seq,
+            ttl,
+            published_at: now.wall,
+            value,
+            has_displaced_another: std::mem::take(&mut self.has_dropped_early),
+        };
         let key = PublicationEntry::slot_key(slot_index);
         let value = publication.encode();
         let entry_bytes = key_value_bytes(&key, Some(&value));
@@ -348,10 +411,11 @@ mod tests {
                 "{key:?}"
             );
             assert!(entries.iter().all(|(key, _)| key.as_str() != Key::CLEAN_SHUTDOWN_KEY));
+            let new_start = numbering::first_seq_of(Generation(6));
             let next_range = publisher.allocate_sequence_number(Some(SequenceRange { first: 5, last: 7 }));
             assert_eq!(
                 (next_range.first, next_range.last),
-                if should_continue { (5, 8) } else { (8, 8) },
+                if should_continue { (5, 8) } else { (new_start, new_start) },
                 "{key:?}"
             );
         }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cursor::{DeliveryCursor, TopicCursor};
-use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic};
+use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic, numbering};
 use crate::state::replica::Replica;
-use crate::types::key_value::Entry;
+use crate::types::key_value::{Entry, Key};
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::time::{Moment, Time, WallClock, saturating_millis};
 use crate::types::version::{Generation, Version};
@@ -26,8 +26,8 @@ pub enum Delivery {
     Gap(Gap),
 }
 
-/// A run of one node's messages that a reader will never get. Either they expired before the reader's node
-/// received them, or the publisher crashed before replicating them.
+/// A run of one node's messages that a reader will never get. Either they expired or were dropped before the
+/// reader got to them, or the publisher crashed before replicating them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -79,6 +79,14 @@ const CLOCK_DRIFT_DIVISOR: u32 = 50;
 fn elapsed_wall_time(earlier: WallClock, now: WallClock, retention: Duration) -> Duration {
     let went_back = earlier.since(now) > retention / CLOCK_DRIFT_DIVISOR;
     if went_back { retention * 2 } else { now.since(earlier) }
+}
+
+/// Returns whether the publisher has recently dropped messages, on any topic, within their retention time.
+fn has_dropped_early(replica: &Replica) -> bool {
+    replica
+        .entries_with_prefix(Key::PUBLICATION_PREFIX)
+        .filter_map(|(_, entry)| PublicationEntry::from_entry(entry))
+        .any(|(publication, _)| publication.has_displaced_another)
 }
 
 impl TopicReader {
@@ -243,6 +251,7 @@ impl TopicReader {
             publisher: name,
             cursor,
             is_first_read: is_unread,
+            has_dropped_early: is_unread && has_dropped_early(replica),
             clean_shutdowns: CleanShutdownHistory::from_replica(replica),
             now,
             deliveries: Vec::new(),
@@ -253,13 +262,8 @@ impl TopicReader {
         if range_continues || collector.clean_shutdowns.0.contains(&cursor.generation) {
             collector.cursor.generation = generation;
         }
-        if let Some(range) = range.filter(|range| is_own && range.last < collector.cursor.last_read_seq) {
-            // This node lost its state and its clock went back, so its sequence numbers are lower than those
-            // already read.
-            collector.advance_generation(generation);
-            let before_range = range.first - 1;
-            collector.cursor.range_start_seq = before_range;
-            collector.cursor.last_read_seq = before_range;
+        if let Some(range) = range {
+            collector.rewind_if_renumbered(range, generation, is_own);
         }
         let may_have_expired = now.moment.since(self.started_at.moment) > self.retention;
         for (publication, published_at) in publications {
@@ -309,7 +313,8 @@ impl TopicReader {
     /// number, each with its publication time.
     fn publications_after(&self, replica: &Replica, after: Version) -> Vec<(PublicationEntry, Moment)> {
         let decode_if_on_topic = |entry: &Entry| {
-            PublicationEntry::from_entry(entry).filter(|(publication, _)| publication.topic == self.topic)
+            let name = PublicationEntry::peek_topic_name(entry.value.as_ref()?)?;
+            if name == self.topic.as_str() { PublicationEntry::from_entry(entry) } else { None }
         };
         let publication_entries = replica.entries_after(after).filter(|(key, _)| key.is_publication());
         let mut publications: Vec<_> =
@@ -324,6 +329,8 @@ struct DeliveryCollector<'a> {
     publisher: &'a NodeName,
     cursor: TopicCursor,
     is_first_read: bool,
+    /// Whether the publisher has dropped messages within their retention time. Only set on the first read.
+    has_dropped_early: bool,
     /// The publisher's earlier incarnations that shut down cleanly.
     clean_shutdowns: CleanShutdownHistory,
     now: Time,
@@ -331,6 +338,18 @@ struct DeliveryCollector<'a> {
 }
 
 impl DeliveryCollector<'_> {
+    /// Moves the cursor back to the start of `range` if the publisher has restarted with lower numbers than
+    /// those already read. Either it lost its state and its clock went back, which only its own node can tell
+    /// from a stale replica, or it was downgraded.
+    fn rewind_if_renumbered(&mut self, range: SequenceRange, generation: Generation, is_own: bool) {
+        let has_clock_gone_back = is_own && range.last < self.cursor.last_read_seq;
+        if has_clock_gone_back || numbering::is_after_downgrade(range.first, self.cursor.range_start_seq) {
+            self.advance_generation(generation);
+            self.cursor.range_start_seq = range.first - 1;
+            self.cursor.last_read_seq = range.first - 1;
+        }
+    }
+
     /// Moves the cursor to the publisher's `generation`. Reports a gap if the cursor was still in another
     /// generation, because the publisher did not end that generation with a clean shutdown.
     fn advance_generation(&mut self, generation: Generation) {
@@ -384,9 +403,11 @@ impl DeliveryCollector<'_> {
     }
 
     /// Starts reading just after `last_read_seq`, in the range that begins at `range_start`. Reports a gap if
-    /// earlier messages may have been published and expired since this reader was created.
+    /// earlier messages may have been published and lost since this reader was created.
     fn init_cursor(&mut self, range_start: u64, last_read_seq: u64, may_have_expired: bool) {
-        if self.cursor.last_read_seq == 0 && last_read_seq >= range_start && may_have_expired {
+        let may_have_missed = (may_have_expired && self.cursor.last_read_seq == 0)
+            || (self.has_dropped_early && last_read_seq > self.cursor.last_read_seq);
+        if last_read_seq >= range_start && may_have_missed {
             self.report_unknown_size_gap();
         }
         self.cursor.range_start_seq = range_start;

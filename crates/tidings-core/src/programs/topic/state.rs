@@ -143,6 +143,22 @@ impl TopicsState {
         self.updated_topics.insert((id, topic));
     }
 
+    /// Records that the encoded `publication` of node `id` has arrived.
+    ///
+    /// Readers cannot wait for the topic's sequence range instead. That key always has the publisher's newest
+    /// version, so it does not arrive for as long as this node lags behind a busy publisher.
+    pub(crate) fn on_publication_stored(&mut self, id: NodeId, publication: &Value) {
+        let Some(name) = PublicationEntry::peek_topic_name(publication) else { return };
+        // Publications arrive in long runs on one topic, so this check saves most allocations.
+        let is_recorded = self
+            .updated_topics
+            .last()
+            .is_some_and(|(last_id, topic)| *last_id == id && topic.as_str() == name);
+        if !is_recorded && let Ok(topic) = Topic::new(name) {
+            self.record_publication(id, topic);
+        }
+    }
+
     /// Records that node `id` has a new incarnation. Readers are notified once its state has arrived up to
     /// `target_version`.
     pub(crate) fn on_remote_incarnation(&mut self, cluster: &Cluster, id: NodeId, target_version: Version) {

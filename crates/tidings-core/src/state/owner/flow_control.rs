@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::types::config::Config;
+use crate::types::config::{Config, TopicOverflow};
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::WriteQuota;
@@ -41,6 +41,7 @@ const MAX_LAGGING_PEERS: usize = 64;
 #[derive(Debug)]
 pub(crate) struct FlowControl {
     is_enabled: bool,
+    topic_overflow: TopicOverflow,
     gossip_interval: Duration,
     datagram_size: f64,
     /// The floor below which the rate limit is never lowered.
@@ -84,6 +85,7 @@ impl FlowControl {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             is_enabled: config.flow_control,
+            topic_overflow: config.topic_overflow,
             gossip_interval: config.interval,
             datagram_size: config.datagram as f64,
             min_bytes_per_round: 1.0,
@@ -111,6 +113,11 @@ impl FlowControl {
     /// Admits a topic publication of `bytes` bytes, or returns as an error how long to wait before retrying.
     /// Publications may use only half of the token bucket, so that they cannot starve ordinary writes.
     pub(crate) fn admit_publication(&mut self, bytes: usize, now: Moment) -> Result<(), Duration> {
+        if self.topic_overflow == TopicOverflow::DropOldest {
+            // The publisher paces itself, and a lagging peer gets a gap instead of slowing it down.
+            self.bytes_written_this_round += bytes as f64;
+            return Ok(());
+        }
         let max_burst = self.limit.map_or(0.0, |limit| limit.max_burst(self.datagram_size));
         self.admit_write_keeping_reserve(max_burst / 2.0, bytes, now)
     }

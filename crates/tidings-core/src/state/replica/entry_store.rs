@@ -210,20 +210,37 @@ fn search_key(list: &[(Key, Entry)], key: &str) -> Result<usize, usize> {
 
 impl IndexedEntries {
     fn insert(&mut self, key: Key, entry: Entry) -> Option<Entry> {
-        let old_entry = self.remove(&key);
-        if entry.value.is_none() {
-            self.tombstones.insert((entry.version, key.clone()));
+        let Entry { version, expires, .. } = entry;
+        let is_tombstone = entry.value.is_none();
+        // The indexes share the stored key, so that an overwritten entry does not hold two copies of it.
+        let (key, old_entry) = match self.by_key.entry(key) {
+            btree_map::Entry::Occupied(mut slot) => (slot.key().clone(), Some(slot.insert(entry))),
+            btree_map::Entry::Vacant(slot) => {
+                let key = slot.key().clone();
+                slot.insert(entry);
+                (key, None)
+            }
+        };
+        if let Some(old_entry) = &old_entry {
+            self.remove_from_indexes(&key, old_entry);
         }
-        if entry.expires != Moment::NEVER {
-            self.by_expiry.insert((entry.expires, key.clone()));
+        if is_tombstone {
+            self.tombstones.insert((version, key.clone()));
         }
-        self.by_version.insert((entry.version, key.clone()));
-        self.by_key.insert(key, entry);
+        if expires != Moment::NEVER {
+            self.by_expiry.insert((expires, key.clone()));
+        }
+        self.by_version.insert((version, key));
         old_entry
     }
 
     fn remove(&mut self, key: &Key) -> Option<Entry> {
         let old_entry = self.by_key.remove(key)?;
+        self.remove_from_indexes(key, &old_entry);
+        Some(old_entry)
+    }
+
+    fn remove_from_indexes(&mut self, key: &Key, old_entry: &Entry) {
         if old_entry.value.is_none() {
             self.tombstones.remove(&(old_entry.version, key.clone()));
         }
@@ -231,7 +248,6 @@ impl IndexedEntries {
             self.by_expiry.remove(&(old_entry.expires, key.clone()));
         }
         self.by_version.remove(&(old_entry.version, key.clone()));
-        Some(old_entry)
     }
 
     fn key_and_entry<'a>(&'a self, key: &'a Key) -> (&'a Key, &'a Entry) {

@@ -36,6 +36,12 @@ impl SseFrame {
         Self(Bytes::from_static(b": here\n\n"))
     }
 
+    /// Joins `frames`, so that they are written to the socket together.
+    pub(crate) fn concat(frames: &[Self]) -> Self {
+        let parts: Vec<&[u8]> = frames.iter().map(|frame| frame.0.as_ref()).collect();
+        Self(parts.concat().into())
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }

@@ -136,6 +136,7 @@ impl NodeHarness {
             share: None,
             newcomer: None,
             outdated: Vec::new(),
+            accepts_watch: false,
         }));
     }
 

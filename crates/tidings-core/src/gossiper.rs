@@ -18,6 +18,8 @@ mod persistence;
 
 mod network_events;
 
+mod crash_watch;
+
 mod diagnostics;
 
 pub(crate) mod simulator_hooks;
@@ -43,12 +45,14 @@ mod round;
 mod rumors;
 mod socket_backlog;
 mod state_transfer;
+mod topic_backlog;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::programs::ProgramStates;
 use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::join_progress::JoinProgress;
@@ -109,6 +113,7 @@ pub struct Identity {
 /// | [Node descriptions](#node-descriptions) | Share metadata about each node. | [`describe`](Self::describe) |
 /// | [Persistence](#persistence) | Save state to disk, if [`Config::durable`] is set. | [`poll_persist`](Self::poll_persist) |
 /// | [Streams and addresses](#streams-and-addresses) | Report stream activity and network changes. | [`handle_stream`](Self::handle_stream) |
+/// | [Crash watch](#crash-watch) | Detect dead processes at once, if [`Config::crash_watch`] is set. | [`poll_port_check`](Self::poll_port_check) |
 /// | [Diagnostics](#diagnostics) | Feed metrics and status pages. | [`lag`](Self::lag), [`drop_counts`](Self::drop_counts) |
 /// | [Hooks for simulators](#hooks-for-simulators) | Inspect internals and start large clusters quickly. | [`warm_start`](Self::warm_start) |
 ///
@@ -143,6 +148,7 @@ pub struct Gossiper {
     flow_control: FlowControl,
     address_validator: AddressValidator,
     streams: Streams,
+    watches: WatchConnections,
     join_progress: JoinProgress,
     rejected_owners: RejectedOwners,
     stale_owners: StaleOwners,

@@ -106,6 +106,7 @@ pub use programs::topic::{
 pub use programs::write_request::{
     IncomingRequest, Request, RequestError, RequestId, RequestOutcome, UnansweredReason,
 };
+pub use protocol::failure::crash_check::{CrashEvidence, PortCheck};
 pub use protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 pub use protocol::peers::name_conflict::NameConflict;
 pub use protocol::peers::partner_selection::RoundTargets;
@@ -116,7 +117,7 @@ pub use state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest, Sa
 pub use state::replica::{ApplyOutcome, Replica};
 pub use types::change_request_policy::RequestPolicy;
 pub use types::config::rumor_spread::{RumorSpread, RumorSpreadError, RumorStopRule};
-pub use types::config::{AddressFamily, Config, ConfigError, Mode, ParseModeError, SeedRule};
+pub use types::config::{AddressFamily, Config, ConfigError, Mode, ParseModeError, SeedRule, TopicOverflow};
 pub use types::death_certificate::DeathCertificate;
 pub use types::delta::{Delta, DeltaSpan, Introduction};
 pub use types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};

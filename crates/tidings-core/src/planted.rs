@@ -172,6 +172,9 @@ mod enabled {
         IgnoresIntroducedVerdicts,
         /// Marks a node as unreachable after a single failed probe. Violates F2 (no false positives).
         ConvictsAfterOneFailedProbe,
+        /// Assumes that a node's ports are closed as soon as a watch connection to it closes. Violates F2 (no
+        /// false positives).
+        SkipsPortCheck,
         /// Forgets a live node on receiving a death certificate for it. Violates F2 (no false positives).
         ForgetsLiveNode,
         /// Does not notice that the local process was paused. Violates F3 (no node is marked as unreachable

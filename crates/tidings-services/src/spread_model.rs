@@ -2,7 +2,7 @@
 //!
 //! `tidings trace` compares its measurements with this model. The model does not run the protocol, so it
 //! takes only milliseconds even for a thousand nodes. It assumes that all nodes are up, no message is lost,
-//! no other node writes, and all links have the same latency.
+//! the cluster is idle, the write is small, and all links have the same latency.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -21,8 +21,7 @@ pub struct SpreadModel {
     pub interval: Duration,
     /// The number of gossip exchanges that each node starts per round.
     pub fanout: u32,
-    /// How long the node that made a write waits, to batch further updates, before it pushes the write to
-    /// peers as a rumor.
+    /// How long nodes wait before they send a rumor to random peers. Rumors along the ring do not wait.
     pub hold: Duration,
     /// The strategy by which updates spread as rumors between rounds.
     pub spread: RumorSpread,
@@ -51,8 +50,8 @@ const MAX_TOTAL_SIMULATED_NODES: usize = 200_000;
 /// The maximum number of points (a node count and its time) on the curve that [`SpreadModel::estimate`]
 /// returns.
 const MAX_CURVE_POINTS: usize = 64;
-/// The longest time that a node waits before it relays a rumor.
-const MAX_RELAY_DELAY: Duration = Duration::from_millis(5);
+/// The shortest time between two rumors that a node sends to random peers.
+const MIN_RELAY_INTERVAL: Duration = Duration::from_millis(5);
 
 impl SpreadModel {
     /// Estimates when the write reaches increasing numbers of nodes. The last entry is for the whole cluster.
@@ -90,9 +89,6 @@ struct SpreadSimulationRun<'a> {
     events: BinaryHeap<Reverse<(u64, usize, SpreadEvent)>>,
     /// When each node received the write, or `None` if it has not yet.
     received_at: Vec<Option<u64>>,
-    /// For each node, whether it has asked for the simulated write's data. A node asks after a peer tells it
-    /// that the write exists without sending the data.
-    has_requested_write: Vec<bool>,
     unreached_node_count: usize,
 }
 
@@ -101,8 +97,6 @@ struct SpreadSimulationRun<'a> {
 enum SpreadEvent {
     /// The node receives the write.
     ReceiveWrite,
-    /// The node receives an announcement of the write without its data, and must then request the data.
-    ReceiveAnnouncement,
     /// The node sends the write to a peer as a rumor. The first field counts the node's earlier sends. The
     /// second field counts the earlier sends that reached a peer that already had the write.
     SendRumor(u32, u32),
@@ -115,17 +109,9 @@ impl<'a> SpreadSimulationRun<'a> {
         let latency_micros = clamped_micros(model.link);
         let events = BinaryHeap::from([Reverse((0, 0, SpreadEvent::ReceiveWrite))]);
         let received_at = vec![None; model.nodes];
-        let is_pulling = vec![false; model.nodes];
         let remaining_nodes = model.nodes;
-        let mut run = Self {
-            model,
-            rng,
-            latency_micros,
-            events,
-            received_at,
-            has_requested_write: is_pulling,
-            unreached_node_count: remaining_nodes,
-        };
+        let mut run =
+            Self { model, rng, latency_micros, events, received_at, unreached_node_count: remaining_nodes };
         let exchange_interval_micros = run.exchange_interval_micros();
         for node in 0..model.nodes {
             let first_exchange_at = run.random_delay_micros(exchange_interval_micros);
@@ -140,7 +126,6 @@ impl<'a> SpreadSimulationRun<'a> {
             let Some(Reverse((now, node, event))) = self.events.pop() else { break };
             match event {
                 SpreadEvent::ReceiveWrite => self.on_write_received(now, node),
-                SpreadEvent::ReceiveAnnouncement => self.on_announcement(now, node),
                 SpreadEvent::SendRumor(sent_count, redundant_count) => {
                     self.send_rumor(now, node, sent_count, redundant_count);
                 }
@@ -168,8 +153,7 @@ impl<'a> SpreadSimulationRun<'a> {
 
     /// Returns the minimum time between two rumor sends of one node, in microseconds.
     fn relay_interval_micros(&self) -> u64 {
-        let is_random = matches!(self.model.spread, RumorSpread::Random { .. });
-        clamped_micros(if is_random { self.model.hold.max(MAX_RELAY_DELAY) } else { MAX_RELAY_DELAY })
+        clamped_micros(self.model.hold.max(MIN_RELAY_INTERVAL))
     }
 
     fn on_write_received(&mut self, now: u64, node: usize) {
@@ -178,41 +162,22 @@ impl<'a> SpreadSimulationRun<'a> {
         }
         self.received_at[node] = Some(now);
         self.unreached_node_count -= 1;
-        if self.model.spread == RumorSpread::Off {
-            return;
-        }
-        let delay = if node == 0 {
-            clamped_micros(self.model.hold)
-        } else {
-            self.random_delay_micros(self.relay_interval_micros())
+        let delay = match self.model.spread {
+            RumorSpread::Off => return,
+            RumorSpread::Ring { .. } => 0,
+            RumorSpread::Random { .. } if node == 0 => clamped_micros(self.model.hold),
+            RumorSpread::Random { .. } => self.random_delay_micros(self.relay_interval_micros()),
         };
         self.schedule(now + delay, node, SpreadEvent::SendRumor(0, 0));
-    }
-
-    /// Handles an announcement of the write that does not carry its data. A node that lacks the write
-    /// requests it, and receives it one round trip later.
-    fn on_announcement(&mut self, now: u64, node: usize) {
-        if self.received_at[node].is_none() && !self.has_requested_write[node] {
-            self.has_requested_write[node] = true;
-            self.schedule(now + 2 * self.latency_micros, node, SpreadEvent::ReceiveWrite);
-        }
     }
 
     fn send_rumor(&mut self, now: u64, node: usize, sent_count: u32, redundant_count: u32) {
         match self.model.spread {
             RumorSpread::Off => {}
-            RumorSpread::Ring { eager } => {
-                for (rank, neighbour) in ring_neighbours(self.model.nodes, node).into_iter().rev().enumerate()
-                {
-                    self.schedule(
-                        now + self.latency_micros,
-                        neighbour,
-                        if rank < eager {
-                            SpreadEvent::ReceiveWrite
-                        } else {
-                            SpreadEvent::ReceiveAnnouncement
-                        },
-                    );
+            // The protocol pushes along a tree of short paths, which is about as fast as flooding all links.
+            RumorSpread::Ring { .. } => {
+                for neighbour in ring_neighbours(self.model.nodes, node) {
+                    self.schedule(now + self.latency_micros, neighbour, SpreadEvent::ReceiveWrite);
                 }
             }
             RumorSpread::Random { partners, feedback, stop: stop_rule } => {

@@ -105,7 +105,7 @@ pub struct Builder {
 
 impl Builder {
     pub(crate) fn new(name: String) -> Self {
-        let config = Config::new("tidings");
+        let config = Config { crash_watch: true, ..Config::new("tidings") };
         let mut description = NodeDescription::default();
         env!("CARGO_PKG_VERSION").clone_into(&mut description.release);
         description.level = cluster_queries::MIN_QUERY_FEATURE_LEVEL;

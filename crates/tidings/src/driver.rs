@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use tidings_core::{
     Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Moment, NameConflict, NodeName,
-    PersistMark, QueryId, RemoveError, RemovedNode, Request, RequestId, RequestOutcome, Revision, StreamEnd,
-    StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
+    PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request, RequestId, RequestOutcome, Revision,
+    StreamEnd, StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use crate::change_request_handler::{ChangeRequestHandler, DecidedChangeRequest};
@@ -40,6 +40,7 @@ use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
 use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
+use crate::port_check::are_ports_closed;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::contact_attempts;
 use crate::seeds::join_status::SeedWarningLogThrottle;
@@ -202,6 +203,8 @@ pub(crate) struct Driver {
     accept_paused_until: Option<Instant>,
     streams: PeerStreams,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
+    /// The running tests of other nodes' ports. Each task returns its check if the ports are closed.
+    port_checks: JoinSet<Option<PortCheck>>,
     disk: Option<Arc<Disk>>,
     state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
     pending_save: PendingSave,
@@ -315,6 +318,7 @@ impl Driver {
             accept_paused_until: None,
             streams,
             stream_events,
+            port_checks: JoinSet::new(),
             disk: disk.map(Arc::new),
             state_save_task: None,
             pending_save: PendingSave::default(),
@@ -445,6 +449,11 @@ impl Driver {
                 }
                 stream = await_after_backoff(self.accept_paused_until, self.listener.accept()) => self.on_stream_accepted(stream),
                 Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, event),
+                Some(result) = self.port_checks.join_next() => {
+                    if let Ok(Some(check)) = result {
+                        self.core.handle_ports_closed(self.clock.now(), check);
+                    }
+                }
                 command = self.commands.recv() => match command {
                     Some(Command::Stop) | None => return,
                     Some(Command::Pause(resume, paused_reply)) => {
@@ -550,16 +559,24 @@ impl Driver {
                 Transmit::Close { stream } => self.streams.close(stream),
             }
         }
+        self.start_port_checks();
         self.complete_pending_writes();
         self.complete_pending_change_requests();
+    }
+
+    /// Starts the tests of other nodes' ports that the core requests, except across an injected partition.
+    fn start_port_checks(&mut self) {
+        while let Some(check) = self.core.poll_port_check() {
+            if !self.fault_injector.as_ref().is_some_and(|injector| injector.is_blocked(check.address)) {
+                self.port_checks.spawn(async move { are_ports_closed(check.address).await.then_some(check) });
+            }
+        }
     }
 
     fn emit_events(&mut self) {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
-            if crate::services::affects_services(&event.kind) {
-                self.stats.service_change_signal.send_replace(());
-            }
+            self.stats.service_change_log.send_if_modified(|log| log.record(&event));
             if matches!(event.kind, EventKind::Forgotten { .. }) {
                 self.saved_key_fingerprints_by_node.remove(&event.node);
             }
@@ -712,6 +729,10 @@ impl Driver {
     /// rejected.
     fn receive_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
         self.stats.received.record_datagram(bytes.len());
+        if bytes.is_empty() {
+            // Another node is testing whether this port is still open.
+            return;
+        }
         let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryptor);
         let decoded = if let Some(encryption) = &mut self.encryptor {
             let decoded = encryption.decrypt_datagram(now, from, bytes);

@@ -96,12 +96,14 @@ mod memory_network;
 pub mod net;
 mod node;
 mod peer_streams;
+mod port_check;
 mod reader_as_stream;
 mod recent_message_drops;
 mod resource_reservations;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
+mod service_change_log;
 mod service_drain;
 mod simulated_packet_loss;
 mod socket;

@@ -13,6 +13,7 @@ use crate::programs::query::QueriesState;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
 use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::join_progress::JoinProgress;
@@ -98,6 +99,7 @@ impl Gossiper {
             flow_control: FlowControl::new(&config),
             address_validator: AddressValidator::new(&mut rng, config.max_nodes, config.interval),
             streams: Streams::new(&config),
+            watches: WatchConnections::default(),
             join_progress: JoinProgress::default(),
             rejected_owners: RejectedOwners::default(),
             stale_owners: StaleOwners::default(),
@@ -177,6 +179,8 @@ impl Gossiper {
         if self.is_active() {
             self.transfer_handler().expire_streams(now);
             self.program_kernel(now).expire_requests();
+            // This comes first, so that the failed probe of a crashed node starts no indirect probes.
+            self.detection_handler(now).convict_crashed_nodes();
             self.fail_overdue_exchanges(now);
             self.detection_handler(now).evaluate_due_nodes();
             if now.moment >= self.schedule.next_exchange_at {
@@ -218,6 +222,7 @@ impl Gossiper {
             self.pending_exchanges.next_timeout(),
             self.detection_rules(self.schedule.now).next_retry_at(),
             self.detector.broadcast_due_at(),
+            self.detector.crash_checks.next_deadline(),
             save_retry_at,
             self.next_leave_deadline(),
             self.streams.next_deadline(),

@@ -89,7 +89,7 @@ impl Gossiper {
             Body::FetchPieces(fetch) => self.receive_fetch_pieces(received, fetch)?,
             Body::Piece(piece) => self.receive_piece(received, &piece)?,
             Body::Reply(_) | Body::Receipt(_) => self.dispatch_program_message(received, body)?,
-            Body::Fetch(_) | Body::Who(_) | Body::Namesake(_) => {
+            Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::Who(_) | Body::Namesake(_) => {
                 return Err(RejectedMessageError::Unsolicited);
             }
             Body::Check(_) | Body::Seen(_) => return Err(RejectedMessageError::Unsolicited),
@@ -213,8 +213,10 @@ impl Gossiper {
         if (is_truncated || !ack.large.is_empty()) && max_bytes < datagram_size {
             ack.cookie = Some(self.address_validator.cookie(from, now.moment));
         }
-        // The space reserved for the message header is an upper bound, which leaves enough for this section.
+        // The space reserved for the message header is an upper bound, which leaves enough for the next
+        // two sections.
         ack.newcomer = self.join_tracker().join_status_for_ack(now);
+        ack.accepts_watch = self.is_crash_watch_active();
         ack.outdated = outdated;
         if is_trusted_peer {
             self.flow_control.record_delivery(sender.id, is_initiator_lagging);
@@ -338,6 +340,9 @@ impl Gossiper {
         self.owner.on_generation_accepted(exchange.own_generation);
         self.on_exchange_answered(now, sender.id, &exchange);
         self.on_direct_contact(now, sender);
+        if ack.accepts_watch {
+            self.on_watch_offered(sender);
+        }
         self.merge_heartbeats(now, &ack.heads);
         if let Some(short_heartbeats) = ack.beats.as_ref().filter(|_| ack.summary == self.cluster.summary()) {
             self.merge_short_heartbeats(now, short_heartbeats);
@@ -415,13 +420,15 @@ impl Gossiper {
         for digest_entry in &batch.large {
             self.rumors.stop_awaiting_update(digest_entry.id);
         }
+        let mut large_owners = self.remaining_topic_backlogs(received, &batch.deltas);
+        large_owners.extend(&batch.large);
         if self.address_validator.is_validated(from, now.moment) {
             let has_much = batch.has_much
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
-            self.transfer_handler().start_fetch(now, from, sender.id, &batch.large, has_much);
+            self.transfer_handler().start_fetch(now, from, sender.id, &large_owners, has_much);
         } else if self.round_budget.repair_pulls > 0
-            && batch.large.iter().any(|digest_entry| self.transfer_handler().should_fetch(now, digest_entry))
+            && large_owners.iter().any(|digest_entry| self.transfer_handler().should_fetch(now, digest_entry))
             && self.address_validator.try_charge_rate_limit(from, 4, now.moment)
         {
             // The response to this repair will validate the sender's address. The repair is charged to that
@@ -556,7 +563,7 @@ fn rate_limit_cost(body: &Body) -> u32 {
         Body::FetchPieces(_) | Body::Rumor(_) | Body::Ask(_) => 1,
         Body::Ack(_) | Body::Ack2(_) | Body::Refusal(_) | Body::Report(_) | Body::Piece(_) => 0,
         Body::Reply(_) | Body::Receipt(_) => 0,
-        Body::Fetch(_) | Body::Who(_) | Body::Namesake(_) => 4,
+        Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::Who(_) | Body::Namesake(_) => 4,
         Body::Check(_) | Body::Seen(_) => 4,
     }
 }

@@ -216,15 +216,19 @@ impl Gossiper {
         if evidence.is_empty() {
             return;
         }
-        let is_small_cluster = self.cluster.live_members().len() <= INDIRECT_PROBE_HELPERS;
-        let targets = if is_small_cluster {
+        for id in self.evidence_broadcast_targets() {
+            let rumor = Rumor { evidence: evidence.clone(), ..Rumor::default() };
+            self.rumor_handler().send_rumor(now, id, RumorClass::MembershipAndKeys, rumor);
+        }
+    }
+
+    /// Returns the nodes to which this node sends evidence of a failure: all live nodes in a small cluster,
+    /// and otherwise the nodes to which it sends rumors.
+    pub(super) fn evidence_broadcast_targets(&mut self) -> Vec<NodeId> {
+        if self.cluster.live_members().len() <= INDIRECT_PROBE_HELPERS {
             self.routes().gossip_partners().into_owned()
         } else {
             self.rumor_handler().rumor_targets()
-        };
-        for id in targets {
-            let rumor = Rumor { evidence: evidence.clone(), ..Rumor::default() };
-            self.rumor_handler().send_rumor(now, id, RumorClass::MembershipAndKeys, rumor);
         }
     }
 }

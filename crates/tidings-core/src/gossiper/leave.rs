@@ -61,6 +61,7 @@ impl Gossiper {
     /// once the last writes are saved.
     pub(super) fn begin_leave(&mut self, now: Time) {
         self.shut_down_programs(now);
+        self.watch_handler().unwatch_all();
         self.leave_state = Some(LeaveState {
             deadline: now.moment + FINAL_SAVE_TIMEOUT,
             next_announce_at: Moment::NEVER,

@@ -52,6 +52,7 @@ impl Gossiper {
         if let Some(outbound) = self.streams.outbound.remove(&stream) {
             self.transfer_handler().on_stream_failed(now, outbound, end);
         }
+        self.on_watch_closed(now, stream);
         self.end_call(now);
     }
 

@@ -139,6 +139,7 @@ impl Gossiper {
         self.retry_advertised_address(now);
         self.rejected_owners.expire(&self.cluster, now.moment);
         self.probe_lagging_owners(now);
+        self.maintain_watches(now);
     }
 
     fn bump_heartbeat(&mut self, now: Time) {

@@ -1,10 +1,12 @@
 //! Spreads updates immediately by rumor mongering, instead of waiting for the next gossip round.
 //!
 //! An owner is *hot* while this node still has to spread its updates. In the ring mode, the updates go to
-//! fixed targets on the ring of node ids. A few targets get the deltas (eager push). The rest get only digest
-//! entries, called an *offer*, and pull what they lack (lazy push). The random mode follows Demers et al.,
-//! and stops spreading a rumor after a fixed count or by a coin toss. Gossip rounds repair whatever rumors
-//! miss.
+//! fixed targets on the ring of node ids. An idle node pushes the deltas at once (see [`immediate_push`]).
+//! Otherwise the targets get batches of digest entries, called *offers*, and pull what they lack (lazy push).
+//! The random mode follows Demers et al., and stops spreading a rumor after a fixed count or by a coin toss.
+//! Gossip rounds repair whatever rumors miss.
+
+mod immediate_push;
 
 use std::time::Duration;
 
@@ -42,6 +44,9 @@ const INITIAL_PULL_TIMEOUT: Duration = Duration::from_millis(100);
 /// When rumors are sent later than scheduled, the delay before relaying further rumors is raised to this
 /// multiple of the lateness.
 const LATENESS_BACKOFF_FACTOR: u32 = 20;
+/// The longest delay that lateness adds to topic rumors. A busy publisher keeps its messages only briefly, so
+/// a longer delay would lose them.
+const MAX_TOPIC_LATENESS_BACKOFF: Duration = Duration::from_millis(60);
 /// The maximum number of times that this node pulls an update that a rumor has advertised.
 const MAX_PULL_ATTEMPTS: u32 = 12;
 /// The upper and the lower bound on the limit of newly discovered nodes that are announced by rumor per
@@ -94,6 +99,9 @@ impl Gossiper {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id: offer_token, .. } = received;
         self.on_direct_contact(now, sender);
         self.merge_failure_evidence(now, sender.id, &rumor.evidence);
+        if let Some(crashed) = rumor.crashed {
+            self.receive_crash_report(received, crashed);
+        }
         self.check_own_digest_entry(now, &rumor.lines);
         let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
@@ -122,6 +130,9 @@ impl Gossiper {
             OfferingPeer { address: from, offer_token, is_validated },
             &offered,
         );
+        if class == RumorClass::Topics {
+            self.fetch_topic_backlogs(received, &offered);
+        }
         already_known.truncate(max_digest_entries(self.config.datagram));
         let digest_bytes: usize = already_known.iter().map(size::digest_entry_len).sum();
         let can_send_feedback = rumor.wants_feedback
@@ -244,9 +255,7 @@ impl RumorHandler<'_> {
         let base_version =
             if previous.generation == digest_entry.generation { previous.max } else { Version(0) };
         let class = self.rumor_class_for_update(previous, base_version);
-        let relay_delay = self.relay_delay();
-        let delay = if is_own { self.config.hold } else { self.rng.random_fraction_of(relay_delay) };
-        let send_at = (now.moment + delay).max(self.rumors.queue_mut(class).earliest_send_at(relay_delay));
+        let send_at = self.schedule_update(now.moment, class, previous);
         self.rumors.queue_rumor(
             class,
             digest_entry.id,
@@ -310,7 +319,10 @@ impl RumorHandler<'_> {
         }
         self.rumors.expire(now.moment - MAX_QUEUED_RUMOR_INTERVALS * self.config.interval);
         let next_send_at = now.moment + self.config.hold.max(MIN_RELAY_DELAY);
-        let interval = self.config.interval;
+        let max_backoff = match class {
+            RumorClass::MembershipAndKeys => self.config.interval,
+            RumorClass::Topics => self.config.interval.min(MAX_TOPIC_LATENESS_BACKOFF),
+        };
         let queue = self.rumors.queue_mut(class);
         let budget_available_at = queue.rumor_budget().earliest_send_at();
         if budget_available_at > now.moment {
@@ -321,7 +333,7 @@ impl RumorHandler<'_> {
         let one_way_latency = self.rtt_estimator.smoothed_rtt().unwrap_or_default() / 2;
         queue.record_send(now.moment, one_way_latency.max(MAX_RELAY_DELAY));
         // An overloaded machine runs late, and sending larger batches reduces its load.
-        queue.raise_relay_delay(LATENESS_BACKOFF_FACTOR * lateness, interval);
+        queue.raise_relay_delay(LATENESS_BACKOFF_FACTOR * lateness, max_backoff);
         queue.schedule_send(next_send_at);
         match self.config.mongering {
             RumorSpread::Off => {}
@@ -483,7 +495,7 @@ impl RumorHandler<'_> {
     pub(super) fn send_rumor(&mut self, now: Time, to: NodeId, class: RumorClass, mut rumor: Rumor) {
         rumor.is_of_topics = class == RumorClass::Topics;
         let Some(address) = self.routes.sendable_address(to) else { return };
-        let digest_bytes: usize = rumor.lines.iter().map(size::digest_entry_len).sum();
+        let digest_bytes: usize = rumor.lines.iter().chain(&rumor.crashed).map(size::digest_entry_len).sum();
         let delta_bytes: usize = rumor.deltas.iter().map(size::delta_len).sum();
         let evidence_bytes: usize = rumor.evidence.iter().map(size::evidence_len).sum();
         self.rumors
@@ -553,6 +565,9 @@ impl RumorHandler<'_> {
         for owners in owners.chunks(max_digest_entries(self.config.datagram)) {
             // Updates that exceed the budget now are pulled by a later retry.
             if self.rumors.queue_mut(class).request_budget().earliest_send_at() > now.moment {
+                return;
+            }
+            if class == RumorClass::Topics && !self.rumors.try_spend_topic_pull(offerer.address, now.moment) {
                 return;
             }
             let digest_entries: Vec<_> = owners.iter().map(|&id| self.cluster.digest_entry(id)).collect();

@@ -82,6 +82,10 @@ impl Gossiper {
         message: Message,
     ) -> Result<(), RejectedMessageError> {
         let Message { sender, body, .. } = message;
+        if self.watches.contains(stream) {
+            self.watch_handler().on_message(stream, sender, &body);
+            return Ok(());
+        }
         let rejection = if !self.is_active() {
             Some(RejectedMessageError::Absent)
         } else if sender.id == self.cluster.local_id() {
@@ -100,6 +104,13 @@ impl Gossiper {
         let expects_response = self.streams.outbound.contains_key(&stream);
         if expects_request && let Body::Fetch(fetch) = &body {
             self.transfer_handler().receive_fetch(now, stream, sender, fetch);
+        } else if matches!(body, Body::Watch | Body::Unwatch) && !expects_response {
+            if expects_request && body == Body::Watch && self.is_crash_watch_active() {
+                self.watch_handler().accept(stream, sender);
+            } else {
+                // This is no error: both ends may close a watch connection at the same time.
+                self.transfer_handler().close_stream(stream);
+            }
         } else if expects_response && let Body::Ack2(batch) = &body {
             self.receive_fetch_response(now, stream, len, sender, batch);
         } else {

@@ -393,6 +393,7 @@ fn empty_ack(summary: Summary) -> Ack {
         share: None,
         newcomer: None,
         outdated: Vec::new(),
+        accepts_watch: false,
     }
 }
 

@@ -5,12 +5,16 @@
 //! converted to a second phi value. The same threshold applies to both phi values. A *verdict* is the
 //! decision to mark a node as unreachable.
 //!
+//! A process that dies on a running machine is detected much sooner, by [`watch_connections`] and
+//! [`crash_check`].
+//!
 //! [`DetectorState`](detector_state::DetectorState) holds the state,
 //! [`DetectionRules`](detection_rules::DetectionRules) is the read-only view, and
 //! [`FailureDetection`](detection::FailureDetection) handles events. The state machine reports what happened,
 //! and sends the requested probes.
 
 mod convict;
+pub(crate) mod crash_check;
 pub(crate) mod detection;
 pub(crate) mod detection_rules;
 pub(crate) mod detector_state;
@@ -22,3 +26,4 @@ mod recent_contacts;
 mod signs_of_life;
 pub(crate) mod unresponsive_nodes;
 pub(crate) mod verdict;
+pub(crate) mod watch_connections;

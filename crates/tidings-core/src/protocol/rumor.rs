@@ -1,11 +1,13 @@
 //! The state for rumor mongering (Demers et al. 1987), which spreads updates between gossip rounds.
 //!
-//! An owner (the node that wrote an update) is *hot* while this node still has to spread that update. Unlike
-//! in Demers et al., a rumor by default does not carry the update. It only *offers* it, by sending a digest
-//! entry along the [`ring_overlay`], and receivers request what they lack. This module tracks the updates to
-//! spread, the updates that were requested, and the send budgets. Rumors only add speed: if one is lost or
-//! dropped, anti-entropy delivers the update.
+//! An owner (the node that wrote an update) is *hot* while this node still has to spread that update. An idle
+//! node pushes the update along the [`broadcast_tree`]. Unlike in Demers et al., other rumors by default do
+//! not carry the update. They only *offer* it, by sending a digest entry along the [`ring_overlay`], and
+//! receivers request what they lack. This module tracks the updates to spread, the updates that were
+//! requested, and the send budgets. Rumors only add speed: if one is lost or dropped, anti-entropy delivers
+//! the update.
 
+pub(crate) mod broadcast_tree;
 pub(crate) mod ring_overlay;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +28,9 @@ const MAX_INFORMED_PEERS: usize = 16;
 /// The maximum number of peers that are remembered as sources for one missing update, because their rumors
 /// announced it.
 const MAX_OFFERING_PEERS: usize = 4;
+/// The maximum number of requests for publications per second to one peer. This is half of what a peer
+/// accepts from one address, because beyond that limit it would drop this node's probes too.
+const MAX_TOPIC_PULLS_PER_PEER: u32 = 128;
 /// The burst size of the rumor rate limiters: a node may send at once as much as the configured rate allows
 /// in this time.
 const BURST_WINDOW: Duration = Duration::from_millis(250);
@@ -59,6 +64,8 @@ pub(crate) struct Rumors {
     topic_queue: RumorQueue,
     awaited_updates: BTreeMap<NodeId, AwaitedUpdate>,
     update_request_schedule: BTreeSet<(Moment, NodeId)>,
+    /// The rate limits for the peers that were recently asked for publications.
+    topic_pull_budgets: BTreeMap<SocketAddr, SendBudget>,
 }
 
 /// The rumors still to be spread, the send schedule and the rate limits for one [`RumorClass`].
@@ -76,6 +83,12 @@ pub(crate) struct RumorQueue {
     rumor_budget: SendBudget,
     /// The rate limit for requesting the updates that rumors announce, and for responding to such requests.
     request_budget: SendBudget,
+    /// When this node last queued a write of its own.
+    pub last_own_write_at: Option<Moment>,
+    /// When this node last queued an update that another node wrote.
+    pub last_received_update_at: Option<Moment>,
+    /// The update to push at the end of the current call, given as its owner's digest entry before the update.
+    pub pending_push: Option<DigestEntry>,
 }
 
 /// An update of one owner that this node still has to spread.
@@ -128,6 +141,9 @@ impl RumorQueue {
             relay_delay: MIN_RELAY_DELAY,
             rumor_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
             request_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
+            last_own_write_at: None,
+            last_received_update_at: None,
+            pending_push: None,
         }
     }
 
@@ -190,6 +206,7 @@ impl Rumors {
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
             awaited_updates: BTreeMap::new(),
             update_request_schedule: BTreeSet::new(),
+            topic_pull_budgets: BTreeMap::new(),
         }
     }
 
@@ -198,6 +215,13 @@ impl Rumors {
     pub(crate) fn set_backoff_level(&mut self, level: u32) {
         self.state_queue.rumor_budget.backoff_level = level;
         self.topic_queue.rumor_budget.backoff_level = level;
+    }
+
+    /// Charges a request for publications to the rate limit for `peer`. Returns whether it may be sent.
+    pub(crate) fn try_spend_topic_pull(&mut self, peer: SocketAddr, now: Moment) -> bool {
+        self.topic_pull_budgets.retain(|_, budget| budget.spent_until > now);
+        let new_budget = || SendBudget::new(MAX_TOPIC_PULLS_PER_PEER, u32::MAX);
+        self.topic_pull_budgets.entry(peer).or_insert_with(new_budget).try_spend(now, 0)
     }
 
     /// Returns the queue for rumors of the given class.
@@ -358,6 +382,10 @@ impl Rumors {
             self.update_request_schedule.remove(&(awaited.next_request_at, local_entry.id));
             self.update_request_schedule.insert((request_at, local_entry.id));
             awaited.next_request_at = request_at;
+            if awaited.class == RumorClass::Topics {
+                // Publications may expire before the next round, so only fruitless requests count.
+                awaited.request_count = 0;
+            }
         }
     }
 

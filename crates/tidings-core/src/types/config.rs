@@ -40,9 +40,9 @@ pub struct Config {
     /// The rumor mongering strategy: how this node forwards a new update immediately, without waiting for the
     /// next gossip round.
     pub mongering: RumorSpread,
-    /// How long this node batches its own writes before it sends them as a rumor. Updates from other nodes
-    /// are forwarded after at most five milliseconds, except with [`RumorSpread::Random`], where this delay
-    /// applies to them too.
+    /// How long this node batches its own writes. A write that follows at least this long after the previous
+    /// one is sent at once. Any other write waits up to this long, or for the next batch if the node is busy
+    /// relaying other nodes' updates. With [`RumorSpread::Random`], every update waits.
     pub hold: Duration,
     /// The maximum number of rumor datagrams that this node sends per second. A rumor may only announce an
     /// update, which the receiver then requests. Those requests and their responses have a separate budget of
@@ -77,6 +77,10 @@ pub struct Config {
     /// as unreachable. A shorter stall never makes a node unreachable. A crash is detected after about
     /// `patience` + 1 intervals, regardless of the size of the cluster.
     pub patience: u32,
+    /// Whether this node detects a peer's dead process within milliseconds, from the closed sockets that the
+    /// process leaves behind. This is off by default, because the driver must support streams and
+    /// [port checks](crate::Gossiper::poll_port_check).
+    pub crash_watch: bool,
     /// The maximum length of a value, in bytes. A value that does not fit in a datagram is sent over a
     /// stream.
     pub max_value: usize,
@@ -110,6 +114,9 @@ pub struct Config {
     /// The maximum number of bytes that this node's topics may use in total. These bytes do not count towards
     /// [`max_bytes`](Self::max_bytes), but the limit is capped at half of `max_bytes`.
     pub topic_bytes: usize,
+    /// What happens to a new publication when retained ones have used up [`topic_keys`](Self::topic_keys) or
+    /// [`topic_bytes`](Self::topic_bytes).
+    pub topic_overflow: TopicOverflow,
     /// Whether the driver saves this node's state to disk. If so,
     /// [`poll_persist`](crate::Gossiper::poll_persist) returns each new generation and write for saving, and
     /// they take effect only once they are saved.
@@ -126,6 +133,27 @@ pub struct Config {
     /// The address family that this node's socket can send to. This node learns about nodes in the other
     /// address family only indirectly, through its peers.
     pub reach: AddressFamily,
+}
+
+/// What a node does with a new topic message when its space for retained messages is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum TopicOverflow {
+    /// Refuse the new message, so that every accepted message is kept for the whole retention time.
+    #[default]
+    Refuse,
+    /// Drop the oldest messages, as soon as gossip has had time to spread them. A subscriber that has not
+    /// read them by then gets a gap.
+    DropOldest,
+}
+
+impl fmt::Display for TopicOverflow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Refuse => "refuse",
+            Self::DropOldest => "drop-oldest",
+        })
+    }
 }
 
 /// The IP address family that a socket can send to.
@@ -272,6 +300,7 @@ impl Config {
             heads: 8,
             threshold: 8.0,
             patience: 2,
+            crash_watch: false,
             max_value: Value::MAX_LEN,
             max_keys: 16_384,
             max_bytes: 8 << 20,
@@ -281,6 +310,7 @@ impl Config {
             retention: Duration::from_secs(60),
             topic_keys: 4_096,
             topic_bytes: 2 << 20,
+            topic_overflow: TopicOverflow::default(),
             durable: false,
             flow_control: true,
             requests: RequestPolicy::Keys(Vec::new()),

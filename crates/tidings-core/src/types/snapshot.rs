@@ -86,7 +86,7 @@ pub struct PhiBreakdown {
     /// The phi computed from how long the node has been silent.
     pub silence: f64,
     /// The phi computed from failed probes. This is zero until probes have been failing for the configured
-    /// `patience`.
+    /// `patience`. After a verdict of the crash watch, it is at least the threshold.
     pub attempts: f64,
     /// The phi at which the node is marked as unreachable, as configured.
     pub threshold: f64,

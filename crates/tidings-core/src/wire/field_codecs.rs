@@ -219,13 +219,13 @@ pub(super) fn read_quota(reader: &mut Reader<'_>) -> Result<WriteQuota, WireErro
     if is_in_range { Ok(quota) } else { Err(WireError::Malformed("a flow control share above the maximum")) }
 }
 
-fn write_digest_entry(out: &mut Writer, digest_entry: &DigestEntry) {
+pub(super) fn write_digest_entry(out: &mut Writer, digest_entry: &DigestEntry) {
     out.write_u64(digest_entry.id.0);
     out.write_varint(digest_entry.generation.0);
     out.write_varint(digest_entry.max.0);
 }
 
-fn read_digest_entry(reader: &mut Reader<'_>) -> Result<DigestEntry, WireError> {
+pub(super) fn read_digest_entry(reader: &mut Reader<'_>) -> Result<DigestEntry, WireError> {
     let id = NodeId(reader.read_u64()?);
     let digest_entry = DigestEntry {
         id,

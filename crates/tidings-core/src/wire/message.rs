@@ -88,6 +88,11 @@ pub enum Body {
     /// The response to a connectivity check ([`Check`](Self::Check)), with the observed source address and
     /// the responder's wall clock.
     Seen(CheckResponse),
+    /// A request to keep a stream open, so that each end notices when the other's process ends. The same
+    /// message serves as the response and as a keepalive.
+    Watch,
+    /// The last message on a [`Watch`](Self::Watch) stream that its sender closes on purpose.
+    Unwatch,
 }
 
 /// The first message of a gossip exchange. It describes the initiator's state, so that the responder can find
@@ -179,6 +184,8 @@ pub struct Ack {
     /// Digest entries for updates that the sender knows to exist but cannot fetch, because the nodes that
     /// wrote them are live but do not respond.
     pub outdated: Vec<DigestEntry>,
+    /// Whether the responder accepts [`Body::Watch`] streams.
+    pub accepts_watch: bool,
 }
 
 /// The status that a node includes in its ACKs until it has joined. Other new nodes use the status to
@@ -254,6 +261,9 @@ pub struct Rumor {
     pub wants_feedback: bool,
     /// Whether the rumor contains only topic publications, which have a separate rate budget.
     pub is_of_topics: bool,
+    /// The digest entry of a node whose gossip ports the sender has found closed. The receiver tests the ports
+    /// itself before it marks that node as unreachable.
+    pub crashed: Option<DigestEntry>,
 }
 
 /// A request, sent on a TCP stream, for key-value state that is too large for datagrams. It asks for all

@@ -66,6 +66,8 @@ const KIND_QUERY_REPLY: u8 = 16;
 const KIND_REPLY_RECEIPT: u8 = 17;
 const KIND_CONNECTIVITY_CHECK: u8 = 18;
 const KIND_CONNECTIVITY_RESPONSE: u8 = 19;
+const KIND_WATCH: u8 = 20;
+const KIND_UNWATCH: u8 = 21;
 
 const TAG_SENDER: u8 = 1;
 const TAG_EXCHANGE_ID: u8 = 2;
@@ -97,8 +99,10 @@ const TAG_JOIN_STATUS: u8 = 27;
 const TAG_REJECTED_OWNERS: u8 = 28;
 const TAG_UNREACHABLE_FLAGS: u8 = 29;
 const TAG_OUTDATED_OWNERS: u8 = 30;
+const TAG_ACCEPTS_WATCH: u8 = 31;
+const TAG_CRASHED_NODE: u8 = 32;
 /// The highest section tag that this release knows. Later releases add their tags above this value.
-const MAX_KNOWN_TAG: u8 = TAG_OUTDATED_OWNERS;
+const MAX_KNOWN_TAG: u8 = TAG_CRASHED_NODE;
 
 /// The reason why received bytes could not be decoded as a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -290,6 +294,8 @@ fn message_kind(message: &Message) -> u8 {
         Body::Receipt(_) => KIND_REPLY_RECEIPT,
         Body::Check(_) => KIND_CONNECTIVITY_CHECK,
         Body::Seen(_) => KIND_CONNECTIVITY_RESPONSE,
+        Body::Watch => KIND_WATCH,
+        Body::Unwatch => KIND_UNWATCH,
     }
 }
 
@@ -338,6 +344,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
         }
         Body::Check(padding) => padding::write_padding(out, *padding),
         Body::Seen(response) => write_connectivity_response(out, response),
+        Body::Watch | Body::Unwatch => {}
     }
 }
 
@@ -390,6 +397,7 @@ fn write_ack(out: &mut Writer, ack: &Ack) {
     write_section_if_nonempty(out, TAG_JOIN_STATUS, ack.newcomer.as_slice(), field_codecs::write_join_status);
     unreachable_flags::write_unreachable_flags(out, &ack.deltas);
     write_section_if_nonempty(out, TAG_OUTDATED_OWNERS, &ack.outdated, write_digest_entries);
+    write_flag_section(out, TAG_ACCEPTS_WATCH, ack.accepts_watch);
 }
 
 fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
@@ -422,6 +430,9 @@ fn write_rumor(out: &mut Writer, rumor: &Rumor) {
     write_flag_section(out, TAG_WANTS_FEEDBACK, rumor.wants_feedback);
     write_flag_section(out, TAG_TOPICS_ONLY, rumor.is_of_topics);
     unreachable_flags::write_unreachable_flags(out, &rumor.deltas);
+    if let Some(crashed) = &rumor.crashed {
+        out.write_section(TAG_CRASHED_NODE, |out| field_codecs::write_digest_entry(out, crashed));
+    }
 }
 
 fn write_name_holder_sections(out: &mut Writer, holder: &NameHolder) {
@@ -510,6 +521,7 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
             evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
             wants_feedback: sections.read_optional(TAG_WANTS_FEEDBACK, |_| Ok(()))?.is_some(),
             is_of_topics: sections.read_optional(TAG_TOPICS_ONLY, |_| Ok(()))?.is_some(),
+            crashed: None,
         }),
         KIND_RUMOR_REQUEST => {
             Body::Ask(sections.read_required_list(TAG_DIGEST_ENTRIES, read_digest_entries)?)
@@ -544,11 +556,16 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
             Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
         }
         KIND_CONNECTIVITY_RESPONSE => Body::Seen(read_connectivity_response(&mut sections)?),
+        KIND_WATCH => Body::Watch,
+        KIND_UNWATCH => Body::Unwatch,
         _ => return Err(WireError::Malformed("an unknown message type")),
     };
     unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
     if let Body::Ack(ack) = &mut body {
         ack.outdated = sections.read_optional_list(TAG_OUTDATED_OWNERS, read_digest_entries)?;
+        ack.accepts_watch = sections.read_optional(TAG_ACCEPTS_WATCH, |_| Ok(()))?.is_some();
+    } else if let Body::Rumor(rumor) = &mut body {
+        rumor.crashed = sections.read_optional(TAG_CRASHED_NODE, field_codecs::read_digest_entry)?;
     }
     sections.skip_unknown_sections()?;
     Ok(Message { sender, exchange, body })
@@ -568,8 +585,9 @@ fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
         share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
         missing: sections.read_optional_list(TAG_FINGERPRINTS, field_codecs::read_fingerprint_list)?,
         newcomer: sections.read_optional(TAG_JOIN_STATUS, field_codecs::read_join_status)?,
-        // This section follows the verdicts, so `read_message` reads it.
+        // These sections follow the verdicts, so `read_message` reads them.
         outdated: Vec::new(),
+        accepts_watch: false,
     })
 }
 

@@ -39,7 +39,7 @@ pub(super) fn read_unreachable_flags(
         Body::Syn(_) | Body::Ask(_) | Body::Refusal(_) | Body::Help(_) | Body::Report(_) => return Ok(()),
         Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => return Ok(()),
         Body::Who(_) | Body::Namesake(_) | Body::Reply(_) | Body::Receipt(_) => return Ok(()),
-        Body::Check(_) | Body::Seen(_) => return Ok(()),
+        Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => return Ok(()),
     };
     sections
         .read_optional(TAG_UNREACHABLE_FLAGS, |reader| mark_listed_owners_unreachable(reader, deltas))

@@ -209,6 +209,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         share: quota,
         newcomer: None,
         outdated: Vec::new(),
+        accepts_watch: false,
     };
     let join_status = Some(JoinStatus { informed_ago: Some(Duration::from_millis(1_500)) });
     let push = Push {
@@ -226,6 +227,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         deltas: deltas.clone(),
         wants_feedback: true,
         is_of_topics: false,
+        crashed: None,
     };
     let topic_rumor = Rumor { lines: digest_entries.clone(), is_of_topics: true, ..Rumor::default() };
     let offset = 900;
@@ -244,6 +246,10 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         ("pull", Body::Syn(syn(true))),
         ("ack", Body::Ack(ack.clone())),
         ("ack_newcomer", Body::Ack(Ack { newcomer: join_status, ..ack.clone() })),
+        ("ack_accepts_watch", Body::Ack(Ack { accepts_watch: true, ..ack.clone() })),
+        ("rumor_crashed", Body::Rumor(Rumor { crashed: Some(large_entries[0]), ..Rumor::default() })),
+        ("watch", Body::Watch),
+        ("unwatch", Body::Unwatch),
         ("ack_outdated", Body::Ack(Ack { outdated: large_entries.clone(), ..ack.clone() })),
         ("ack_missing", Body::Ack(Ack { missing: vec![0xfedc], ..ack })),
         ("ack2", Body::Ack2(DeltaBatch { deltas, large: large_entries, has_much: true })),
@@ -326,7 +332,7 @@ fn annotated_hex_dump(name: &str, bytes: &[u8]) -> String {
 }
 
 fn section_name(tag: u8) -> &'static str {
-    const SECTION_NAMES: [&str; 30] = [
+    const SECTION_NAMES: [&str; 32] = [
         "sender",
         "exchange",
         "summary",
@@ -357,6 +363,8 @@ fn section_name(tag: u8) -> &'static str {
         "rejected",
         "verdicts",
         "outdated",
+        "accepts watch",
+        "crashed",
     ];
     SECTION_NAMES[usize::from(tag) - 1]
 }

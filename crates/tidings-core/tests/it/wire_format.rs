@@ -261,6 +261,7 @@ fn ack_body() -> impl Strategy<Value = Body> {
             };
             let summary = Summary(summary_hash);
             Body::Ack(Ack {
+                accepts_watch: summary_hash % 3 == 0,
                 outdated: if summary_hash % 2 == 0 { large_entries.clone() } else { Vec::new() },
                 summary,
                 heads: heartbeats,
@@ -349,7 +350,8 @@ fn message() -> impl Strategy<Value = Message> {
         });
     let rumor = (vec(failure_evidence(), 0..3), digest_entries(), vec(delta(), 0..4), any::<(bool, bool)>());
     let rumor = rumor.prop_map(|(evidence, entries, deltas, (wants_feedback, is_of_topics))| {
-        Body::Rumor(Rumor { evidence, lines: entries, deltas, wants_feedback, is_of_topics })
+        let crashed = entries.get(1).copied();
+        Body::Rumor(Rumor { evidence, lines: entries, deltas, wants_feedback, is_of_topics, crashed })
     });
     let rumors = prop_oneof![rumor, vec(digest_entry(), 1..9).prop_map(Body::Ask)];
     let refusal = (any::<u64>(), vec(address(), 0..4)).prop_map(|(clock, other_addresses)| {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tidings_core::wire::{Reader, Writer};
 use tidings_core::{
-    Config, Entry, Gossiper, Key, Request, RequestError, RequestId, RequestOutcome, RequestPolicy, Time,
-    Transmit, UnansweredReason, Value, Version, WriteError,
+    Body, Config, Entry, Gossiper, Key, Message, Request, RequestError, RequestId, RequestOutcome,
+    RequestPolicy, Time, Transmit, UnansweredReason, Value, Version, WriteError,
 };
 
 use crate::write_request_limits::{
@@ -84,9 +84,11 @@ fn ack_without_outcomes(last_acked: RequestId) -> (Key, Entry) {
 }
 
 /// Drains the outgoing queue of `node` and returns the number of datagrams that were in it.
-fn drain_and_count_datagrams(node: &mut Gossiper) -> usize {
+fn drain_and_count_syns(node: &mut Gossiper) -> usize {
     std::iter::from_fn(|| node.poll_transmit())
-        .filter(|transmit| matches!(transmit, Transmit::Datagram { .. }))
+        .filter(|transmit| {
+            matches!(transmit, Transmit::Datagram { message: Message { body: Body::Syn(_), .. }, .. })
+        })
         .count()
 }
 
@@ -355,21 +357,21 @@ fn requests_and_outcomes_are_sent_without_waiting_for_a_round() {
     let mut ann = start_requester_ann();
     let mut owner = start_owner(Vec::new());
     replicate(&owner, &mut ann, time_at_second(1));
-    drain_and_count_datagrams(&mut ann);
-    let mut request_and_count_datagrams = || {
+    drain_and_count_syns(&mut ann);
+    let mut request_and_count_syns = || {
         send_request(&mut ann, &owner, time_at_second(1));
-        drain_and_count_datagrams(&mut ann)
+        drain_and_count_syns(&mut ann)
     };
-    assert_eq!([(); 6].map(|()| request_and_count_datagrams()), [1, 1, 1, 1, 0, 0]);
+    assert_eq!([(); 6].map(|()| request_and_count_syns()), [1, 1, 1, 1, 0, 0]);
     ann.handle_timeout(time_at_second(3));
-    drain_and_count_datagrams(&mut ann);
+    drain_and_count_syns(&mut ann);
     send_request(&mut ann, &owner, time_at_second(3));
-    assert_eq!(drain_and_count_datagrams(&mut ann), 1);
-    drain_and_count_datagrams(&mut owner);
+    assert_eq!(drain_and_count_syns(&mut ann), 1);
+    drain_and_count_syns(&mut owner);
     replicate(&ann, &mut owner, time_at_second(3));
-    assert!(drain_and_count_datagrams(&mut owner) > 0, "the owner notifies ann");
+    assert!(drain_and_count_syns(&mut owner) > 0, "the owner notifies ann");
     replicate(&ann, &mut owner, time_at_second(3));
-    assert_eq!(drain_and_count_datagrams(&mut owner), 0, "there is nothing new");
+    assert_eq!(drain_and_count_syns(&mut owner), 0, "there is nothing new");
 }
 
 #[test]

@@ -44,10 +44,10 @@ fn measure_write_spread(
     (arrival_times[arrival_times.len() - 1], sim.counts() - counts_before)
 }
 
-/// Without loss, every node has a write within a tenth of a second, and receives one copy of it.
+/// Without loss, every node has a write within a few hops, and receives one copy of it.
 #[test]
 fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
-    for (count, runs, max_rumors_per_node, limit_millis) in [(128, 30, 4.8, 60), (1_000, 3, 7.2, 70)] {
+    for (count, runs, max_rumors_per_node, limit_millis) in [(128, 30, 4.8, 10), (1_000, 3, 7.2, 14)] {
         let mut copies = 0;
         let mut rumor_count = 0;
         for seed in 0..runs {
@@ -55,8 +55,12 @@ fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
             let (last_arrival, traffic) =
                 measure_write_spread(&mut sim, &nodes, nodes[usize::try_from(seed).unwrap() * 7 % count]);
             assert!(last_arrival < limit_millis * MILLISECOND, "seed {seed}: {last_arrival:?}");
-            copies += traffic.entries;
-            rumor_count += traffic.rumors;
+            // The offers that follow the push count too.
+            let counts_at_arrival = sim.counts();
+            sim.run(100 * MILLISECOND);
+            let later_traffic = sim.counts() - counts_at_arrival;
+            copies += traffic.entries + later_traffic.entries;
+            rumor_count += traffic.rumors + later_traffic.rumors;
         }
         let per_node = |total: u64| total as f64 / (count as u64 * runs) as f64;
         println!("{count} nodes: {:.2} copies, {:.2} rumors each", per_node(copies), per_node(rumor_count));
@@ -67,6 +71,51 @@ fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
             per_node(rumor_count)
         );
     }
+}
+
+#[test]
+fn first_write_is_sent_at_once_and_later_ones_wait_at_most_the_hold() {
+    let config = Config { hold: 50 * MILLISECOND, interval: MINUTE, ..config() };
+    let (mut sim, nodes) = lan_cluster(1, 3, &config);
+    let spread_time = |sim: &mut Simulation, key: &str| {
+        sim.set(nodes[0], key, "value");
+        let has_spread =
+            |sim: &Simulation| nodes.iter().all(|&node| value_text(sim, node, nodes[0], key).is_some());
+        sim.run_until(SECOND, has_spread).expect("the write arrives")
+    };
+    let one_hop = 2 * MILLISECOND;
+    assert!(spread_time(&mut sim, "first") < one_hop);
+    assert_eq!(sim.counts().asks, 0);
+
+    let batched = spread_time(&mut sim, "second");
+    assert!((config.hold - one_hop..config.hold + 3 * one_hop).contains(&batched), "{batched:?}");
+
+    sim.run(config.hold);
+    assert!(spread_time(&mut sim, "third") < one_hop);
+}
+
+/// A crashed node does not pass a push on, so the nodes below it in the broadcast tree depend on offers.
+#[test]
+fn offers_reach_the_nodes_that_the_push_missed() {
+    let (mut sim, nodes) = lan_cluster(1, 64, &config());
+    let (survivors, crashed) = nodes.split_at(56);
+    for &node in crashed {
+        sim.crash(node);
+    }
+    let (last_arrival, traffic) = measure_write_spread(&mut sim, survivors, survivors[0]);
+    assert!(traffic.asks > 0 && last_arrival < 50 * MILLISECOND, "{last_arrival:?} {traffic:?}");
+}
+
+#[test]
+fn push_bypasses_nodes_that_are_known_to_be_gone() {
+    let (mut sim, nodes) = lan_cluster(1, 40, &config());
+    let (remaining, departed) = nodes.split_at(25);
+    for &node in departed {
+        sim.leave(node);
+    }
+    sim.run(30 * SECOND);
+    let (last_arrival, _) = measure_write_spread(&mut sim, remaining, remaining[0]);
+    assert!(last_arrival < 7 * MILLISECOND, "{last_arrival:?}");
 }
 
 /// Under 25 % loss, a write reaches all nodes within 200 ms in the median run. At most one run takes longer
@@ -195,8 +244,8 @@ fn rumor_receiver_repairs_a_version_gap_in_one_round_trip() {
     let elapsed = sim
         .run_until(SECOND, |sim| value_text(sim, nodes[1], nodes[0], "first").is_some())
         .expect("the missing write arrives");
-    // The limit is 20 ms of `hold`, one hop for the push, and a round trip for the request.
-    assert!(elapsed <= 24 * MILLISECOND, "{elapsed:?}");
+    // The limit is one hop for the push, and a round trip for the request.
+    assert!(elapsed <= 4 * MILLISECOND, "{elapsed:?}");
     assert_eq!(value_text(&sim, nodes[1], nodes[0], "second").as_deref(), Some("2"));
 }
 

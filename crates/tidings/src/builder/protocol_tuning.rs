@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidings_core::{Mode, RumorSpread};
+use tidings_core::{Mode, RumorSpread, TopicOverflow};
 
 use super::Builder;
 
@@ -127,8 +127,22 @@ impl Builder {
         self.rumors(mongering)
     }
 
-    /// Sets how long this node's own updates are held back so that several can be batched into one rumor. The
-    /// default is 20 ms.
+    /// Sets whether this node detects the death of another node's process within milliseconds. The default is
+    /// `true`.
+    ///
+    /// The node keeps an idle TCP connection to two other nodes. When one closes, and that node's machine
+    /// refuses both UDP and TCP on the gossip port, the cluster does not wait for the
+    /// [`patience`](Self::patience). The setting has no effect with a custom transport or an in-memory network.
+    #[must_use]
+    pub fn crash_watch(mut self, is_enabled: bool) -> Self {
+        self.config.crash_watch = is_enabled;
+        self
+    }
+
+    /// Sets how long this node batches its own writes. The default is 20 ms.
+    ///
+    /// A write that follows at least this long after the previous one is sent at once. Any other write waits
+    /// up to this long, or for the next batch if the node is busy relaying other nodes' updates.
     #[must_use]
     pub fn hold(mut self, hold: Duration) -> Self {
         self.config.hold = hold;
@@ -164,6 +178,18 @@ impl Builder {
     pub fn topic_limits(mut self, max_keys: usize, max_bytes: usize) -> Self {
         self.config.topic_keys = max_keys;
         self.config.topic_bytes = max_bytes;
+        self
+    }
+
+    /// Sets what happens to a new topic message when this node has reached its
+    /// [`topic_limits`](Self::topic_limits). By default, the message is refused.
+    ///
+    /// [`TopicOverflow::DropOldest`] allows much higher message rates, but no longer guarantees the
+    /// [`retention`](Self::retention) time. Publishing is then paced to the bytes per second of the
+    /// [`topic_budget`](Self::topic_budget), and a subscriber that falls behind gets a gap.
+    #[must_use]
+    pub fn topic_overflow(mut self, overflow: TopicOverflow) -> Self {
+        self.config.topic_overflow = overflow;
         self
     }
 

@@ -24,7 +24,7 @@ use crate::fault_injection::FaultInjector;
 use crate::node::Node;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
-use crate::socket::{self, Sockets};
+use crate::socket::{self, DatagramSocket, Sockets};
 use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
 
@@ -82,6 +82,7 @@ impl Builder {
         let (disk, recovered) = self.open_data_dir(&name).await?;
         let address_family = seeds::socket_address_family(listen);
         let mut config = Config { durable: self.data_dir.is_some(), reach: address_family, ..self.config };
+        config.crash_watch &= matches!(sockets.0, DatagramSocket::Udp(_));
         let key_file = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
         let encryption = encryption::load_encryptor(key_file, &mut config).await?;
         let RecoveredState { saved_state, peer_addresses, member_names, damage } = recovered;

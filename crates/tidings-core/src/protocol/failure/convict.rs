@@ -65,7 +65,13 @@ impl FailureDetection<'_> {
         }
     }
 
-    fn mark_unreachable(&mut self, id: NodeId, unanswered_since: Moment, phi: f64, cause: UnreachableCause) {
+    pub(super) fn mark_unreachable(
+        &mut self,
+        id: NodeId,
+        unanswered_since: Moment,
+        phi: f64,
+        cause: UnreachableCause,
+    ) {
         self.stop_monitoring(id, MemberState::Unreachable);
         self.detector.recent_contacts.record_unreachable(id, unanswered_since);
         self.report_failures_to_requesters(id, MAX_REPORTED_FAILURES);

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::protocol::failure::crash_check::CrashChecks;
 use crate::protocol::failure::detection_rules::{max_heartbeat_rate, min_heartbeat_rate};
 use crate::protocol::failure::local_health::LocalHealth;
 use crate::protocol::failure::recent_contacts::RecentContacts;
@@ -17,6 +18,7 @@ use crate::types::time::Moment;
 pub(crate) struct DetectorState {
     pub probe_loss: ProbeLossEstimate,
     pub local_health: LocalHealth,
+    pub crash_checks: CrashChecks,
     /// The nodes that have failed probes, either this node's own probes or those reported by other nodes.
     pub(super) suspected: BTreeSet<NodeId>,
     /// The suspected nodes that are still live and have failed this node's own probes.
@@ -67,6 +69,7 @@ impl DetectorState {
         Self {
             probe_loss: ProbeLossEstimate::new(),
             local_health: LocalHealth::default(),
+            crash_checks: CrashChecks::default(),
             suspected: BTreeSet::new(),
             locally_suspected: BTreeSet::new(),
             refutations: BTreeMap::new(),
@@ -138,6 +141,7 @@ impl DetectorState {
         self.locally_suspected.remove(&id);
         self.suspected.remove(&id);
         self.refutations.remove(&id);
+        self.crash_checks.verdicts.remove(&id);
         self.recent_contacts.forget_node(id);
     }
 }

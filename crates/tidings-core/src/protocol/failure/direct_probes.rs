@@ -92,6 +92,7 @@ impl FailureDetection<'_> {
         if exchange.expected_peer == Some(id) && !is_late {
             self.detector.probe_loss.record_answer();
         }
+        self.detector.crash_checks.on_probe_answered(id, exchange.sent_at);
         self.report_answer_to_requesters(id);
     }
 

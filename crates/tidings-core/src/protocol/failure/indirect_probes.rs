@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use crate::protocol::digest::unreachable_xor_sums;
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS, MAX_FAST_PROBES};
+use crate::protocol::failure::detection_rules::{
+    DetectionRules, INDIRECT_PROBE_HELPERS, MAX_FAST_PROBES, SILENCE_THRESHOLD_INTERVALS,
+};
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
@@ -236,6 +238,7 @@ impl FailureDetection<'_> {
         let Some(first_failure_at) =
             self.first_unrefuted_failure_time(id, first_failure_at, latest_failure_at)
         else {
+            self.probe_if_silent(id);
             return;
         };
         let Some(history) = self.heartbeat_history_mut(id) else { return };
@@ -264,6 +267,20 @@ impl FailureDetection<'_> {
         self.schedule_confirmation_probe(id);
         self.broadcast_if_evidence_escalated(id);
         self.convict_if_justified(id);
+    }
+
+    /// Probes the node `id` if the contact that contradicts a peer's report is itself no longer recent. An
+    /// overloaded node reads datagrams long after they were sent, so that contact may really predate a crash.
+    fn probe_if_silent(&mut self, id: NodeId) {
+        let Some(endpoint) = self.cluster.endpoint(id) else { return };
+        let history = &endpoint.heartbeat_history;
+        let silence = self.now.moment.since(history.last_contact_at);
+        if silence > SILENCE_THRESHOLD_INTERVALS * self.config.interval
+            && history.suspicion.is_none()
+            && self.contacts.can_gossip_with(id)
+        {
+            self.queue_extra_probe(id);
+        }
     }
 
     /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it. The

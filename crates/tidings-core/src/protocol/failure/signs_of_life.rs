@@ -142,7 +142,12 @@ impl FailureDetection<'_> {
         let has_conclusive_failures = self.rules().has_conclusive_probe_failures(id);
         // A relayed heartbeat looks younger than it is, because its age excludes the transit time of each
         // hop.
-        let transit_margin = self.config.interval + 4 * self.smoothed_rtt.unwrap_or_default();
+        let mut transit_margin = self.config.interval + 4 * self.smoothed_rtt.unwrap_or_default();
+        if self.detector.crash_checks.verdicts.contains_key(&id) {
+            // The crash watch decides so soon that the node's last datagrams may still be waiting in the
+            // socket of a stalled peer, which will then relay their heartbeat as new.
+            transit_margin += SILENCE_THRESHOLD_INTERVALS * self.config.interval;
+        }
         let unanswered_since = self.detector.recent_contacts.unanswered_since(id);
         let has_run_since_failures = unanswered_since.is_none_or(|since| alive_at >= since + transit_margin)
             || planted!(RevivesOnOldHeartbeat);
@@ -154,6 +159,7 @@ impl FailureDetection<'_> {
             && self.is_proof_of_recovery(id, alive_at)
             && self.cluster.set_member_state(id, MemberState::Live)
         {
+            self.detector.crash_checks.verdicts.remove(&id);
             self.record_recovery(id);
             self.schedule_silence_check(id);
             self.emit_event(id, EventKind::Live);
@@ -234,12 +240,10 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Records that another node has marked the node `id` as unreachable. Probes must have failed for at
-    /// least the configured `patience` before that, so older heartbeats must not make the node live again.
+    /// Records that another node has marked the node `id` as unreachable. With the crash watch, `id` may have
+    /// been running until a moment ago, so only later heartbeats can make it live again.
     fn record_peer_verdict(&mut self, id: NodeId) {
-        self.detector
-            .recent_contacts
-            .record_unreachable(id, self.now.moment - self.config.patience_duration());
+        self.detector.recent_contacts.record_unreachable(id, self.now.moment);
     }
 
     /// Handles a new incarnation of the known node `id`. `is_unreachable` says whether the peer that reported
@@ -252,7 +256,10 @@ impl FailureDetection<'_> {
         let authored_at = endpoint.heartbeat_authored_at;
         endpoint.heartbeat_history.begin_incarnation(authored_at);
         // The new incarnation may have crashed too, so an unreachable node's unanswered probes still count.
-        if self.cluster.member_state(id) != Some(MemberState::Unreachable) {
+        // The exception is a start after the crash watch saw the previous process end.
+        let follows_crash = self.detector.crash_checks.verdicts.remove(&id).is_some()
+            && self.detector.recent_contacts.unanswered_since(id).is_some_and(|since| authored_at > since);
+        if follows_crash || self.cluster.member_state(id) != Some(MemberState::Unreachable) {
             self.detector.recent_contacts.forget_node(id);
         }
         self.detector.locally_suspected.remove(&id);
@@ -268,6 +275,7 @@ impl FailureDetection<'_> {
 
     /// Marks the node `id` as departed after it has announced that it is leaving.
     pub(crate) fn on_leave(&mut self, id: NodeId) {
+        self.detector.crash_checks.verdicts.remove(&id);
         self.detector.recent_contacts.forget_node(id);
         self.stop_monitoring(id, MemberState::Departed);
         self.emit_event(id, EventKind::Departed);

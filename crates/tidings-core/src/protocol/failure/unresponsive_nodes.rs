@@ -209,9 +209,12 @@ impl DetectionRules<'_> {
         let local_id = self.cluster.local_id();
         let reports =
             self.suspicion(id).map(|suspicion| suspicion.failure_reports(local_id)).unwrap_or_default();
+        // The crash watch decides without phi, but a node that it has convicted must not look healthy.
+        let has_crashed = self.detector.crash_checks.verdicts.contains_key(&id);
+        let min_phi = if has_crashed { self.config.threshold } else { 0.0 };
         Some(PhiBreakdown {
             silence: self.silence_phi(id),
-            attempts: self.failed_probe_phi(id),
+            attempts: self.failed_probe_phi(id).max(min_phi),
             threshold: self.config.threshold,
             quiet: self.now.since(self.cluster.endpoint(id)?.heartbeat_history.last_contact_at),
             accusers: reports

@@ -18,8 +18,7 @@ pub(crate) fn linked_nodes(ids: &[NodeId], id: NodeId, is_eligible: impl Fn(Node
     let node_before = |step: usize| ids[(position + ring_len - step) % ring_len];
     let is_candidate = |other_id: &NodeId| *other_id != id && is_eligible(*other_id);
     let mut linked = Vec::with_capacity(8);
-    let distances = std::iter::successors(Some(1), |distance| Some(4 * distance));
-    for distance in distances.take_while(|distance| 2 * distance <= ring_len) {
+    for distance in link_distances(ring_len) {
         let successor = (distance..ring_len).map(node_after).find(is_candidate);
         let predecessor = (distance..ring_len).map(node_before).find(is_candidate);
         for candidate in successor.into_iter().chain(predecessor) {
@@ -29,6 +28,12 @@ pub(crate) fn linked_nodes(ids: &[NodeId], id: NodeId, is_eligible: impl Fn(Node
         }
     }
     linked
+}
+
+/// Returns the distances 1, 4, 16, ... at which nodes are linked on a ring of `ring_len` nodes.
+pub(super) fn link_distances(ring_len: usize) -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(1), |distance| Some(4 * distance))
+        .take_while(move |distance| 2 * distance <= ring_len)
 }
 
 /// Returns at most `max_nodes` of the [`linked_nodes`] of `id`. If there are fewer, adds the nearest eligible

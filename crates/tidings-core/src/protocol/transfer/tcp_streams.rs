@@ -203,7 +203,7 @@ impl Streams {
         Some(id)
     }
 
-    fn allocate_stream_id(&mut self) -> StreamId {
+    pub(crate) fn allocate_stream_id(&mut self) -> StreamId {
         self.last_stream_id += 1;
         StreamId(self.last_stream_id)
     }

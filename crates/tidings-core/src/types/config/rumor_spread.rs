@@ -15,7 +15,8 @@ pub enum RumorSpread {
     Off,
     /// A node offers each update, in a few bytes, to the live nodes 1, 4, 16, ... positions away in both
     /// directions on the ring of node ids. A node that lacks the update requests it. Each node therefore
-    /// receives little more than one copy, and reaching every node does not depend on chance.
+    /// receives little more than one copy, and reaching every node does not depend on chance. An idle node
+    /// first sends a small update itself, along a spanning tree of these links.
     Ring {
         /// The number of target nodes, farthest on the ring first, that are sent the update itself instead of
         /// only an announcement of it.

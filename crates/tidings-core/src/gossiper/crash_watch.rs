@@ -1,0 +1,155 @@
+//! Connects the crash watch, which detects a dead process within milliseconds, to the state machine.
+//!
+//! `protocol::failure::watch_connections` notices that a process may have ended, and
+//! `protocol::failure::crash_check` decides whether it has.
+
+use super::Gossiper;
+use crate::protocol::failure::crash_check::{CrashEvidence, CrashHint, PortCheck};
+use crate::protocol::failure::watch_connections::{Incarnation, WatchHandler};
+use crate::protocol::rumor::RumorClass;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::{NodeId, NodeName};
+use crate::types::snapshot::MemberState;
+use crate::types::time::Time;
+use crate::wire::message::{Rumor, Sender};
+use crate::wire::transport::{DatagramMetadata, StreamId};
+
+/// A node that has discovered more nodes than this in the last round opens no watch connection, because the
+/// cluster is still starting and its successor on the ring is about to change.
+const MAX_NEW_NODES_WHILE_CONNECTING: u32 = 16;
+
+/// # Crash watch
+///
+/// With [`Config::crash_watch`](crate::Config::crash_watch), a node keeps idle streams to the two nodes next
+/// to it on the ring of ids. When such a stream closes, the node asks the driver whether the peer's ports are
+/// closed too.
+impl Gossiper {
+    /// Returns the next address whose ports the driver should test, or `None` if there is none.
+    ///
+    /// Call [`handle_ports_closed`](Self::handle_ports_closed) if, within a second, the machine at that
+    /// address refuses both an empty UDP datagram (ICMP port unreachable) and a TCP connection. After any
+    /// other result, such as a timeout, do nothing.
+    #[must_use]
+    pub fn poll_port_check(&mut self) -> Option<PortCheck> {
+        self.detector.crash_checks.poll_port_check()
+    }
+
+    /// Reports that both UDP and TCP were refused at the address of `check`.
+    pub fn handle_ports_closed(&mut self, now: Time, check: PortCheck) {
+        self.begin_call(now);
+        self.report_closed_ports(now, check);
+        self.end_call(now);
+    }
+
+    /// Returns the evidence that the process of the node `name` has ended. Returns `None` unless that node is
+    /// unreachable and the crash watch was the reason.
+    #[must_use]
+    pub fn crash_evidence(&self, name: &NodeName) -> Option<&CrashEvidence> {
+        self.detector.crash_checks.verdicts.get(&name.id())
+    }
+
+    /// Returns the live nodes to which this node has an established watch connection, sorted by name.
+    #[must_use]
+    pub fn watched_nodes(&self) -> Vec<NodeName> {
+        let live_peers = self.watches.watched_peers().filter(|peer| peer.is_live_in(&self.cluster));
+        let endpoints = live_peers.filter_map(|peer| self.cluster.endpoint(peer.id));
+        let mut names: Vec<_> = endpoints.map(|endpoint| endpoint.name().clone()).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    pub(super) fn watch_handler(&mut self) -> WatchHandler<'_> {
+        WatchHandler {
+            cluster: &self.cluster,
+            address_book: &self.address_book,
+            watches: &mut self.watches,
+            streams: &mut self.streams,
+            outbox: &mut self.outbox,
+        }
+    }
+
+    /// Returns whether this node watches its peers and lets them watch it. A leaving node does neither.
+    pub(super) fn is_crash_watch_active(&self) -> bool {
+        self.config.crash_watch && self.is_active() && self.leave_state.is_none()
+    }
+
+    fn may_open_watch(&self) -> bool {
+        self.is_crash_watch_active()
+            && self.detector.local_health.backoff_level() == 0
+            && self.schedule.new_node_counts.last_round <= MAX_NEW_NODES_WHILE_CONNECTING
+    }
+
+    /// Adapts the watch connections to the current members. Runs once per round.
+    pub(super) fn maintain_watches(&mut self, now: Time) {
+        if self.is_crash_watch_active() {
+            self.watch_handler().begin_round();
+        }
+        if self.may_open_watch()
+            && let Some(successor) = self.watch_handler().poll_successor_probe()
+        {
+            self.send_probe(now, successor, self.routes().max_datagram_bytes(Some(successor)));
+        }
+    }
+
+    /// Handles an ACK in which `sender` says that it accepts watch connections.
+    pub(super) fn on_watch_offered(&mut self, sender: Sender) {
+        if self.may_open_watch()
+            && let Some(address) = self.routes().stream_address(sender.id)
+        {
+            self.watch_handler().connect_if_successor(sender, address);
+        }
+    }
+
+    /// Starts a crash check if the closed `stream` was an established watch connection.
+    pub(super) fn on_watch_closed(&mut self, now: Time, stream: StreamId) {
+        let is_inbound = self.watches.is_inbound(stream);
+        let Some(peer) = self.watches.remove(stream) else { return };
+        // Only an outbound connection proves that the peer's ports were open. A peer behind a NAT can connect
+        // to this node while the gateway refuses everything that is sent to the peer's address.
+        if !is_inbound || self.sends_from_advertised_address(peer.id) {
+            self.check_for_crash(now, peer, CrashHint::WatchClosed);
+        }
+    }
+
+    fn sends_from_advertised_address(&self, id: NodeId) -> bool {
+        self.address_book.wrong_address_hints(id).observed_address.is_none()
+            && self.overridden_addresses.advertised_address(id).is_none()
+    }
+
+    /// Handles a rumor whose sender has found the ports of the node in `crashed` closed.
+    pub(super) fn receive_crash_report(&mut self, received: &DatagramMetadata, crashed: DigestEntry) {
+        let reporter = received.sender.id;
+        if reporter != crashed.id && self.cluster.member_state(reporter) == Some(MemberState::Live) {
+            let peer = Incarnation { id: crashed.id, generation: crashed.generation };
+            self.check_for_crash(received.now, peer, CrashHint::ReportedBy(reporter));
+        }
+    }
+
+    fn check_for_crash(&mut self, now: Time, peer: Incarnation, hint: CrashHint) {
+        if !self.is_crash_watch_active() {
+            return;
+        }
+        let probe_timeout = self.rtt_estimator.response_timeout(Some(peer.id), self.config.interval);
+        self.detection_handler(now).on_crash_hint(peer, hint, probe_timeout);
+        if planted!(SkipsPortCheck)
+            && let Some(check) = self.poll_port_check()
+        {
+            self.report_closed_ports(now, check);
+        }
+    }
+
+    /// Records the result of `check`, and sends it to other nodes. The report does not wait for this node's
+    /// probe to time out, so that the probes of all nodes run at the same time.
+    fn report_closed_ports(&mut self, now: Time, check: PortCheck) {
+        let Some(peer) = self.detector.crash_checks.on_ports_closed(check, now.moment) else { return };
+        if !self.is_crash_watch_active() || !peer.is_live_in(&self.cluster) {
+            return;
+        }
+        let crashed = Some(self.cluster.digest_entry(peer.id));
+        for target in self.evidence_broadcast_targets().into_iter().filter(|&target| target != peer.id) {
+            let rumor = Rumor { crashed, ..Rumor::default() };
+            self.rumor_handler().send_rumor(now, target, RumorClass::MembershipAndKeys, rumor);
+        }
+    }
+}

@@ -83,7 +83,7 @@ fn ack_without_outcomes(last_acked: RequestId) -> (Key, Entry) {
     (key("tidings/ack/ann"), Entry::new(Some(Value::from(writer.into_bytes())), Version(1)))
 }
 
-/// Drains the outgoing queue of `node` and returns the number of datagrams that were in it.
+/// Drains the outgoing queue of `node` and returns the number of SYNs that were in it.
 fn drain_and_count_syns(node: &mut Gossiper) -> usize {
     std::iter::from_fn(|| node.poll_transmit())
         .filter(|transmit| {

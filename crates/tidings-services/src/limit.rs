@@ -326,6 +326,7 @@ impl Quota {
         let limit = live_peers.clone().map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
         self.advance_fast_start(limit, &active_peers, now);
+        self.deduct_shares_of_new_ledgers(limit, &active_peers);
         let mut should_publish = self.published_at.is_none();
         if self.published_at.is_none_or(|published_at| now.since(published_at) >= MIN_PUBLISH_INTERVAL) {
             let active_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
@@ -404,6 +405,23 @@ impl Quota {
         ledgers.map(|ledger| ledger.start - given_to_absent(ledger)).sum()
     }
 
+    /// Reduces the recorded free capacity when a new ledger has started with some of it.
+    ///
+    /// This must happen as soon as the ledger appears. Later, the ledger may include its node's part of the
+    /// free capacity, and this node would divide only the remainder.
+    fn deduct_shares_of_new_ledgers(&mut self, limit: f64, active_peers: &[&PeerLedger]) {
+        let Some(mut imbalance) = self.imbalance.take() else { return };
+        let ledger_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
+        if !ledger_ids.is_subset(&imbalance.counted_ledger_ids) {
+            let free_capacity = limit - self.total_capacity_held(active_peers);
+            if free_capacity > 0.0 {
+                imbalance.unheld_capacity = imbalance.unheld_capacity.min(free_capacity);
+                imbalance.counted_ledger_ids = ledger_ids;
+            }
+        }
+        self.imbalance = Some(imbalance);
+    }
+
     /// Corrects a persistent difference between the rate limit and the sum of all nodes' shares. This node
     /// takes part of any free capacity, or gives up part of any excess. Returns whether this node's
     /// [`Ledger`] changed.
@@ -431,11 +449,6 @@ impl Quota {
             });
             return false;
         };
-        if free_capacity > 0.0 && !ledger_ids.is_subset(&imbalance.counted_ledger_ids) {
-            // A new ledger has started with some of the free capacity.
-            imbalance.unheld_capacity = imbalance.unheld_capacity.min(free_capacity);
-            imbalance.counted_ledger_ids = ledger_ids;
-        }
         let delay =
             if free_capacity > 0.0 { ACQUIRE_FREE_CAPACITY_DELAY } else { RELEASE_EXCESS_CAPACITY_DELAY };
         if now.since(imbalance.detected_at) < delay {

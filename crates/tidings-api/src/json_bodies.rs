@@ -403,6 +403,9 @@ pub struct StatusBody {
     pub disk: String,
     /// The addresses to which recent TCP connections have failed.
     pub blocked_streams: Vec<BlockedStreamBody>,
+    /// The live nodes to which the crash watch has an idle TCP connection. There are normally two.
+    #[serde(default)]
+    pub watched: Vec<String>,
     pub sent: TrafficBody,
     pub received: TrafficBody,
     /// The number of rejected datagrams, by reason.
@@ -649,6 +652,7 @@ impl StatusBody {
             write_limit: status.write_limit,
             disk: status.disk.to_string(),
             blocked_streams: status.blocked_streams.iter().map(BlockedStreamBody::from).collect(),
+            watched: status.watched.iter().map(ToString::to_string).collect(),
             sent: status.sent.into(),
             received: status.received.into(),
             dropped: status.dropped.into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect(),

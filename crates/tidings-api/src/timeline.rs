@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::membership::UnreachableCause;
+use tidings::membership::{CrashEvidence, UnreachableCause};
 
 use crate::json_bodies::AccuserBody;
 use crate::text_format::{escape_for_terminal, format_truncated_list};
@@ -121,6 +121,10 @@ pub struct EvidenceBody {
     pub cause: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
+    /// Present if the crash watch declared the node unreachable. `cause` is then `unanswered attempts`, and
+    /// `phi` is the threshold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash: Option<CrashEvidenceBody>,
     /// The nodes that reported failed probes of the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accusers: Vec<AccuserBody>,
@@ -133,6 +137,42 @@ pub struct EvidenceBody {
     pub heard_through: Option<String>,
 }
 
+/// The evidence that a node's process has ended. In addition to what the fields say, the node's gossip port
+/// refused both UDP and TCP, and a probe got no response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CrashEvidenceBody {
+    /// Whether this agent saw its own watch connection to the node close. Otherwise, another node's report
+    /// made this agent test the port.
+    pub watch_closed: bool,
+    /// The first other node that also found the port closed. Absent if no other node was live.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_by: Option<String>,
+}
+
+impl From<CrashEvidence> for CrashEvidenceBody {
+    fn from(evidence: CrashEvidence) -> Self {
+        Self {
+            watch_closed: evidence.was_watch_closed,
+            confirmed_by: evidence.confirmed_by.map(|name| name.to_string()),
+        }
+    }
+}
+
+impl CrashEvidenceBody {
+    /// Describes the evidence as a list of phrases for the user.
+    pub fn describe(&self) -> Vec<String> {
+        // This is no certainty, because a firewall that rejects both protocols gives the same evidence.
+        let mut phrases = vec!["the process appears to have ended".to_owned()];
+        if self.watch_closed {
+            phrases.push("watch connection closed".to_owned());
+        }
+        let confirmation =
+            self.confirmed_by.as_deref().map(|name| format!(", confirmed by {}", escape_for_terminal(name)));
+        phrases.push(format!("gossip port refused UDP and TCP{}", confirmation.unwrap_or_default()));
+        phrases
+    }
+}
+
 /// The maximum number of accusers (nodes that reported failed probes) that a description names. Further
 /// accusers are only counted.
 const MAX_LISTED_ACCUSERS: usize = 8;
@@ -140,7 +180,9 @@ const MAX_LISTED_ACCUSERS: usize = 8;
 impl EvidenceBody {
     /// Estimates the memory that this value occupies, in bytes.
     pub fn estimated_size(&self) -> usize {
-        let string_bytes = self.cause.iter().chain(&self.heard_through).map(String::len).sum::<usize>();
+        let confirmed_by = self.crash.as_ref().and_then(|crash| crash.confirmed_by.as_ref());
+        let string_bytes =
+            self.cause.iter().chain(&self.heard_through).chain(confirmed_by).map(String::len).sum::<usize>();
         let accuser_size = |accuser: &AccuserBody| size_of::<AccuserBody>() + accuser.name.len();
         size_of::<Self>() + string_bytes + self.accusers.iter().map(accuser_size).sum::<usize>()
     }
@@ -148,9 +190,9 @@ impl EvidenceBody {
     /// Describes why the failure detector changed the state of `node`, as a list of phrases for the user.
     ///
     /// Phi and the cause (failed probes or missed heartbeats) are included if `verbose` is true, or if there
-    /// is nothing else to report.
+    /// is nothing else to report. A verdict of the crash watch depends on neither, so they are then omitted.
     pub fn describe(&self, node: &str, verbose: bool) -> Vec<String> {
-        let mut phrases = Vec::new();
+        let mut phrases = self.crash.as_ref().map(CrashEvidenceBody::describe).unwrap_or_default();
         if !self.accusers.is_empty() {
             let failed_probes_by_node: Vec<_> = self
                 .accusers
@@ -176,7 +218,7 @@ impl EvidenceBody {
             )),
             None => {}
         }
-        if verbose || phrases.is_empty() {
+        if self.crash.is_none() && (verbose || phrases.is_empty()) {
             phrases.extend(
                 self.cause
                     .as_deref()

@@ -347,7 +347,7 @@ fn format_seed_contact(seed: &SeedBody, own_address: SocketAddr) -> String {
 }
 
 /// Returns the rows that `status --verbose` adds, which are mainly of interest when debugging the protocol.
-fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
+fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 11] {
     let or_none = |text: String| if text.is_empty() { "none".to_owned() } else { text };
     let blocked = status.blocked_streams.iter();
     let blocked: Vec<_> = blocked
@@ -359,6 +359,11 @@ fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
     let write_limit = status.write_limit.map_or("not limited".to_owned(), |max_bytes| {
         format!("limited to {max_bytes} bytes per gossip interval")
     });
+    let watched = if status.watched.is_empty() {
+        "none".to_owned()
+    } else {
+        format!("{} (for crashes)", escape_for_terminal(&status.watched.join(", ")))
+    };
     [
         ("generation", status.generation.to_string()),
         ("converged", if status.converged { "yes" } else { "not yet" }.to_owned()),
@@ -368,6 +373,7 @@ fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
         ("writes", write_limit),
         ("sent", format_traffic(&status.sent)),
         ("received", format_traffic(&status.received)),
+        ("watching", watched),
         ("blocked", or_none(blocked.join(" · "))),
         ("dropped", or_none(dropped.join(" · "))),
     ]
@@ -505,6 +511,7 @@ mod tests {
             repairs: 2,
             write_limit: Some(900),
             disk: "well".to_owned(),
+            watched: vec!["api-2".to_owned(), "api-3".to_owned()],
             blocked_streams: vec![BlockedStreamBody {
                 address: ([127, 0, 0, 1], 9).into(),
                 end: "refused".to_owned(),
@@ -559,6 +566,7 @@ mod tests {
             writes      limited to 900 bytes per gossip interval
             sent        10 UDP datagrams (1280 bytes) · 0 TCP streams (0 bytes)
             received    10 UDP datagrams (1280 bytes) · 0 TCP streams (0 bytes)
+            watching    api-2, api-3 (for crashes)
             blocked     TCP to 127.0.0.1:9 (refused)
             dropped     3 (reason: cluster)"#]]
         .assert_eq(extra_rows);

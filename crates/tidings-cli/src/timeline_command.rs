@@ -86,8 +86,8 @@ fn describe_change(change: &TimelineChangeBody) -> String {
 }
 
 /// Describes the change of `node` from `previous_state` to `state`, with the failure detector's reasons for
-/// the change. If `verbose` is true, phi and the cause (failed probes or missed heartbeats) are always
-/// included.
+/// the change. If `verbose` is true, phi and the cause (failed probes or missed heartbeats) are included
+/// unless the crash watch decided.
 pub(crate) fn describe_node_change(
     node: &str,
     state: &str,

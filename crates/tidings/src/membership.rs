@@ -5,8 +5,8 @@
 //! [`UnresponsiveNodes`] lists the nodes that still count as live although they do not answer.
 
 pub use tidings_core::{
-    ForgottenNode, Heartbeat, NodeId, PhiBreakdown, RemoveError, RemovedNode, UnreachableCause,
-    UnresponsiveNodes,
+    CrashEvidence, ForgottenNode, Heartbeat, NodeId, PhiBreakdown, RemoveError, RemovedNode,
+    UnreachableCause, UnresponsiveNodes,
 };
 pub use tidings_services::NodeDescription;
 

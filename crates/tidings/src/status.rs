@@ -104,6 +104,9 @@ pub struct Status {
     /// The addresses to which streams have failed recently. State that is too large for one datagram is
     /// fetched from them in several datagrams instead.
     pub blocked_streams: Vec<BlockedStream>,
+    /// The live nodes to which the [crash watch](crate::Builder::crash_watch) has a connection, sorted by
+    /// name. There are normally two.
+    pub watched: Vec<NodeName>,
     /// The number of dropped datagrams, messages or parts of messages, by reason.
     pub dropped: BTreeMap<&'static str, u64>,
     /// The traffic that the node has sent since it started.

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
 use crate::seeds::ResolvedSeeds;
 use crate::seeds::contact_attempts::SeedContactAttempts;
+use crate::service_change_log::ServiceChangeLog;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
 
@@ -51,8 +52,8 @@ pub(crate) struct DriverStateView<'a> {
 pub(crate) struct DriverStats {
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
-    /// A channel that is notified of each event that may affect service instances.
-    pub(crate) service_change_signal: watch::Sender<()>,
+    /// The recent events that may affect service instances. Readers are notified of each.
+    pub(crate) service_change_log: watch::Sender<ServiceChangeLog>,
     /// The number of datagrams and streams that the driver dropped, by reason.
     pub(crate) drop_counts: BTreeMap<&'static str, u64>,
     /// The damaged files that were moved aside at startup.
@@ -203,6 +204,7 @@ impl DriverStateView<'_> {
             warnings: self.warnings(&unresponsive, &dropped, &blocked_streams),
             dropped,
             blocked_streams,
+            watched: self.core.watched_nodes(),
         }
     }
 

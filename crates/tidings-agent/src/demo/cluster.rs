@@ -407,6 +407,8 @@ impl DemoCluster {
             .listen((Ipv4Addr::LOCALHOST, 0))
             .seeds(self.seed_address.map(|seed| seed.to_string()))
             .interval(self.gossip_interval)
+            // The demo shows how gossip detects a lost machine, which cannot refuse connections.
+            .crash_watch(false)
             .packet_loss(self.loss_rate)
             .rng_seed(rng_seed.wrapping_mul(1_000).wrapping_add(node_index))
             .start()

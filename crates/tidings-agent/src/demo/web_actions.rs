@@ -79,7 +79,7 @@ const COLOUR_VALUES: [&str; 5] = ["green", "blue", "yellow", "red", "white"];
 
 /// Returns the message that announces that the node `name` is killed.
 pub(super) fn kill_announcement(name: &str) -> String {
-    format!("{name} is killed without warning, as if by SIGKILL.")
+    format!("{name} is killed without warning, as if by a power cut.")
 }
 /// Returns the message that announces that the node `name` restarts.
 pub(super) fn restart_announcement(name: &str) -> String {

@@ -169,6 +169,7 @@ fn status_reports_all_documented_fields() {
         "unreachable",
         "version",
         "warnings",
+        "watched",
         "write_limit",
     ];
     assert_eq!(field_names(&status), expected);

@@ -32,8 +32,8 @@ fn state_command_shows_phi_components_and_failure_witnesses() {
     );
 
     let [survivor, victim] = peers;
-    victim.signal("KILL");
-    drop(victim);
+    // The crash watch would detect a killed agent before any probe has failed.
+    victim.signal("STOP");
     let suspicion_of = |nodes: &Value| nodes[0]["suspected"].clone();
     let accusers = |nodes: &Value| suspicion_of(nodes)["accusers"].as_array().expect("an array").clone();
     let accused_state = witness.poll_json_until("/v1/kv?owner=b", |nodes| !accusers(nodes).is_empty());

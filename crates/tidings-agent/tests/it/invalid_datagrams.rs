@@ -33,7 +33,8 @@ fn random_and_corrupted_datagrams_are_counted_and_change_nothing() {
     let mut rng = Xorshift(7);
     for agent in [&isolated, &target] {
         let state_before = state_without_volatile_fields(agent);
-        send_datagrams(&socket, agent, || (0..rng.next_below(1_500)).map(|_| rng.next_byte()).collect());
+        // No datagram is empty, because the crash watch sends those, and they do not count as dropped.
+        send_datagrams(&socket, agent, || (0..=rng.next_below(1_500)).map(|_| rng.next_byte()).collect());
         send_datagrams(&socket, agent, || {
             let mut bytes = valid_datagrams[rng.next_below(valid_datagrams.len())].clone();
             let bit = rng.next_below(8 * bytes.len());

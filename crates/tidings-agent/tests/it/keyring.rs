@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::harness::{Agent, run_failing_agent, run_tidings, wait_for_log};
 
 /// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
-fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
+pub(crate) fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
     let path = dir.path().join(name);
     fs::write(&path, keys.join("\n")).expect("the file is written");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the test owns the file");
@@ -21,7 +21,7 @@ fn key_lockout_message(nodes: &str) -> String {
     format!("this change would lock out nodes that lack the required encryption key: {nodes}")
 }
 
-fn generate_key() -> String {
+pub(crate) fn generate_key() -> String {
     let output = run_tidings(&["keyring", "generate"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     output.stdout.trim().to_owned()

@@ -4,7 +4,8 @@ use crate::harness::Agent;
 
 #[test]
 fn largest_value_and_thousands_of_keys_reach_a_new_node() {
-    let owner = Agent::start("rich", &[]);
+    // A watch connection would count as a stream too.
+    let owner = Agent::start("rich", &["--crash-watch", "off"]);
     let largest_value = "v".repeat(64 << 10);
     assert_eq!(owner.request("PUT", "/v1/kv/@self/largest", largest_value.as_bytes()).status, 200);
     for number in 0..3_000 {

@@ -15,6 +15,7 @@ mod completions_and_man_pages;
 mod config;
 #[cfg(feature = "consul")]
 mod consul_api;
+mod crash_watch;
 mod degraded_node;
 mod demo;
 mod dns_protocol;

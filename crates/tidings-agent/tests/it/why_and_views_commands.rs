@@ -10,7 +10,7 @@ fn why_command_explains_a_peer_crash_after_an_agent_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let data_dir = dir.path().to_str().expect("text");
     let mut ann = Agent::start("ann", &["--data-dir", data_dir, "--interval", "100ms"]);
-    let bob = Agent::start_with_seed("bob", &ann, &["--interval", "100ms"]);
+    let bob = Agent::start_with_seed("bob", &ann, &["--crash-watch", "off"]);
     ann.wait_for_live_members(2);
     drop(bob);
     let path = "/v1/members/bob/history";

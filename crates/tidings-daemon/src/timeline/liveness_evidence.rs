@@ -3,16 +3,16 @@
 
 use tidings::{EventKind, Node, NodeName};
 use tidings_api::json_bodies::{AccuserBody, round_phi};
-use tidings_api::timeline::EvidenceBody;
+use tidings_api::timeline::{CrashEvidenceBody, EvidenceBody};
 use tidings_api::timestamps::saturating_millis;
 
 use crate::timeline::change_history::NodeOrInstanceState;
 
 /// Asks the local `node` why the node `name` changed state.
 ///
-/// For a node that became unreachable, returns the cause, the phi value and the failed probes. For a node
-/// that recovered from being unreachable, returns which node reported contact with it. Returns `None` for all
-/// other events.
+/// For a node that became unreachable, returns the cause, the phi value, the failed probes and any evidence
+/// from the crash watch. For a node that recovered from being unreachable, returns which node reported
+/// contact with it. Returns `None` for all other events.
 pub(super) async fn gather_evidence_for_event(
     node: &Node,
     name: &NodeName,
@@ -20,10 +20,11 @@ pub(super) async fn gather_evidence_for_event(
     previous_state: Option<NodeOrInstanceState>,
 ) -> Option<Box<EvidenceBody>> {
     if let EventKind::Unreachable { phi, cause } = kind {
+        let crash = node.crash_evidence(name.as_str()).await.ok().flatten().map(CrashEvidenceBody::from);
         let evidence = fetch_failure_evidence(node, name).await;
         let cause = Some(cause.to_string());
         let phi = Some(round_phi(*phi));
-        return Some(Box::new(EvidenceBody { cause, phi, ..evidence }));
+        return Some(Box::new(EvidenceBody { cause, phi, crash, ..evidence }));
     }
     // The node that reported the contact only matters for a recovery.
     if *kind != EventKind::Live || previous_state != Some(NodeOrInstanceState::Unreachable) {

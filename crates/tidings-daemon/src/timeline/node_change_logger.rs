@@ -84,7 +84,7 @@ struct NodeChangeLogger {
 impl NodeChangeLogger {
     fn log_change(&mut self, change: &NodeChangeRecord) {
         let NodeChangeRecord { node, state, unreachable_for, liveness_evidence: evidence } = change;
-        let EvidenceBody { phi, cause, .. } = evidence.as_deref().cloned().unwrap_or_default();
+        let EvidenceBody { phi, cause, crash, .. } = evidence.as_deref().cloned().unwrap_or_default();
         let cause = cause.unwrap_or_default();
         match state {
             NodeOrInstanceState::Unreachable
@@ -107,8 +107,13 @@ impl NodeChangeLogger {
         match (state, unreachable_secs) {
             (_, Some(away_s)) => tracing::info!(%node, away_s, "a node is live again"),
             (NodeOrInstanceState::Unreachable, _) => {
-                let cause = describe_unreachable_cause(&cause);
-                tracing::warn!(%node, phi = phi.unwrap_or_default(), %cause, "a node is unreachable");
+                let cause = if crash.is_some() {
+                    "crash watch".to_owned()
+                } else {
+                    describe_unreachable_cause(&cause)
+                };
+                let evidence = crash.map(|crash| tracing::field::display(crash.describe().join("; ")));
+                tracing::warn!(%node, phi = phi.unwrap_or_default(), %cause, evidence, "a node is unreachable");
             }
             (NodeOrInstanceState::Departed, _) => {
                 tracing::info!(%node, "a node departed (left the cluster gracefully)");

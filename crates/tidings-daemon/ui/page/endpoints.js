@@ -62,6 +62,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {string} [id]
  * @property {string} [health]
  * @property {string} [was] the previous state or health; absent if there was none
+ * @property {CrashEvidence} [crash]
  * @property {string} [reason]
  * @property {string | null} [zone]
  * @property {Record<string, string>} [tags]
@@ -93,11 +94,16 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {number} sampledAt
  * @property {Evidence} evidence
  *
+ * @typedef CrashEvidence Why the crash watch concluded that a node's process has ended, besides the closed gossip port.
+ * @property {boolean} watch_closed
+ * @property {string} [confirmed_by] another node that also found the port closed
+ *
  * @typedef HistoryEntry A state transition in a node's history.
  * @property {string} at
  * @property {string} state
  * @property {string} [cause]
  * @property {number} [phi]
+ * @property {CrashEvidence} [crash]
  * @property {{name: string, failed: number}[]} [accusers]
  * @property {number} [quiet_ms]
  * @property {string} [heard_through] for a node that is live again, the peer that had contact with it

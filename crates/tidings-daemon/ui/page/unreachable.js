@@ -1,6 +1,6 @@
 /**
- * Produces the Overview's alarm about unreachable nodes. A crash, a power cut and a network partition look the same from one
- * agent, so the alarm explains how to tell them apart.
+ * Produces the Overview's alarm about unreachable nodes. Unless the crash watch saw a process end, a crash, a power cut and a
+ * network partition look the same from one agent, so the alarm explains how to tell them apart.
  */
 
 import { compareByName, groupByZone } from "./cluster.js";
@@ -53,9 +53,13 @@ export function findUnreachableNodes(facts) {
   else if (liveNodes.length > 1) othersText = `The other ${formatNumber(liveNodes.length)} ${inSyncOrLivePhrase(facts)}.`;
   const secondHeadline =
     areHalfOrMoreUnreachable && presentNodes.length > 2 ? stillLiveSentence : unreachableNodes.length === 1 && othersText;
-  const minorityHint = areHalfOrMoreUnreachable
-    ? `Because ${unreachableNodes.length > liveNodes.length ? "most" : "half"} of the nodes are unreachable, this agent may be on the isolated side of a network partition.`
-    : "";
+  const crashedNodes = findCrashedNodes(facts);
+  const haveAllCrashed = crashedNodes.length === unreachableNodes.length;
+  const otherCauseAdviceRows = areHalfOrMoreUnreachable ? partitionAdviceRows : failureCauseAdviceRows;
+  const minorityHint =
+    areHalfOrMoreUnreachable && !haveAllCrashed
+      ? `Because ${unreachableNodes.length > liveNodes.length ? "most" : "half"} of the nodes are unreachable, this agent may be on the isolated side of a network partition.`
+      : "";
   const zoneName = isZoneOutage && unreachableZones.length === 1 ? unreachableZones[0].name : "";
   return {
     text,
@@ -80,23 +84,56 @@ export function findUnreachableNodes(facts) {
       .filter(Boolean),
     adviceRows: [
       ...stillSeenLiveAdviceRows(facts),
-      ...(areHalfOrMoreUnreachable ? partitionAdviceRows(facts, zoneName) : failureCauseAdviceRows(facts, zoneName)),
+      ...crashAdviceRows(crashedNodes),
+      ...(haveAllCrashed ? [] : otherCauseAdviceRows(facts, zoneName)),
     ],
     note:
-      areHalfOrMoreUnreachable || zoneName
+      areHalfOrMoreUnreachable || zoneName || crashedNodes.length
         ? null
         : "This agent cannot tell these causes apart, because in each case the replies just stop.",
-    actions: [
-      unreachableNodes.length === 1
-        ? { label: `Open ${shortName(firstNode.name, 16)}`, href: `#/nodes/${encodeURIComponent(firstNode.name)}` }
-        : { label: `Show the ${formatNumber(unreachableNodes.length)} nodes`, href: "#/nodes?state=unreachable" },
-      {
-        label: unreachableNodes.length === 1 ? "Copy address" : "Copy addresses",
-        copyText: unreachableNodes.map((node) => knowledge.members.get(node.name)?.address ?? node.name).join("\n"),
-      },
-    ],
+    actions: alarmActions(facts),
     problemSince: groups[0].from,
   };
+}
+
+/**
+ * Returns the alarm's actions, which open the unreachable nodes and copy their addresses.
+ * @param {ClusterFacts} facts
+ */
+function alarmActions({ knowledge, unreachableNodes }) {
+  const [firstNode] = unreachableNodes;
+  return [
+    unreachableNodes.length === 1
+      ? { label: `Open ${shortName(firstNode.name, 16)}`, href: `#/nodes/${encodeURIComponent(firstNode.name)}` }
+      : { label: `Show the ${formatNumber(unreachableNodes.length)} nodes`, href: "#/nodes?state=unreachable" },
+    {
+      label: unreachableNodes.length === 1 ? "Copy address" : "Copy addresses",
+      copyText: unreachableNodes.map((node) => knowledge.members.get(node.name)?.address ?? node.name).join("\n"),
+    },
+  ];
+}
+
+/**
+ * Returns the unreachable nodes whose latest state change on the timeline is a verdict of the crash watch.
+ * @param {ClusterFacts} facts
+ */
+function findCrashedNodes({ knowledge, unreachableNodes }) {
+  const nodeChanges = (knowledge.timeline?.changes ?? []).filter((change) => change.state);
+  const latestChangeByNode = new Map(nodeChanges.map((change) => [change.node, change]));
+  return unreachableNodes.filter((node) => latestChangeByNode.get(node.name)?.crash);
+}
+
+/**
+ * Returns an advice row about the nodes whose gossip port the crash watch found closed, if there are any.
+ * @param {ClusterNode[]} crashedNodes
+ * @returns {[string, Content][]}
+ */
+function crashAdviceRows(crashedNodes) {
+  if (!crashedNodes.length) return [];
+  const names = crashedNodes.map((node) => shortName(node.name));
+  const conclusion = names.length === 1 ? "the process appears" : "the processes appear";
+  const evidence = `${formatList(names, MAX_LISTED_NODES)} refused both UDP and TCP, so ${conclusion} to have ended.`;
+  return [["Gossip port closed", [evidence, h("br", null), "On the host, run ", h("code", null, STATUS_COMMAND)]]];
 }
 
 /**

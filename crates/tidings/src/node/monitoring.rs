@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{NodeName, Request};
+use tidings_core::{CrashEvidence, NodeName, Request};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::cluster_queries::{self, ClusterViews, Trace};
@@ -125,6 +125,21 @@ impl Node {
     pub async fn recovery_reporter(&self, name: &str) -> Result<Option<NodeName>, Error> {
         let Ok(name) = NodeName::new(name) else { return Ok(None) };
         self.inspect_state(move |view| view.core.recovery_reporter(&name)).await
+    }
+
+    /// Returns the evidence that the process of the node `name` has ended.
+    ///
+    /// The result is `None` unless that node is unreachable, and the
+    /// [crash watch](crate::Builder::crash_watch) was the reason.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn crash_evidence(&self, name: &str) -> Result<Option<CrashEvidence>, Error> {
+        let Ok(name) = NodeName::new(name) else { return Ok(None) };
+        self.inspect_state(move |view| view.core.crash_evidence(&name).cloned()).await
     }
 
     /// Asks every node for its view of the cluster: which updates it lacks, and which nodes it does not

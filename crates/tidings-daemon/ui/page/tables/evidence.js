@@ -7,6 +7,7 @@ import { nodeUrl } from "../components.js";
 import { h } from "../dom.js";
 import { formatDuration, formatList, formatNumber, formatRoughDuration, formatTime, pluralise, shortName } from "../format.js";
 import { STATE_LABELS, msSinceContact } from "./node-columns.js";
+import { crashReasons } from "./node-history.js";
 
 /** @import { ClusterNode } from "../cluster.js" */
 /** @import { Content } from "../dom.js" */
@@ -58,6 +59,8 @@ export function describeStateAgreement({ views, self }, node, nodes) {
 export function findFailedProbeReporters({ evidence, evidenceSamples, history }, { name, state }) {
   const currentProbeReporters = evidence.get(name)?.accusers ?? [];
   if (currentProbeReporters.length || state !== "unreachable") return currentProbeReporters;
+  // The crash watch needs no reports of failed probes, so earlier ones belong to another incident.
+  if (history?.at(-1)?.crash) return [];
   const earlierProbeReporters = evidenceSamples.findLast((sample) => sample.evidence.accusers.length)?.evidence.accusers;
   return earlierProbeReporters ?? history?.findLast((change) => change.state === "unreachable")?.accusers ?? [];
 }
@@ -85,6 +88,8 @@ export function livenessFactRows(app, node, nodes) {
   /** @type {[string, Content][]} */
   const rows = [];
   if (node.name !== app.self && node.state !== "departed") rows.push(["Last contact", contactText]);
+  const crash = isUnreachable ? app.history?.at(-1)?.crash : undefined;
+  if (crash) rows.push(["Cause", crashReasons(crash).join("; ")]);
   if (failedProbes) {
     const failedProbesByReporter = accusers.map((accuser) => `${accuser.failed} from ${shortName(accuser.name)}`);
     rows.push([

@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { formatDuration, formatList, formatRoughDuration, formatTime, shortName } from "../format.js";
 import { STATE_LABELS } from "./node-columns.js";
 
-/** @import { HistoryEntry } from "../endpoints.js" */
+/** @import { CrashEvidence, HistoryEntry } from "../endpoints.js" */
 /** @import { App } from "../main.js" */
 
 /**
@@ -42,12 +42,25 @@ export function nodeTransitions({ history, state }, name) {
 }
 
 /**
+ * Returns the reasons for a verdict of the crash watch.
+ * @param {CrashEvidence} crash
+ */
+export function crashReasons({ watch_closed: wasWatchClosed, confirmed_by: confirmedBy }) {
+  return [
+    "the process appears to have ended",
+    ...(wasWatchClosed ? ["watch connection closed"] : []),
+    `gossip port refused UDP and TCP${confirmedBy ? `, confirmed by ${shortName(confirmedBy)}` : ""}`,
+  ];
+}
+
+/**
  * Returns the reasons for a node's state change, such as failed probes.
  * @param {string} name
- * @param {Pick<HistoryEntry, "cause" | "quiet_ms" | "accusers" | "heard_through">} change
+ * @param {Pick<HistoryEntry, "cause" | "crash" | "quiet_ms" | "accusers" | "heard_through">} change
  */
-export function transitionReasons(name, { cause, quiet_ms, accusers = [], heard_through: heardThrough }) {
+export function transitionReasons(name, { cause, crash, quiet_ms, accusers = [], heard_through: heardThrough }) {
   const reasons = [
+    ...(crash ? crashReasons(crash) : []),
     accusers.length
       ? `failed probes: ${formatList(accusers.map((accuser) => `${accuser.failed} from ${shortName(accuser.name)}`))}`
       : null,

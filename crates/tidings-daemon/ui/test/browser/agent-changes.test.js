@@ -158,8 +158,8 @@ test("a token that protects only writes is requested at the first write", async 
 test("the Lag screen lists a node whose liveness two other agents disagree about", async () => {
   const [observer, secondAgent] = agents;
   const crashingAgent = await startAgent("third", { seed: observer });
-  // This agent runs one round per minute, so its view stays stale for a long time.
-  const slowAgent = await startAgent("patient", { seed: observer, interval: "1m" });
+  // This agent runs one round per minute and has no crash watch, so its view stays stale for a long time.
+  const slowAgent = await startAgent("patient", { seed: observer, interval: "1m", args: ["--crash-watch", "off"] });
   const page = await openAgentScreen(observer);
   await waitForHeadline(page, /^All 5 nodes/);
   await crashingAgent.kill();

@@ -20,6 +20,10 @@ test("the reasons for a state change are worded as in `tidings why`", () => {
     [["silence"], ["failed probes"]],
   );
   assert.deepEqual(transitionReasons("cid", {}), []);
+  assert.deepEqual(
+    transitionReasons("cid", { cause: "unanswered attempts", crash: { watch_closed: false, confirmed_by: "bob" } }),
+    ["the process appears to have ended", "gossip port refused UDP and TCP, confirmed by bob"],
+  );
 });
 
 test("the history summary omits the ongoing fault and gives the duration of past ones", () => {

@@ -153,6 +153,20 @@ test("with several unreachable nodes, the advice points to their agents if the h
   assert.doesNotMatch(fullText(twoCrashed), UNPROVABLE_CLAIMS);
 });
 
+test("the advice lists other causes only for nodes that the crash watch does not explain", () => {
+  const at = new Date(NOW - 17_000).toISOString();
+  const adviceAfterCrashOf = (/** @type {string[]} */ names) => {
+    const changes = names.map((node) => ({ at, node, state: "unreachable", crash: { watch_closed: true } }));
+    const timeline = { at, began: at, changes, omitted: 0, counts: { every_ms: 10_000, values: [] } };
+    const knowledge = { ...buildKnowledge({ ...fiveLiveNodes, d: "unreachable", e: "unreachable" }), timeline };
+    return adviceByRowLabel(knowledge);
+  };
+  assert.deepEqual(Object.keys(adviceAfterCrashOf(["d", "e"])), ["Gossip port closed"]);
+  const mixedAdvice = adviceAfterCrashOf(["d"]);
+  assert.match(mixedAdvice["Gossip port closed"], /^d refused both UDP and TCP, so the process appears to have ended\./);
+  assert.ok("If the hosts respond" in mixedAdvice);
+});
+
 test("an unreachable zone is attributed to neither power nor network alone", () => {
   const zones = { a: "rack 1", b: "rack 1", c: "rack 1", d: "rack 2", e: "rack 2" };
   const rackDown = buildKnowledge({ ...fiveLiveNodes, d: "unreachable", e: "unreachable" }, { zones });

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
 use crate::child_processes::{AgentProcess, data_dir, send_signal};
 use crate::fault_plan::{Fault, PlannedFault, TestService};
-use crate::network_namespaces::{Machine, with_packets_dropped};
+use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
 use crate::run_history::ClusterCondition::{
     self, Ballast, Degraded, Healthy, Isolated, MaybeHealthy, PacketLoss, Paused, PreviousRelease, Replaced,
     ReportedLoss,
@@ -26,6 +26,10 @@ use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
 /// The longest pause of an agent that must have no visible effect, in seconds. It is well below the two
 /// seconds that the failure detector waits by default (the `patience` setting).
 const MAX_HARMLESS_PAUSE_SECS: f64 = 1.5;
+/// How long an agent stays paused after its connections were reset, in seconds. This is the time that the
+/// crash watch has to reach a verdict.
+const PAUSE_AFTER_RESET_SECS: f64 = 1.0;
+const MAX_SECS_BETWEEN_RESETS: f64 = 5.0;
 const FILLER_KEY_COUNT: u32 = 40;
 const DATA_FILES: [&str; 10] = [
     "state-0",
@@ -54,10 +58,7 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             wait_for_fault_end();
             Ok(())
         }),
-        Fault::PauseAgent { host } => {
-            pause_agent(run, host, duration_secs);
-            Ok(())
-        }
+        Fault::PauseAgent { host } => pause_agent(run, host, duration_secs, || Ok(())),
         Fault::CorruptDataFile { host } => corrupt_data_dir(run, host, duration_secs, &mut rng),
         Fault::KillService { host, service } => {
             Machine::from_host(host).enter_namespace()?;
@@ -81,14 +82,7 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             Ok(())
         }
         Fault::Partition { ref hosts, blocks_outgoing, blocks_incoming } => {
-            let isolated_addresses: Vec<_> =
-                hosts.iter().map(|&host| Machine::from_host(host).address().to_string()).collect();
-            let isolated_set = format!("{{ {} }}", isolated_addresses.join(", "));
-            let outgoing_rule =
-                blocks_outgoing.then(|| format!("ip saddr {isolated_set} ip daddr != {isolated_set}"));
-            let incoming_rule =
-                blocks_incoming.then(|| format!("ip daddr {isolated_set} ip saddr != {isolated_set}"));
-            let rules: Vec<_> = outgoing_rule.into_iter().chain(incoming_rule).collect();
+            let rules = partition_rules(hosts, blocks_outgoing, blocks_incoming);
             record_conditions_during(run, hosts.iter().copied().map(Isolated), || {
                 with_packets_dropped(seed, &rules, wait_for_fault_end)
             })
@@ -113,6 +107,12 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             wait_for_fault_end();
             Machine::from_host(host).limit_bandwidth(None)
         }),
+        Fault::ResetConnections { host } => record_conditions_during(run, [Degraded(host)], || {
+            reset_connections_repeatedly(run, host, duration_secs, &mut rng)
+        }),
+        Fault::RejectTcp { host, pauses_agent } => record_conditions_during(run, [Degraded(host)], || {
+            reject_tcp(run, host, planned_fault, pauses_agent)
+        }),
         Fault::OversizedState { host } => record_conditions_during(run, [Ballast(host)], || {
             inflate_state_with_filler_keys(run, host, duration_secs)
         }),
@@ -120,6 +120,50 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             open_stalled_reader_connections(host, count, duration_secs, &mut rng)
         }
     }
+}
+
+/// Returns the nftables expressions that match the packets between `hosts` and all other nodes.
+fn partition_rules(hosts: &[Node], blocks_outgoing: bool, blocks_incoming: bool) -> Vec<String> {
+    let isolated_addresses: Vec<_> =
+        hosts.iter().map(|&host| Machine::from_host(host).address().to_string()).collect();
+    let isolated_set = format!("{{ {} }}", isolated_addresses.join(", "));
+    let outgoing_rule =
+        blocks_outgoing.then(|| format!("ip saddr {isolated_set} ip daddr != {isolated_set}"));
+    let incoming_rule =
+        blocks_incoming.then(|| format!("ip daddr {isolated_set} ip saddr != {isolated_set}"));
+    outgoing_rule.into_iter().chain(incoming_rule).collect()
+}
+
+fn reset_connections(run: &TestRun, host: Node) -> Result<()> {
+    let count = Machine::from_host(host).reset_gossip_connections()?;
+    if count > 0 {
+        run.recorder.log_event(Some(host), format!("{count} of {host}'s TCP connections are reset"));
+    }
+    Ok(())
+}
+
+fn reset_connections_repeatedly(run: &TestRun, host: Node, duration_secs: f64, rng: &mut Rng) -> Result<()> {
+    let ends_at = run.recorder.now() + duration_secs;
+    while run.recorder.now() < ends_at {
+        reset_connections(run, host)?;
+        sleep_secs((rng.f64() * MAX_SECS_BETWEEN_RESETS).min(ends_at - run.recorder.now()));
+    }
+    Ok(())
+}
+
+fn reject_tcp(run: &TestRun, host: Node, planned_fault: &PlannedFault, pauses_agent: bool) -> Result<()> {
+    let PlannedFault { duration_secs, seed, .. } = *planned_fault;
+    let ends_at = run.recorder.now() + duration_secs;
+    with_tcp_rejected(seed, Machine::from_host(host), || {
+        let reset = || reset_connections(run, host);
+        if pauses_agent {
+            pause_agent(run, host, duration_secs.min(PAUSE_AFTER_RESET_SECS), reset)?;
+        } else {
+            reset()?;
+        }
+        sleep_secs(ends_at - run.recorder.now());
+        Ok(())
+    })
 }
 
 /// Records that `conditions` hold while `action` runs.
@@ -184,12 +228,20 @@ fn crash_agent(
     Ok(())
 }
 
-fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
+/// Suspends a host's agent, runs `while_paused`, and resumes the agent `duration_secs` later.
+fn pause_agent(
+    run: &TestRun,
+    host: Node,
+    duration_secs: f64,
+    while_paused: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let agent = run.lock_agent(host);
-    let (pause_span, ()) = run.recorder.run_timed(|| {
+    let (pause_span, result) = run.recorder.run_timed(|| {
         send_signal(&agent.child, Signal::STOP);
+        let result = while_paused();
         sleep_secs(duration_secs);
         send_signal(&agent.child, Signal::CONT);
+        result
     });
     let mut history = run.recorder.lock_history();
     if pause_span.end - pause_span.start > MAX_HARMLESS_PAUSE_SECS {
@@ -204,6 +256,7 @@ fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
             pause_span.end + f64::from(workload::job_service_ttl_secs(host)),
         );
     }
+    result
 }
 
 /// Kills a host's agent, damages one file in its data directory, and restarts it. Like an operator, the test

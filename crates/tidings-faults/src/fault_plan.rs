@@ -105,6 +105,16 @@ pub(crate) enum Fault {
         host: Node,
         kbit_per_sec: u32,
     },
+    /// Resets the host's TCP connections to other nodes again and again, as a restarting proxy would.
+    ResetConnections {
+        host: Node,
+    },
+    /// Resets the host's TCP connections to other nodes, and refuses new ones. With `pauses_agent`, the reset
+    /// happens during a short pause, so that only the agent's open UDP port shows that it has not crashed.
+    RejectTcp {
+        host: Node,
+        pauses_agent: bool,
+    },
     /// Makes the host own megabytes of filler keys (ballast), which exceed the size limit of
     /// [`LOW_SIZE_LIMIT_HOST`].
     OversizedState {
@@ -131,7 +141,7 @@ enum ExclusiveResource {
 }
 
 impl Fault {
-    const KIND_COUNT: usize = 15;
+    const KIND_COUNT: usize = 17;
 
     fn random(kind_index: usize, rng: &mut Rng) -> Self {
         let host = HOSTS[rng.usize(..HOSTS.len())];
@@ -161,6 +171,8 @@ impl Fault {
             11 => Self::LowMtu { host, max_packet_bytes: rng.u32(600..=1_400) },
             12 => Self::LowBandwidth { host, kbit_per_sec: rng.u32(200..=2_000) },
             13 => Self::OversizedState { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
+            14 => Self::ResetConnections { host },
+            15 => Self::RejectTcp { host, pauses_agent: rng.bool() },
             _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
         }
     }
@@ -188,7 +200,13 @@ impl Fault {
             Self::PodChurn { .. } => vec![ExclusiveResource::Pods],
             Self::Partition { .. } => vec![ExclusiveResource::Partition],
             Self::PacketLoss { .. } => vec![ExclusiveResource::PacketLoss],
-            Self::LowMtu { host, .. } | Self::LowBandwidth { host, .. } => {
+            Self::RejectTcp { host, pauses_agent: true } => {
+                vec![ExclusiveResource::Link(host), ExclusiveResource::Agent(host)]
+            }
+            Self::LowMtu { host, .. }
+            | Self::LowBandwidth { host, .. }
+            | Self::ResetConnections { host }
+            | Self::RejectTcp { host, pauses_agent: false } => {
                 vec![ExclusiveResource::Link(host)]
             }
             Self::OversizedState { .. } => vec![ExclusiveResource::OversizedState],
@@ -257,6 +275,11 @@ impl fmt::Display for Fault {
             }
             Self::LowBandwidth { host, kbit_per_sec } => {
                 write!(f, "{host}'s link carries {kbit_per_sec} kbit/s")
+            }
+            Self::ResetConnections { host } => write!(f, "{host}'s TCP connections are reset repeatedly"),
+            Self::RejectTcp { host, pauses_agent } => {
+                let pause_suffix = if *pauses_agent { " during a short pause" } else { "" };
+                write!(f, "{host}'s TCP connections are reset{pause_suffix}, and new ones are refused")
             }
             Self::OversizedState { host } => write!(f, "{host} writes megabytes of extra keys"),
             Self::StalledReaders { host, count } => {

@@ -12,6 +12,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::run_history::Node;
 
+const GOSSIP_PORT: u16 = 8434;
+
 /// A simulated machine: a network namespace with one IP address. Each permanent node (host) has its own
 /// machine. Short-lived nodes (pods) take turns on the remaining machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +35,17 @@ impl Machine {
     pub(crate) fn enter_namespace(self) -> Result<()> {
         let namespace = File::open(format!("/run/netns/m{}", self.0))?;
         Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+    }
+
+    /// Resets the TCP connections between this machine's agent and other nodes, and returns their number. The
+    /// number is always zero on a kernel without `CONFIG_INET_DIAG_DESTROY`.
+    pub(crate) fn reset_gossip_connections(self) -> Result<usize> {
+        let reset_sockets = read_shell_output(&format!(
+            "ip netns exec m{} ss --kill --tcp --numeric --no-header state established \
+             '( sport = :{GOSSIP_PORT} or dport = :{GOSSIP_PORT} )'",
+            self.0
+        ))?;
+        Ok(reset_sockets.lines().count())
     }
 
     /// Limits the machine's bandwidth in both directions to `kbit_per_sec`, or removes the limit for `None`.
@@ -77,16 +90,38 @@ pub(crate) fn with_packets_dropped(
     action: impl FnOnce(),
 ) -> Result<()> {
     let rules: String = expressions.iter().map(|expression| format!("{expression} drop; ")).collect();
+    with_router_rules(filter_id, &rules, action)
+}
+
+/// Makes the router refuse new TCP connections to and from `machine` while `action` runs. `filter_id` must
+/// differ from that of every other active filter.
+pub(crate) fn with_tcp_rejected(
+    filter_id: u64,
+    machine: Machine,
+    action: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let address = machine.address();
+    let rules =
+        ["saddr", "daddr"].map(|field| format!("ip {field} {address} tcp flags syn reject with tcp reset; "));
+    with_router_rules(filter_id, &rules.concat(), action)?
+}
+
+fn with_router_rules<T>(filter_id: u64, rules: &str, action: impl FnOnce() -> T) -> Result<T> {
     run_shell(&format!(
         "nft 'table ip f{filter_id} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}'"
     ))?;
-    action();
-    run_shell(&format!("nft delete table ip f{filter_id}"))
+    let result = action();
+    run_shell(&format!("nft delete table ip f{filter_id}"))?;
+    Ok(result)
 }
 
 fn run_shell(script: &str) -> Result<()> {
+    read_shell_output(script).map(drop)
+}
+
+fn read_shell_output(script: &str) -> Result<String> {
     let output = Command::new("sh").args(["-ec", script]).output().context("could not run sh")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`{script}` failed (are iproute2 and nftables installed?): {stderr}");
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -69,7 +69,7 @@ pub(crate) enum ClusterCondition {
     Paused(Node),
     /// The node is on the smaller side of a partition.
     Isolated(Node),
-    /// The node's link has low bandwidth, or drops large packets.
+    /// The node's link has low bandwidth, drops large packets, or resets or refuses TCP connections.
     Degraded(Node),
     /// The router drops a share of all packets at random.
     PacketLoss,

@@ -7,6 +7,7 @@
 
 mod campaign;
 mod cluster_faults;
+mod crash_watch_faults;
 mod scenario_generator;
 mod shrink;
 mod state_transfer_faults;

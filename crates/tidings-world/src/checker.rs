@@ -30,15 +30,15 @@
 //! | L5 | no garbage | evidence, the list of recent changes, requests and streams are gone at the end of the convergence phase |
 //! | L6 | overload ends | ten intervals after the cause of a host's overload is gone, its nodes use at most twice their idle CPU time, and consider each other live |
 //! | F1 | completeness (D1) | in the convergence phase, all nodes mark a node that is down as unreachable, at the latest three heartbeat spacings after its silence alone suffices; if all nodes probe each other over working links, that takes at most thirty intervals, or fifteen if no more than two nodes are down |
-//! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages, nor by a node that has run as long if the links of both have no faults; no node forgets a node that it considers live |
+//! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages, nor by a node that has run as long if the links of both have no faults; the crash watch convicts only an incarnation that has ended, whatever the faults; no node forgets a node that it considers live |
 //! | F3 | a local pause (D3) | a node that was paused for two intervals or more marks no node as unreachable during the next two |
 //! | F4 | no flapping (D7) | no node marks the same incarnation of another node as unreachable twice within forty-five intervals |
 //! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer heartbeat, a direct message, or its reply to some node, and only if it has run since the failed probes; no relayed heartbeat is ahead of its owner's; a new node never considers a node live that all others have marked as unreachable |
 //! | F6 | departures (D4) | when a node's departure is confirmed, some running node knows of that departure and of all departures that the leaving node knew of; at the end of the convergence phase, all nodes do; if a reachable node remains, it has confirmed the departure |
 //! | B1 | memory | a node knows no more nodes than configured, and keeps no more death certificates than that; it holds no more bytes per owner than P8 allows; its list of recent changes is no longer than its known nodes and death certificates together |
 //! | B2 | size | no datagram is larger than configured, and no message on a stream exceeds its limit |
-//! | B3 | rate | a node starts no more exchanges per interval than two rounds allow; after convergence, it starts only those of its rounds; rumors stay within their budgets, and rumors that carry only publications use the budget for topics (C4) |
-//! | B5 | queues | each queue is within its limit, exchanges end within ten intervals, and no output remains after the driver has polled everything |
+//! | B3 | rate | a node starts no more exchanges per interval than two rounds allow; after convergence, it starts only those of its rounds; it reports at most eight crashes at a time; rumors stay within their budgets, and rumors that carry only publications use the budget for topics (C4) |
+//! | B5 | queues | each queue is within its limit, exchanges end within ten intervals, a node watches at most five peers, and no output remains after the driver has polled everything |
 //!
 //! For F1, the checker uses the node's own mean heartbeat spacing, lag and phi threshold. PROTOCOL.md says
 //! when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R grows with the
@@ -251,6 +251,7 @@ impl Checker {
         let record = self.node_observations_mut(node_index);
         record.replicas_to_recheck = dirty_replicas;
         record.replicas_to_recheck.clear();
+        self.check_rumor_budget_choice(now, node_index);
         self.check_memory_bounds(now, node_index, node, core);
         self.check_departure(now, node_index, core);
         self.check_join_not_premature(now, node_index, node, core);

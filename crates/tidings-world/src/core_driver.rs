@@ -44,6 +44,7 @@ impl Simulation {
             node.datagram_cipher = None;
         }
         node.boot_count += 1;
+        node.is_machine_down = false;
         let saved = node.state_on_disk.clone();
         let address = node.advertised_address.unwrap_or(node.address);
         let identity = Identity { name: node.name.clone(), address, saved };
@@ -257,6 +258,9 @@ impl Simulation {
                 self.report_livelock(node_index);
                 return;
             }
+        }
+        while let Some(check) = self.nodes[node_index.0].core_mut().and_then(Gossiper::poll_port_check) {
+            self.start_port_check(node_index, check);
         }
         if let Some(checker) = &mut self.checker {
             checker.check_after_step(now, node_index, &self.nodes[node_index.0]);

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use tidings_core::Moment;
 
 use crate::host_cpu_scheduler::HostId;
+use crate::port_checks::RunningPortCheck;
 use crate::sim_node::NodeIndex;
 use crate::sim_streams::{StreamEndpoint, StreamEvent};
 
@@ -24,6 +25,9 @@ pub(crate) enum SimEvent {
         endpoint: StreamEndpoint,
         event: StreamEvent,
     },
+    /// A datagram of the node's port check is due at the machine that is being checked.
+    PortCheckAttempted(RunningPortCheck),
+    PortsFoundClosed(RunningPortCheck),
     SaveCompleted {
         boot_count: u32,
     },

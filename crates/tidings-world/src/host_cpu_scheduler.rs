@@ -118,7 +118,9 @@ impl Simulation {
             return Some(event);
         };
         match event {
-            SimEvent::SaveCompleted { .. } | SimEvent::ProcessorFreed { .. } => return Some(event),
+            SimEvent::SaveCompleted { .. }
+            | SimEvent::PortCheckAttempted(_)
+            | SimEvent::ProcessorFreed { .. } => return Some(event),
             SimEvent::TimerFired { boot_count }
                 if boot_count != node.boot_count || node.next_timer_at != now =>
             {
@@ -134,7 +136,9 @@ impl Simulation {
                 self.traffic_counts.overflowed += 1;
                 return None;
             }
-            SimEvent::DatagramArrived { .. } | SimEvent::StreamEvent { .. } => {
+            SimEvent::DatagramArrived { .. }
+            | SimEvent::StreamEvent { .. }
+            | SimEvent::PortsFoundClosed(_) => {
                 node.cpu_scheduling.pending_events.push_back(event);
             }
         }
@@ -188,7 +192,9 @@ impl Simulation {
                 SimEvent::StreamEvent { endpoint, event } => {
                     self.on_stream_event(node_index, endpoint, event);
                 }
+                SimEvent::PortsFoundClosed(check) => self.on_ports_found_closed(node_index, check),
                 SimEvent::SaveCompleted { .. }
+                | SimEvent::PortCheckAttempted(_)
                 | SimEvent::TimerFired { .. }
                 | SimEvent::ProcessorFreed { .. } => {}
             }

@@ -16,6 +16,7 @@ mod event_queue;
 mod host_cpu_scheduler;
 mod network;
 mod node_control;
+mod port_checks;
 mod preconverged_cluster;
 mod pubsub;
 mod run_observer;

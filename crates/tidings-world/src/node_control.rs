@@ -49,6 +49,7 @@ impl Simulation {
             seeds: seeds.to_vec(),
             neighbours: None,
             core: None,
+            is_machine_down: false,
             cached_state_hash: OnceLock::new(),
             state_on_disk: None,
             earlier_disk_states: VecDeque::new(),
@@ -93,6 +94,14 @@ impl Simulation {
             checker.on_crash(self.now, node_index);
         }
         self.with_observer(|observer, sim| observer.after_node_stop(sim, is_crash));
+    }
+
+    /// Stops a node's whole machine, as a power cut does. Unlike after a [`crash`](Self::crash), its peers see
+    /// no stream close, and nothing is refused at its address until the node restarts.
+    pub fn lose_machine(&mut self, node_index: NodeIndex) {
+        self.nodes[node_index.0].is_machine_down = true;
+        self.drop_streams_silently(node_index);
+        self.crash(node_index);
     }
 
     /// Restarts a crashed node. `disk` selects what is left on its disk.

@@ -206,6 +206,12 @@ impl Scenario {
         toml::to_string(self).expect("a scenario is text, numbers and lists")
     }
 
+    /// Returns whether a step turns the crash watch on for the node with the number `node`.
+    fn has_crash_watch_at(&self, node: usize) -> bool {
+        let mut actions = self.steps.iter().map(|step| &step.action);
+        actions.any(|action| matches!(action, Action::CrashWatch { except } if !except.contains(&node)))
+    }
+
     /// Returns the protocol configuration that every node of the scenario uses.
     pub(crate) fn node_config(&self) -> Config {
         Config {

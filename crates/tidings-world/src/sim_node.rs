@@ -77,6 +77,8 @@ pub(crate) struct SimNode {
     pub(crate) neighbours: Option<Vec<NodeIndex>>,
     /// The node's protocol state machine (its core), or `None` while the node is down.
     pub(crate) core: Option<Gossiper>,
+    /// Whether the whole machine is down, so that no kernel refuses connections and datagrams.
+    pub(crate) is_machine_down: bool,
     /// The core's state hash, cached until the core is next borrowed mutably.
     pub(crate) cached_state_hash: OnceLock<u64>,
     /// The state on the node's disk, or `None` if the disk is empty.

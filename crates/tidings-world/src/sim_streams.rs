@@ -1,4 +1,5 @@
-//! Simulated streams, which stand in for the TCP connections that nodes use to transfer large state.
+//! Simulated streams, which stand in for the TCP connections that nodes use to transfer large state and
+//! to watch each other for crashes.
 //!
 //! A stream is reliable and ordered. Data on a cut link is retransmitted until the link heals, and a
 //! [`StreamFault`] can refuse, stall, slow or break a stream.
@@ -8,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::wire::{FrameDecoder, frame};
-use tidings_core::{Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId};
+use tidings_core::{Body, Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId};
 
 use crate::event_queue::SimEvent;
 use crate::network::StreamFault;
@@ -103,9 +104,10 @@ impl Simulation {
         self.request_connection(arrival_at, initiator, to);
     }
 
-    /// Sends a connection request to node `to`, or schedules a retransmission if the link is cut.
+    /// Sends a connection request to node `to`, or schedules a retransmission if the link is cut or the
+    /// machine is down.
     fn request_connection(&mut self, arrival_at: Moment, initiator: StreamEndpoint, to: NodeIndex) {
-        if self.network.is_cut(initiator.node_index, to) {
+        if self.network.is_cut(initiator.node_index, to) || self.nodes[to.0].is_machine_down {
             let retry = StreamEvent::Retransmit(Retransmission::Connect(to));
             self.schedule_stream_event(arrival_at + RETRANSMIT_DELAY, initiator, retry);
             return;
@@ -127,7 +129,10 @@ impl Simulation {
         let endpoint = self.stream_endpoint(node_index, stream);
         let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
         match state.peer {
-            None => state.pending_frames.push(bytes),
+            None => {
+                self.traffic_counts.watches += u64::from(matches!(message.body, Body::Watch));
+                state.pending_frames.push(bytes);
+            }
             Some(_) => self.send_frame_throttled(endpoint, bytes.len(), bytes),
         }
     }
@@ -194,16 +199,31 @@ impl Simulation {
 
     /// Breaks all streams of a node that crashes.
     pub(crate) fn break_streams(&mut self, node_index: NodeIndex) {
-        let endpoints: Vec<StreamEndpoint> = self
-            .streams
-            .by_endpoint
-            .keys()
-            .filter(|endpoint| endpoint.node_index == node_index)
-            .copied()
-            .collect();
-        for endpoint in endpoints {
+        for endpoint in self.open_endpoints(node_index) {
             self.close_stream(node_index, endpoint.stream);
         }
+    }
+
+    /// Discards a node's ends of its streams without telling the other ends.
+    pub(crate) fn drop_streams_silently(&mut self, node_index: NodeIndex) {
+        self.streams.by_endpoint.retain(|endpoint, _| endpoint.node_index != node_index);
+    }
+
+    /// Resets all open streams of a node at both ends, as a proxy or firewall may. The node keeps running.
+    pub fn reset_connections(&mut self, node_index: NodeIndex) {
+        self.trace.record_event_as_text(self.now, node_index, format_args!("reset connections"));
+        for endpoint in self.open_endpoints(node_index) {
+            let Some(peer) = self.streams.by_endpoint[&endpoint].peer else { continue };
+            for end in [endpoint, peer] {
+                let arrival_at = self.sample_stream_arrival_time();
+                self.schedule_stream_event(arrival_at, end, StreamEvent::Closed(StreamEnd::Broken));
+            }
+        }
+    }
+
+    fn open_endpoints(&self, node_index: NodeIndex) -> Vec<StreamEndpoint> {
+        let endpoints = self.streams.by_endpoint.keys();
+        endpoints.filter(|endpoint| endpoint.node_index == node_index).copied().collect()
     }
 
     pub(crate) fn on_stream_event(
@@ -256,6 +276,10 @@ impl Simulation {
 
     fn accept_stream(&mut self, node_index: NodeIndex, initiator: StreamEndpoint) {
         let reply_at = self.sample_stream_arrival_time();
+        if self.nodes[node_index.0].is_machine_down {
+            self.request_connection(reply_at, initiator, node_index);
+            return;
+        }
         if !self.is_up(node_index) {
             self.schedule_stream_event(reply_at, initiator, StreamEvent::Closed(StreamEnd::Refused));
             return;

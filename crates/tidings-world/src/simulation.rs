@@ -338,6 +338,10 @@ impl Simulation {
             self.release_processor(host);
             return true;
         }
+        if let SimEvent::PortCheckAttempted(check) = event {
+            self.on_port_check_attempted(node_index, check);
+            return true;
+        }
         let Some(event) = self.queue_for_processor(node_index, event) else { return true };
         if let Some(retry_at) = self.defer_event_if_node_busy(node_index, &event) {
             self.schedule_event(retry_at, node_index, event);
@@ -347,6 +351,7 @@ impl Simulation {
         match event {
             SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(node_index, from, bytes),
             SimEvent::StreamEvent { endpoint, event } => self.on_stream_event(node_index, endpoint, event),
+            SimEvent::PortsFoundClosed(check) => self.on_ports_found_closed(node_index, check),
             SimEvent::SaveCompleted { boot_count } if self.nodes[node_index.0].boot_count == boot_count => {
                 self.on_save_completed(node_index);
             }
@@ -359,6 +364,7 @@ impl Simulation {
             }
             SimEvent::SaveCompleted { .. }
             | SimEvent::TimerFired { .. }
+            | SimEvent::PortCheckAttempted(_)
             | SimEvent::ProcessorFreed { .. } => {}
         }
         true
@@ -368,8 +374,10 @@ impl Simulation {
     /// can be handled now. Handling a message marks a slow node as busy.
     fn defer_event_if_node_busy(&mut self, node_index: NodeIndex, event: &SimEvent) -> Option<Moment> {
         let node = &mut self.nodes[node_index.0];
-        // Streams are reliable, so their events are never dropped during a pause.
-        if node.pause.is_some() && matches!(event, SimEvent::StreamEvent { .. }) {
+        // The kernel keeps stream events and socket errors, so they are never dropped during a pause.
+        if node.pause.is_some()
+            && matches!(event, SimEvent::StreamEvent { .. } | SimEvent::PortsFoundClosed(_))
+        {
             return Some(self.now + SimNode::PAUSED_STREAM_RETRY_DELAY);
         }
         if node.processing_delay.is_zero() || matches!(event, SimEvent::SaveCompleted { .. }) {

@@ -36,6 +36,10 @@ pub struct TrafficCounts {
     pub replies: u64,
     /// The number of attempts to open a stream.
     pub streams: u64,
+    /// The number of attempts to open a connection for the crash watch. They are also included in `streams`.
+    pub watches: u64,
+    /// The number of times that the crash watch tested a peer's ports. No other counter includes their packets.
+    pub port_checks: u64,
     /// The number of messages sent on streams.
     pub frames: u64,
     /// The total size of the messages sent on streams, in bytes.
@@ -105,7 +109,7 @@ impl TrafficCounts {
                 self.asks += 1;
                 &[]
             }
-            Body::Fetch(_) | Body::Check(_) | Body::Seen(_) => &[],
+            Body::Fetch(_) | Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => &[],
             Body::FetchPieces(_) | Body::Piece(_) => {
                 self.pieces += 1;
                 &[]
@@ -153,6 +157,8 @@ impl std::ops::Sub for TrafficCounts {
             whos: self.whos - earlier.whos,
             replies: self.replies - earlier.replies,
             streams: self.streams - earlier.streams,
+            watches: self.watches - earlier.watches,
+            port_checks: self.port_checks - earlier.port_checks,
             frames: self.frames - earlier.frames,
             stream_bytes: self.stream_bytes - earlier.stream_bytes,
             bytes: self.bytes - earlier.bytes,
@@ -213,5 +219,7 @@ pub(crate) fn message_type_name(message: &Message) -> &'static str {
         Body::Receipt(_) => "receipt",
         Body::Check(_) => "check",
         Body::Seen(_) => "seen",
+        Body::Watch => "watch",
+        Body::Unwatch => "unwatch",
     }
 }

@@ -77,9 +77,10 @@ const MIN_SEEDS_FOR_FULL_COVERAGE: u64 = 200;
 
 /// The kinds of event that a large enough campaign must trigger, in addition to every kind of scenario
 /// action.
-const REQUIRED_COVERAGE_COUNTERS: [&str; 32] = [
+const REQUIRED_COVERAGE_COUNTERS: [&str; 33] = [
     "calls for help",
     "convictions",
+    "crash watch verdicts",
     "cuts",
     "damaged datagrams",
     "departures seen",

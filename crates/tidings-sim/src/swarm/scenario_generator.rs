@@ -11,6 +11,7 @@ use std::time::Duration;
 use tidings_core::{Mode, Rng, RumorSpread, RumorStopRule};
 
 use super::cluster_faults::ClusterFault;
+use super::crash_watch_faults;
 use tidings_world::DiskAfterCrash;
 use tidings_world::scenario::{
     Action, Scenario, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
@@ -28,6 +29,7 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     generator.add_writes();
     if seed % 16 == 15 {
         generator.add_cpu_overloads();
+        crash_watch_faults::add_steps(&mut scenario);
         scenario.steps.sort_by_key(|step| step.at);
         return scenario;
     }
@@ -57,6 +59,7 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     if topic_rng.random_ratio(1, 3) {
         ScenarioGenerator { rng: &mut topic_rng, scenario: &mut scenario }.add_topic_traffic();
     }
+    crash_watch_faults::add_steps(&mut scenario);
     avoid_generation_reuse(&mut scenario);
     scenario.steps.sort_by_key(|step| step.at);
     scenario
@@ -172,7 +175,7 @@ impl<'a> ScenarioGenerator<'a> {
         sample_range(self.rng, min, max)
     }
 
-    fn random_node(&mut self) -> usize {
+    pub(super) fn random_node(&mut self) -> usize {
         self.rng.random_below(self.scenario.nodes)
     }
 

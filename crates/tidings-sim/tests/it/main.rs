@@ -7,6 +7,7 @@ mod basic_replication;
 mod change_requests;
 mod churn;
 mod cpu_overload;
+mod crash_watch;
 mod deletion_and_expiry;
 mod disk_bypassing_writes;
 mod encryption;

@@ -21,6 +21,8 @@ macro_rules! regression_tests {
 }
 
 regression_tests! {
+    checker_allows_a_publisher_to_push_a_write_at_once: "checker-allows-a-publisher-to-push-a-write-at-once";
+    slow_node_detects_a_crash_despite_late_datagrams: "slow-node-detects-a-crash-despite-late-datagrams";
     new_nodes_that_know_only_each_other_have_not_joined: "new-nodes-that-know-only-each-other-have-not-joined";
     node_joins_only_after_fetching_the_state: "node-joins-only-after-fetching-the-state";
     long_value_crosses_a_low_mtu_path: "long-value-crosses-a-low-mtu-path";

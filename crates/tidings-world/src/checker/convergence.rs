@@ -180,7 +180,8 @@ impl Simulation {
             // Convergence takes longer if state is transferred by stream or in pieces, or if a node must
             // refute a claim.
             let mut max_intervals = base_limit;
-            if self.traffic_counts.streams + self.traffic_counts.pieces > 0 {
+            let transfer_streams = self.traffic_counts.streams - self.traffic_counts.watches;
+            if transfer_streams + self.traffic_counts.pieces > 0 {
                 max_intervals += stream_allowance;
             }
             if self.checker.as_ref().is_some_and(|checker| checker.has_any_peer_claimed_newer_state()) {

@@ -156,7 +156,9 @@ fn for_each_mention_of_node(
         Body::Fetch(fetch) => (&[], &[], &fetch.lines, &[]),
         Body::FetchPieces(fetch) => (&[], &[], std::slice::from_ref(&fetch.line), &[]),
         Body::Piece(_) | Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (&[], &[], &[], &[]),
-        Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => (&[], &[], &[], &[]),
+        Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => {
+            (&[], &[], &[], &[])
+        }
     };
     let (window, large_owner_entries): (_, &[DigestEntry]) = match &message.body {
         Body::Syn(syn) => (syn.window.as_ref(), &[]),
@@ -167,7 +169,7 @@ fn for_each_mention_of_node(
         Body::Help(_) | Body::Report(_) | Body::FetchPieces(_) | Body::Piece(_) => (None, &[]),
         Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (None, &[]),
         Body::Rumor(_) | Body::Ask(_) | Body::Reply(_) | Body::Receipt(_) => (None, &[]),
-        Body::Check(_) | Body::Seen(_) => (None, &[]),
+        Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => (None, &[]),
     };
     let all_heartbeats = heartbeats.iter().chain(evidence.iter().map(|evidence| &evidence.head));
     for entry in all_heartbeats.filter(|entry| entry.id == id) {

@@ -66,7 +66,10 @@ impl Checker {
                     Some(now);
             }
             EventKind::Live => self.on_member_live(now, node_index, core, id, event),
-            EventKind::Unreachable { .. } => self.on_member_unreachable(now, node_index, core, id, event),
+            EventKind::Unreachable { .. } => {
+                self.check_crash_verdict(now, node_index, core, id, event);
+                self.on_member_unreachable(now, node_index, core, id, event);
+            }
             EventKind::Departed => {
                 self.increment_coverage_counter("departures seen");
                 let observed = self.node_observations_mut(node_index).observed_members.entry(id).or_default();
@@ -342,6 +345,27 @@ impl Checker {
         }
     }
 
+    /// Checks that the crash watch convicts only an incarnation that has ended (promise F2). No fault excuses
+    /// a mistake here, because such a verdict does not rest on timeouts.
+    fn check_crash_verdict(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        core: &Gossiper,
+        id: NodeId,
+        event: &Event,
+    ) {
+        if core.crash_evidence(&event.node).is_none() {
+            return;
+        }
+        self.increment_coverage_counter("crash watch verdicts");
+        if self.is_running_generation(id, event.generation) {
+            let name = &event.node;
+            let description = format_args!("the node concluded that {name} crashed, but its process exists");
+            self.record_violation(Promise::F2, now, node_index, description);
+        }
+    }
+
     /// Returns whether node `id` has been running for `duration` without being paused or slowed down.
     pub(super) fn has_run_undisturbed_for(&self, now: Moment, id: NodeId, duration: Duration) -> bool {
         let is_paused = |node_index: &NodeIndex| {
@@ -379,7 +403,12 @@ impl Checker {
             Body::Help(evidence) | Body::Report(evidence) => std::slice::from_ref(&evidence.head),
             Body::Ack2(_) | Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => &[],
             Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Rumor(_) | Body::Ask(_) => &[],
-            Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => &[],
+            Body::Reply(_)
+            | Body::Receipt(_)
+            | Body::Check(_)
+            | Body::Seen(_)
+            | Body::Watch
+            | Body::Unwatch => &[],
         };
         let is_ahead = |entry: &&HeartbeatEntry| {
             let incarnation = self

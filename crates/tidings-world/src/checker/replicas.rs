@@ -77,7 +77,12 @@ impl Checker {
             Body::Report(evidence) | Body::Help(evidence) => std::slice::from_ref(evidence),
             Body::Ack2(_) | Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => &[],
             Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Ask(_) => &[],
-            Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => &[],
+            Body::Reply(_)
+            | Body::Receipt(_)
+            | Body::Check(_)
+            | Body::Seen(_)
+            | Body::Watch
+            | Body::Unwatch => &[],
         };
         let deltas = match &message.body {
             Body::Ack(ack) => ack.deltas.as_slice(),
@@ -86,7 +91,12 @@ impl Checker {
             Body::Rumor(rumor) => &rumor.deltas,
             Body::Syn(_) | Body::Report(_) | Body::Help(_) | Body::Fetch(_) | Body::FetchPieces(_) => &[],
             Body::Piece(_) | Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Ask(_) => &[],
-            Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) => &[],
+            Body::Reply(_)
+            | Body::Receipt(_)
+            | Body::Check(_)
+            | Body::Seen(_)
+            | Body::Watch
+            | Body::Unwatch => &[],
         };
         for delta in deltas {
             self.increment_coverage_counter_if("cuts", delta.through < delta.max);

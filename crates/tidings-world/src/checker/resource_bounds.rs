@@ -31,8 +31,12 @@ pub(super) struct SendRateCounters {
     /// The number of RUMOR messages that carried only topic messages, but counted against the general rate
     /// limit instead of the one for topics.
     topic_rumors_on_general_budget: u32,
+    /// The RUMOR messages of the current step that counted against the general rate limit.
+    general_rumors_in_step: Vec<Rumor>,
     /// Counts the datagrams sent in the current gossip interval to broadcast failed probes to other nodes.
     failure_reports_sent: WindowedCounter,
+    /// Counts the datagrams sent in the current second to report that a peer's ports are closed.
+    crash_reports_sent: WindowedCounter,
 }
 
 /// How many RUMOR messages that carry only topic messages may count against the general rate limit, instead
@@ -74,6 +78,9 @@ impl WindowedCounter {
 /// The maximum number of times per gossip interval that a node may broadcast its failed probes to other
 /// nodes.
 const MAX_FAILURE_BROADCASTS_PER_INTERVAL: u32 = 10;
+/// The maximum number of crash checks that a node runs at a time. Each lasts a second, and broadcasts at most
+/// one report.
+const MAX_CONCURRENT_CRASH_CHECKS: u32 = 8;
 
 /// The limits on how many gossip exchanges a node may start (promise B3).
 #[derive(Debug, Clone, Copy)]
@@ -120,6 +127,9 @@ const RUMOR_BURST_ALLOWANCE: u32 = 64;
 const MAX_OUTGOING_STREAMS: usize = 4;
 /// The maximum number of incoming streams that a node may serve at once.
 const MAX_INCOMING_STREAMS: usize = 16;
+/// The maximum number of peers with which a node may have watch connections: its successor on the ring, and
+/// four nodes that have connected to it.
+const MAX_WATCHED_NODES: usize = 5;
 
 impl Checker {
     /// Checks the size, content and rate of a datagram of `len` bytes that a node sends.
@@ -142,6 +152,8 @@ impl Checker {
         self.check_generation_saved(now, node_index, node, message);
         if matches!(&message.body, Body::Rumor(rumor) if !rumor.evidence.is_empty()) {
             self.check_failure_broadcast_rate(now, node_index, node);
+        } else if matches!(&message.body, Body::Rumor(rumor) if rumor.crashed.is_some()) {
+            self.check_crash_report_rate(now, node_index);
         } else if matches!(message.body, Body::Rumor(_) | Body::Ask(_)) {
             self.check_rumor_rate_limits(now, node_index, node, message);
         }
@@ -166,12 +178,9 @@ impl Checker {
     }
 
     /// Checks that a node broadcasts its failed probes at most ten times per gossip interval (promise B3).
-    /// The check counts datagrams. It assumes eight recipients per broadcast, or about log2 of the cluster
-    /// size if that is more.
     fn check_failure_broadcast_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let interval = node.config.interval;
-        let recipients_per_broadcast = (usize::BITS - self.node_observations.len().leading_zeros()).max(8);
-        let max_datagrams = (2 * MAX_FAILURE_BROADCASTS_PER_INTERVAL + 1) * recipients_per_broadcast;
+        let max_datagrams = (2 * MAX_FAILURE_BROADCASTS_PER_INTERVAL + 1) * self.recipients_per_broadcast();
         let sent_count =
             self.node_observations_mut(node_index).send_rates.failure_reports_sent.increment(now, interval);
         if sent_count > max_datagrams {
@@ -181,6 +190,26 @@ impl Checker {
             );
             self.record_violation(Promise::B3, now, node_index, description);
         }
+    }
+
+    /// Checks that a node broadcasts no more crash reports than its crash checks can produce (promise B3).
+    fn check_crash_report_rate(&mut self, now: Moment, node_index: NodeIndex) {
+        // The checks that began in the previous second may also report in this one.
+        let max_datagrams = 2 * MAX_CONCURRENT_CRASH_CHECKS * self.recipients_per_broadcast();
+        let rates = &mut self.node_observations_mut(node_index).send_rates;
+        let sent_count = rates.crash_reports_sent.increment(now, Duration::from_secs(1));
+        if sent_count > max_datagrams {
+            let description = format_args!(
+                "the node sent {sent_count} crash reports in one second, but the limit is {max_datagrams}"
+            );
+            self.record_violation(Promise::B3, now, node_index, description);
+        }
+    }
+
+    /// Returns the number of datagrams that one broadcast is assumed to take: eight, or about log2 of the
+    /// cluster size if that is more.
+    fn recipients_per_broadcast(&self) -> u32 {
+        (usize::BITS - self.node_observations.len().leading_zeros()).max(8)
     }
 
     /// Checks that a node's RUMOR and ASK messages stay within their per-second rate limits (promise B3).
@@ -218,13 +247,25 @@ impl Checker {
         } else if let Body::Rumor(rumor) = &message.body
             && !rumor.is_of_topics
             && message.exchange != 0
-            && self.carries_only_publications(now, node_index, rumor)
-            && self.node_observations_mut(node_index).send_rates.record_topic_rumor_on_general_budget()
         {
-            let description = format_args!(
-                "the node sent topic messages from the rumor budget that is meant for other updates"
-            );
-            self.record_violation(Promise::B3, now, node_index, description);
+            self.node_observations_mut(node_index).send_rates.general_rumors_in_step.push(rumor.clone());
+        }
+    }
+
+    /// Checks that the rumors of the last step did not spend the general budget on topic messages (promise B3).
+    /// This has to wait until the step's updates are recorded, because a node may push an update in the same
+    /// step in which it writes or receives it.
+    pub(super) fn check_rumor_budget_choice(&mut self, now: Moment, node_index: NodeIndex) {
+        while let Some(rumor) = self.node_observations_mut(node_index).send_rates.general_rumors_in_step.pop()
+        {
+            if self.carries_only_publications(now, node_index, &rumor)
+                && self.node_observations_mut(node_index).send_rates.record_topic_rumor_on_general_budget()
+            {
+                let description = format_args!(
+                    "the node sent topic messages from the rumor budget that is meant for other updates"
+                );
+                self.record_violation(Promise::B3, now, node_index, description);
+            }
         }
     }
 
@@ -344,6 +385,7 @@ impl Checker {
         }
         record.send_rates.memory_bounds_checked_at = now;
         self.check_propagation_deadlines(now);
+        self.check_watch_count(now, node_index, core);
         let record = self.node_observations_mut(node_index);
         let max_exchange_age = 12 * interval.max(Duration::from_millis(100));
         let was_undisturbed = record.paused_at.is_none()
@@ -400,6 +442,15 @@ impl Checker {
                     "the node tracks probe results for more nodes than the {known_nodes} it knows: {stats:?}"
                 ),
             );
+        }
+    }
+
+    fn check_watch_count(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper) {
+        let count = core.watched_nodes().len();
+        if count > MAX_WATCHED_NODES {
+            let description =
+                format_args!("the node watches {count} nodes, but the limit is {MAX_WATCHED_NODES}");
+            self.record_violation(Promise::B5, now, node_index, description);
         }
     }
 

@@ -57,6 +57,8 @@ impl ScenarioRunner<'_> {
             Action::MoveSubscribers { node, to } => self.move_subscribers(*node, *to),
             Action::Leave { node } => self.leave(*node),
             Action::Crash { node, stays } => self.crash(*node, *stays),
+            Action::LoseMachine { node, stays } => self.lose_machine(*node, *stays),
+            Action::ResetConnections { node } => self.reset_connections(*node),
             Action::Restart { node, disk } => {
                 let node_index = self.node_index_if_restartable(*node)?;
                 self.permanently_down_nodes.remove(&node_index);
@@ -96,7 +98,7 @@ impl ScenarioRunner<'_> {
             Action::Swap { one, other } => self.swap_addresses(*one, *other),
             Action::Stranger { node } => self.replace_with_node_of_other_cluster(*node),
             Action::Loss { .. } | Action::LossAt { .. } | Action::Bursts { .. } => Some(()),
-            Action::Duplicates { .. } | Action::Streams { .. } => Some(()),
+            Action::Duplicates { .. } | Action::Streams { .. } | Action::CrashWatch { .. } => Some(()),
             Action::Hold { .. } | Action::Damage { .. } | Action::Largest { .. } => Some(()),
             Action::Split { .. } | Action::OneWay { .. } | Action::Ring { .. } => Some(()),
         }
@@ -216,6 +218,26 @@ impl ScenarioRunner<'_> {
         self.sim.crash(node_index);
         if stays_down {
             self.permanently_down_nodes.insert(node_index);
+        }
+        Some(())
+    }
+
+    fn lose_machine(&mut self, node: usize, stays_down: bool) -> Option<()> {
+        let node_index = self.node_index_if_running(node)?;
+        self.sim.lose_machine(node_index);
+        if stays_down {
+            self.permanently_down_nodes.insert(node_index);
+        }
+        Some(())
+    }
+
+    fn reset_connections(&mut self, node: Option<usize>) -> Option<()> {
+        let node_indices = match node {
+            Some(node) => vec![self.node_index_if_running(node)?],
+            None => self.sim.node_indices(),
+        };
+        for node_index in node_indices {
+            self.sim.reset_connections(node_index);
         }
         Some(())
     }

@@ -174,11 +174,12 @@ impl<'a> ScenarioRunner<'a> {
         (self.run(), self.sim.trace().to_owned())
     }
 
-    /// Returns the protocol configuration of every node, including the rule for when to contact seeds, which
-    /// comes from the scenario's [`Setup`].
+    /// Returns the protocol configuration for the next node that is added, including the rule for when to
+    /// contact seeds, which comes from the scenario's [`Setup`].
     pub(super) fn node_config(&self) -> Config {
         let seed_rule = if self.setup.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed };
-        Config { seed_rule, ..self.scenario.node_config() }
+        let crash_watch = self.scenario.has_crash_watch_at(self.sim.nodes.len());
+        Config { seed_rule, crash_watch, ..self.scenario.node_config() }
     }
 
     fn run_phases(&mut self) {
@@ -188,8 +189,10 @@ impl<'a> ScenarioRunner<'a> {
             self.sim.check_replication_progress();
         }
         self.end_all_faults();
-        let is_write_or_overload =
-            |step: &Step| step.action.is_write() || matches!(step.action, Action::Overload { .. });
+        let is_write_or_overload = |step: &Step| {
+            step.action.is_write()
+                || matches!(step.action, Action::Overload { .. } | Action::CrashWatch { .. })
+        };
         if let Some(host) = self.shared_host
             && self.scenario.steps.iter().all(is_write_or_overload)
         {
@@ -217,7 +220,7 @@ impl<'a> ScenarioRunner<'a> {
             ("late datagrams", counts.late),
             ("damaged datagrams", counts.damaged),
             ("refused messages", counts.refused),
-            ("streams", counts.streams),
+            ("streams", counts.streams - counts.watches),
             ("pieces", counts.pieces),
             ("pushes", counts.pushes),
             ("calls for help", counts.help),
@@ -590,7 +593,7 @@ fn must_replicate_during_faults(scenario: &Scenario) -> bool {
             has_transfer_fault = true;
         } else if let Action::Largest { bytes: 512.. } = action {
             has_transfer_fault = true;
-        } else if !matches!(action, Action::Streams { .. }) {
+        } else if !action.is_stream_fault() && !matches!(action, Action::CrashWatch { .. }) {
             return false;
         }
     }
@@ -624,8 +627,7 @@ fn derive_fault_assumptions(scenario: &Scenario) -> FaultAssumptions {
         is_believed: !actions.clone().any(breaks_identity),
         is_heard: is_network_benign
             && actions.clone().all(|action| {
-                action.is_harmless_to_failure_detection(max_harmless_delay)
-                    && !matches!(action, Action::Streams { .. })
+                action.is_harmless_to_failure_detection(max_harmless_delay) && !action.is_stream_fault()
             }),
         is_close: is_network_benign && scenario.mode != Mode::Push && !actions.clone().any(breaks_identity),
         is_prompt: is_network_benign && scenario.drift.is_empty() && actions.all(Action::adds_no_delay),

@@ -109,6 +109,13 @@ pub enum Action {
         #[serde(default)]
         stays: bool,
     },
+    /// A node's whole machine stops, so that no kernel closes its connections or refuses new ones. The node
+    /// restarts at the end of the fault phase, unless `stays` is true.
+    LoseMachine {
+        node: usize,
+        #[serde(default)]
+        stays: bool,
+    },
     /// A node that is down restarts, with its disk in the condition `disk`.
     Restart { node: usize, disk: DiskAfterCrash },
     /// All nodes crash at once, and restart in random order. The restarts are spread over the duration
@@ -194,6 +201,14 @@ pub enum Action {
     Ring { reach: usize },
     /// All streams suffer the given `fault`. Datagrams are unaffected.
     Streams { fault: StreamFaultKind },
+    /// The open streams of `node`, or by default of all nodes, are reset while the nodes keep running.
+    ResetConnections { node: Option<usize> },
+    /// All nodes run with the crash watch, apart from those in `except`. This applies to the whole
+    /// run, so the step must be at time zero.
+    CrashWatch {
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        except: Vec<usize>,
+    },
 }
 
 /// The compare-and-set precondition of a change request: which revision the key must have for its owner to
@@ -251,12 +266,14 @@ impl StreamFaultKind {
 
 impl Action {
     /// All names that [`name`](Self::name) can return, in alphabetical order.
-    pub const NAMES: [&'static str; 46] = [
+    pub const NAMES: [&'static str; 49] = [
         "broken disks",
         "bursts of losses",
         "clock jumps ahead",
         "clock jumps back",
+        "connection resets",
         "corruptions",
+        "crash watches",
         "crashes",
         "cut streams",
         "deletes",
@@ -266,6 +283,7 @@ impl Action {
         "leaves",
         "losses",
         "lossy nodes",
+        "lost machines",
         "mass restarts",
         "moves of subscribers",
         "name clashes",
@@ -314,6 +332,9 @@ impl Action {
             Self::MoveSubscribers { .. } => "moves of subscribers",
             Self::Leave { .. } => "leaves",
             Self::Crash { .. } => "crashes",
+            Self::LoseMachine { .. } => "lost machines",
+            Self::ResetConnections { .. } => "connection resets",
+            Self::CrashWatch { .. } => "crash watches",
             Self::Restart { disk: DiskAfterCrash::Kept, .. } => "restarts with a disk",
             Self::Restart { disk: DiskAfterCrash::Lost, .. } => "restarts without a disk",
             Self::Restart { disk: DiskAfterCrash::Torn, .. } => "restarts with a torn disk",
@@ -411,6 +432,7 @@ impl Action {
             Self::Slow { .. } | Self::Clock { .. } | Self::BreakDisk { .. } | Self::Join {} => Vec::new(),
             Self::Overload { .. } | Self::Successor { .. } | Self::Wave { .. } => Vec::new(),
             Self::JoinWithLimit { .. } => Vec::new(),
+            Self::LoseMachine { .. } | Self::ResetConnections { .. } | Self::CrashWatch { .. } => Vec::new(),
             Self::Namesake { .. } | Self::Swap { .. } | Self::Stranger { .. } | Self::Remove { .. } => {
                 Vec::new()
             }
@@ -444,11 +466,16 @@ impl Action {
     /// neighbours.
     #[must_use]
     pub fn may_disconnect_topology(&self) -> bool {
-        let stays_down = if let Self::Crash { stays: stays_down, .. } = self { *stays_down } else { false };
+        let stays_down =
+            matches!(self, Self::Crash { stays: true, .. } | Self::LoseMachine { stays: true, .. });
         // Neighbours are configured by address, so an address change breaks the link.
         let changes_address = matches!(self, Self::Swap { .. } | Self::Successor { .. });
         let adds_node = self.is_join() || matches!(self, Self::Namesake { .. } | Self::Wave { .. });
         stays_down || changes_address || adds_node || matches!(self, Self::Leave { .. })
+    }
+
+    pub(super) fn is_stream_fault(&self) -> bool {
+        matches!(self, Self::Streams { .. } | Self::ResetConnections { .. })
     }
 
     pub(super) fn is_join(&self) -> bool {
@@ -476,6 +503,10 @@ impl Action {
             || self.added_node_count() > 0
             || stops_node
             || is_restart_or_clock_jump
+            || matches!(
+                self,
+                Self::LoseMachine { .. } | Self::ResetConnections { .. } | Self::CrashWatch { .. }
+            )
             || is_subscription)
     }
 
@@ -483,7 +514,10 @@ impl Action {
     pub(super) fn referenced_nodes(&self) -> Vec<usize> {
         match self {
             Self::Set { node, .. } | Self::SetMany { node, .. } | Self::Delete { node, .. } => vec![*node],
-            Self::SetFor { node, .. } | Self::Successor { node } => vec![*node],
+            Self::SetFor { node, .. } | Self::Successor { node } | Self::LoseMachine { node, .. } => {
+                vec![*node]
+            }
+            Self::ResetConnections { node } => node.iter().copied().collect(),
             Self::Leave { node } | Self::Crash { node, .. } | Self::Restart { node, .. } => vec![*node],
             Self::Pause { node, .. } | Self::Slow { node, .. } | Self::Clock { node, .. } => vec![*node],
             Self::BreakDisk { node } | Self::Namesake { node } | Self::Stranger { node } => vec![*node],
@@ -495,7 +529,7 @@ impl Action {
             Self::MoveSubscribers { node, to } => vec![*node, *to],
             Self::Split { sides } => sides.concat(),
             Self::OneWay { from, to } => [from.as_slice(), to].concat(),
-            Self::LossAt { nodes, .. } => nodes.clone(),
+            Self::LossAt { nodes, .. } | Self::CrashWatch { except: nodes } => nodes.clone(),
             Self::MassRestart { .. } | Self::Join {} | Self::Loss { .. } | Self::Bursts { .. } => Vec::new(),
             Self::Duplicates { .. } | Self::Hold { .. } | Self::Damage { .. } => Vec::new(),
             Self::Largest { .. } | Self::Ring { .. } | Self::Streams { .. } => Vec::new(),
@@ -518,8 +552,11 @@ impl Action {
         let loss_share = if let Self::Loss { share } = self { *share } else { 1.0 };
         let max_delay =
             if let Self::Hold { most: max_delay, .. } = self { *max_delay } else { Duration::MAX };
-        let stops_node = matches!(self, Self::Leave { .. } | Self::Crash { .. } | Self::Restart { .. });
-        let is_harmless = matches!(self, Self::Join {} | Self::Duplicates { .. } | Self::Streams { .. });
+        let stops_node = matches!(
+            self,
+            Self::Leave { .. } | Self::Crash { .. } | Self::LoseMachine { .. } | Self::Restart { .. }
+        );
+        let is_harmless = matches!(self, Self::Join {} | Self::Duplicates { .. } | Self::CrashWatch { .. });
         let is_subscription = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
         let is_churn = matches!(self, Self::Successor { .. } | Self::Wave { .. });
         self.is_write()
@@ -527,6 +564,7 @@ impl Action {
             || stops_node
             || is_churn
             || is_harmless
+            || self.is_stream_fault()
             || loss_share <= 0.1
             || max_delay <= max_harmless_delay
     }

@@ -106,6 +106,13 @@ impl Scenario {
                 "the fault phase (`chaos`) and the load phase (`load`) have both ended by then",
             );
         }
+        if matches!(action, Action::CrashWatch { .. }) && !at.is_zero() {
+            return invalid_value_error(
+                "at",
+                &start_time,
+                "it must be 0s, because the step applies to the whole run",
+            );
+        }
         if let Some(duration) = duration {
             validate_duration("for", *duration)?;
             if !action.can_have_duration() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{RumorHandler, payload_capacity};
 use crate::protocol::digest;
-use crate::protocol::rumor::{MIN_RELAY_DELAY, RumorClass, broadcast_tree};
+use crate::protocol::rumor::{MAX_RELAY_DELAY, MIN_RELAY_DELAY, RumorClass, broadcast_tree};
 use crate::types::config::rumor_spread::RumorSpread;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -41,11 +41,14 @@ impl RumorHandler<'_> {
             && self.detector.local_health.backoff_level() == 0
             && !self.rumors.is_update_awaited(previous.id);
         let hold = self.config.hold.max(MIN_RELAY_DELAY);
+        // On slow links, batches are up to one link latency apart, so a short gap does not mean idleness.
+        let slow_rtt = self.rtt_estimator.smoothed_rtt().filter(|rtt| *rtt / 2 > MAX_RELAY_DELAY);
+        let quiet_period = slow_rtt.unwrap_or(RELAY_QUIET_PERIOD.min(hold));
 
         let queue = self.rumors.queue_mut(class);
         let next_batch_at = (now + delay).max(queue.earliest_send_at(relay_delay));
         let is_within = |last: Option<Moment>, period| last.is_some_and(|last| now.since(last) < period);
-        let is_relaying = is_within(queue.last_received_update_at, RELAY_QUIET_PERIOD.min(hold));
+        let is_relaying = is_within(queue.last_received_update_at, quiet_period);
         let follows_own_write = is_own && is_within(queue.last_own_write_at, hold);
         if is_own {
             queue.last_own_write_at = Some(now);

@@ -79,7 +79,7 @@ fault_detection_tests! {
     s6_detects_node_that_writes_outcome_before_change: WritesOutcomeBeforeChange violates S6 with seed 5;
     s7_detects_node_that_applies_delta_across_gap: AppliesDeltaAcrossGap violates S7 with seed 0;
     s7_detects_node_that_halves_ttl: HalvesTtl violates S7 with seed 0;
-    s8_detects_node_that_accepts_foreign_cluster: AcceptsForeignCluster violates S8 with seed 13;
+    s8_detects_node_that_accepts_foreign_cluster: AcceptsForeignCluster violates S8 with seed 19;
     s9_detects_node_that_reuses_generation: ReusesGeneration violates S9 with seed 2;
     s9_detects_node_that_persists_ephemeral_keys: PersistsEphemeralKeys violates S9 with seed 68;
     s10_detects_node_that_panics_on_unsolicited_ack: PanicsOnUnsolicitedAck violates S10 with seed 0;
@@ -109,7 +109,7 @@ fault_detection_tests! {
     f3_detects_node_that_ignores_local_pause: IgnoresLocalPause violates F3 with seed 19;
     f4_detects_node_that_skips_flap_damping: SkipsFlapDamping violates F4 with seed 20;
     f5_detects_node_that_counts_known_heartbeat_as_contact: CountsKnownHeartbeatAsContact violates F5 with seed 26;
-    f5_detects_node_that_revives_on_old_heartbeat: RevivesOnOldHeartbeat violates F5 with seed 92;
+    f5_detects_node_that_revives_on_old_heartbeat: RevivesOnOldHeartbeat violates F5 with seed 39;
     f5_detects_node_that_ignores_introduced_verdicts: IgnoresIntroducedVerdicts violates F5 with seed 198;
     f6_detects_node_that_skips_leave_confirmation: SkipsLeaveConfirmation violates F6 with seed 3;
     b1_detects_node_that_duplicates_recent_changes: DuplicatesRecentChanges violates B1 with seed 0;

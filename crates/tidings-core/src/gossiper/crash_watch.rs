@@ -127,7 +127,9 @@ impl Gossiper {
     }
 
     fn check_for_crash(&mut self, now: Time, peer: Incarnation, hint: CrashHint) {
-        if !self.is_crash_watch_active() {
+        // A port that a NAT chose for one UDP flow refuses all other traffic, even while the peer is running.
+        let has_nat_port = self.routes().stream_address(peer.id) != self.routes().sendable_address(peer.id);
+        if !self.is_crash_watch_active() || has_nat_port {
             return;
         }
         let probe_timeout = self.rtt_estimator.response_timeout(Some(peer.id), self.config.interval);

@@ -103,6 +103,12 @@ fn invalid_step_is_rejected_with_a_reason() {
             scenario_with_step("do = \"set\"\nnode = 1\nkey = \"k\"\nvalue = \"v\"\nbytes = 3"),
             "cannot have both `value` and `bytes`",
         ),
+    ]);
+}
+
+#[test]
+fn step_with_invalid_key_or_topic_is_rejected_with_a_reason() {
+    assert_rejected(&[
         (scenario_with_step("do = \"set\"\nnode = 1\nkey = \"\""), "`key` is \"\": "),
         (scenario_with_step("do = \"set\"\nnode = 1\nkey = \"tidings/x\""), "reserved for the protocol"),
         (

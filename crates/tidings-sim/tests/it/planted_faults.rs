@@ -94,7 +94,7 @@ fault_detection_tests! {
     s13_detects_announcement_waiting_for_disk: AnnouncementWaitsForDisk violates S13 with seed 76;
     s14_detects_node_that_yields_name_to_replaced_process: YieldsNameToReplacedProcess violates S14 with seed 263;
     l1_detects_node_that_never_relays_some_owners: NeverRelaysSomeOwners violates L1 with seed 22;
-    l1_detects_node_that_relies_on_stale_sketch: ReliesOnStaleSketch violates L1 with seed 365;
+    l1_detects_node_that_relies_on_stale_sketch: ReliesOnStaleSketch violates L1 with seed 515;
     l2_detects_node_that_stops_contacting_seeds: StopsContactingSeeds violates L2 with seed 16;
     l3_detects_node_that_never_revives_unreachable_node: NeverRevivesUnreachableNode violates L3 with seed 1;
     l4_detects_node_that_starves_small_deltas: StarvesSmallDeltas violates L4 with seed 9;

@@ -19,7 +19,7 @@ const CORE_LAYERS: &[&str] =
 /// The top-level modules of `tidings-daemon`, from the lowest layer up. Each string lists the modules of one
 /// layer.
 const DAEMON_LAYERS: &[&str] = &[
-    "disk limits log runtime",
+    "durable_fs limits log runtime",
     "services",
     "config",
     "cassandra loopback timeline",

@@ -84,6 +84,8 @@ regression_tests! {
     leave_with_a_lower_generation_is_not_falsely_confirmed: "leave-with-a-lower-generation-is-not-falsely-confirmed";
     leaving_node_hands_its_whole_backlog_to_one_peer: "leaving-node-hands-its-whole-backlog-to-one-peer";
     checker_allows_a_delete_and_collection_in_one_call: "checker-allows-a-delete-and-collection-in-one-call";
+    checker_allows_a_delete_to_wait_behind_a_requested_write: "checker-allows-a-delete-to-wait-behind-a-requested-write";
+    checker_allows_joining_without_an_oversized_unreachable_owner: "checker-allows-joining-without-an-oversized-unreachable-owner";
     truncated_leave_list_is_not_confirmed_in_full: "truncated-leave-list-is-not-confirmed-in-full";
     new_node_does_not_report_crashed_nodes_as_live: "new-node-does-not-report-crashed-nodes-as-live";
     node_at_a_reused_address_reports_failed_probes: "node-at-a-reused-address-reports-failed-probes";

@@ -34,6 +34,14 @@ impl IncarnationHistory {
         })
     }
 
+    /// Returns whether a write deletes a key whose last known value may have expired. The write then removes
+    /// a value that another node has requested since, and may have to wait until that request is saved.
+    pub(super) fn deletes_expired_value(&self, now: Moment, (changes, _): &WriteBatch) -> bool {
+        changes.iter().filter(|(_, value)| value.is_none()).any(|(key, _)| {
+            self.latest_writes.get(key).is_some_and(|(version, _)| self.may_have_expired(now, *version, key))
+        })
+    }
+
     fn is_ephemeral_change(&self, key: &Key, value: Option<&Value>, lifetime: Lifetime) -> bool {
         let previous_write = self.latest_writes.get(key).filter(|(_, value)| value.is_some());
         let was_ephemeral = previous_write.map(|(version, _)| self.is_ephemeral(*version, key));

@@ -537,8 +537,10 @@ impl Checker {
             history.accepted_writes.extend(changes.iter().map(|(key, _)| (version, key.clone(), None)));
         }
         if let Some(incarnation) = history.incarnations.get_mut(&own_heartbeat.generation) {
-            let bypasses_disk = incarnation.can_bypass_disk(&write, is_announced);
-            if is_announced || bypasses_disk {
+            let may_bypass_disk = incarnation.can_bypass_disk(&write, is_announced);
+            let bypasses_disk =
+                may_bypass_disk && (is_announced || !incarnation.deletes_expired_value(now, &write));
+            if is_announced || may_bypass_disk {
                 incarnation.versions_visible_before_save.insert(version);
             }
             let position = incarnation.staged_writes.partition_point(|staged| staged.version < version);

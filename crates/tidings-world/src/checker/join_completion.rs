@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{Body, Generation, Gossiper, Message, Moment, NodeId, Version};
+use tidings_core::{Body, Generation, Gossiper, MemberState, Message, Moment, NodeId, Version};
 
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
@@ -129,6 +129,11 @@ fn holds_all_revisions(core: &Gossiper, now: Moment, digest: &OwnerRevisions) ->
     let mut exempt_owners: Vec<NodeId> =
         core.forgotten_nodes(now).iter().map(|forgotten| forgotten.name.id()).collect();
     exempt_owners.extend(core.rejected_owners().iter().map(|rejected| rejected.name.id()));
+    // `rejected_owners` omits the owners that are not live.
+    if core.drop_counts().contains_key("too_large") {
+        exempt_owners
+            .extend(core.node_ids().iter().filter(|&&id| core.member_state(id) != Some(MemberState::Live)));
+    }
     exempt_owners.push(core.name().id());
     let has_refused_forgotten = core.drop_counts().contains_key("forgotten");
     digest.iter().all(|(id, offered_revision)| {

@@ -31,8 +31,8 @@ const USE_CASES: [&str; 3] = ["membership", "shared_settings", "service_discover
 struct NodeProcess {
     child: Child,
     stdout_lines: Receiver<String>,
-    /// The text that identifies this node in the output of the others: its address (`members_*` examples),
-    /// the value that it shares (`settings_*`), or the port of its service instance (`services_*`).
+    /// The text that identifies this node in the output of the others: its address (`membership_*`),
+    /// the value that it shares (`shared_settings_*`), or the port of its instance (`service_discovery_*`).
     marker_in_peer_output: String,
 }
 
@@ -93,7 +93,7 @@ impl NodeProcess {
 }
 
 /// Starts a cluster of `program`, kills one node, and returns the time until the last of the others stops
-/// listing it. For the `settings_*` examples, in which each node shares a key-value setting, returns the time
+/// listing it. For the `shared_settings_*` examples, in which each node shares a key-value setting, returns the time
 /// until a new node has the killed node's setting. `None` means a timeout.
 fn measure_kill_detection_time(program: &str) -> anyhow::Result<Option<Duration>> {
     let (seed_node, seed) = NodeProcess::start(program, None)?;

@@ -216,7 +216,7 @@ impl Gossiper {
         // The space reserved for the message header is an upper bound, which leaves enough for the next
         // two sections.
         ack.newcomer = self.join_tracker().join_status_for_ack(now);
-        ack.accepts_watch = self.is_crash_watch_active();
+        ack.accepts_watch = self.is_crash_watch_active() && self.watches.has_capacity_for(sender.id);
         ack.outdated = outdated;
         if is_trusted_peer {
             self.flow_control.record_delivery(sender.id, is_initiator_lagging);

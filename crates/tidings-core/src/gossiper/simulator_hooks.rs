@@ -156,6 +156,12 @@ impl Gossiper {
         )
     }
 
+    /// Returns whether the node `id` has recovered so recently that flap damping may apply to it.
+    #[must_use]
+    pub fn has_recovered_recently(&self, id: NodeId) -> bool {
+        self.detector.recent_contacts.recovered_at(id).is_some()
+    }
+
     /// Adds all `members` as live nodes, as if this node had known them for a long time. This produces no
     /// events and no rumors, and leaves already known nodes unchanged. Simulations use it to begin with a
     /// large cluster.

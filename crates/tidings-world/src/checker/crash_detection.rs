@@ -107,9 +107,8 @@ impl Simulation {
         let undisturbed_since = checker.fault_free_since()?;
         let down_nodes =
             checker.owner_histories.iter().filter(|(_, history)| history.running_processes.is_empty());
-        let down_nodes: Vec<_> = down_nodes
-            .filter_map(|(&id, history)| Some((id, history, history.last_unavailable_at?)))
-            .collect();
+        let down_nodes: Vec<_> =
+            down_nodes.filter_map(|(&id, history)| Some((id, history.last_unavailable_at?))).collect();
         let max_intervals = if down_nodes.len() <= FAST_DETECTION_MAX_CRASHES {
             DETECTION_INTERVALS_FEW_CRASHES
         } else {
@@ -118,12 +117,12 @@ impl Simulation {
         for node_index in self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)) {
             let core = self.core(node_index);
             let record = checker.node_observations.get(node_index.0)?;
-            for &(id, history, crashed_at) in &down_nodes {
+            for &(id, crashed_at) in &down_nodes {
                 let Some(observed) = record.observed_members.get(&id) else { continue };
                 // A node that recovered recently is protected from another conviction for sixty intervals
                 // (D7).
                 if observed.state_from_events.member_state != Some(MemberState::Live)
-                    || core.recovery_reporter(&history.name).is_some()
+                    || core.has_recovered_recently(id)
                 {
                     continue;
                 }

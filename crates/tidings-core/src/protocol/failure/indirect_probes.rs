@@ -109,6 +109,14 @@ impl FailureDetection<'_> {
             self.send_probe_report(requester, id, reports, evidence.since);
             return true;
         }
+        let certificate = self.cluster.death_certificates().get(id);
+        if certificate.is_some_and(|stored| stored.certificate.head.generation == evidence.head.generation) {
+            // The requester was away while this node reached its verdict and then forgot the suspect.
+            let accusers = vec![(self.cluster.local_id(), MAX_REPORTED_FAILURES)];
+            let report = Evidence { until: evidence.since, accusers, ..evidence.clone() };
+            self.send_to_member(requester, Body::Report(report));
+            return true;
+        }
         let Some(history) = self.heartbeat_history_mut(id) else { return true };
         let first_failure_at = now - evidence.since;
         let has_later_contact = history.last_contact_at >= first_failure_at && resumed_at < first_failure_at;

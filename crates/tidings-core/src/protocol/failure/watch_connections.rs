@@ -18,7 +18,7 @@ use crate::wire::message::{Body, Sender};
 use crate::wire::transport::{StreamId, Transmit};
 
 /// The maximum number of watch connections that other nodes may have open to this node. More than one is
-/// needed only while nodes disagree about the ring.
+/// needed while nodes disagree about the ring, or if they may gossip only with certain neighbours.
 const MAX_INBOUND_WATCHES: usize = 4;
 /// The number of extra probes with which a node finds out whether its successor accepts watch connections.
 const MAX_SUCCESSOR_PROBES: u32 = 3;
@@ -83,6 +83,11 @@ impl WatchConnections {
     /// Returns whether `stream` is a watch connection that the peer has opened.
     pub(crate) fn is_inbound(&self, stream: StreamId) -> bool {
         self.inbound.contains_key(&stream)
+    }
+
+    /// Returns whether a connection from the node `id` would be accepted without closing another node's.
+    pub(crate) fn has_capacity_for(&self, id: NodeId) -> bool {
+        self.inbound.values().filter(|peer| peer.id != id).count() < MAX_INBOUND_WATCHES
     }
 
     /// Returns the peer of each established watch connection.
@@ -181,6 +186,9 @@ impl WatchHandler<'_> {
     /// Turns the inbound `stream` into a watch connection, which frees its slot for state transfers.
     pub(crate) fn accept(&mut self, stream: StreamId, sender: Sender) {
         self.streams.inbound.remove(&stream);
+        if let Some((&previous, _)) = self.watches.inbound.iter().find(|(_, peer)| peer.id == sender.id) {
+            self.unwatch(previous);
+        }
         // The oldest connection gives way, because its other end may have vanished without closing it.
         if self.watches.inbound.len() >= MAX_INBOUND_WATCHES
             && let Some(&oldest) = self.watches.inbound.keys().next()

@@ -192,7 +192,7 @@ impl Directory {
     }
 
     /// Returns whether the instances of `service` are still being discovered. That is the case if a node has
-    /// [marked the service as pending](Registration::pending_key), and no node has registered an instance
+    /// [marked the service as pending](crate::Registration::pending_key), and no node has an instance
     /// yet.
     ///
     /// A lookup of a pending service fails with [`LookupError::Unknown`] instead of denying that the service

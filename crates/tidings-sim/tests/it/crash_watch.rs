@@ -228,26 +228,50 @@ fn quickly_restarted_node_is_live_at_once_and_not_flap_damped() {
     }
 }
 
+/// Delivers a report from `reporter` to `recipient`, which claims that the ports of `accused` are closed.
+fn inject_crash_report(sim: &mut Simulation, reporter: NodeIndex, recipient: NodeIndex, accused: NodeIndex) {
+    let generation = sim.core(accused).generation();
+    let crashed = Some(DigestEntry { id: sim.id(accused), generation, max: Version(0) });
+    let core = sim.core(reporter);
+    let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
+    let sender = Sender { id: sim.id(reporter), head, max: core.own_version() };
+    let report = Message { sender, exchange: 0, body: Body::Rumor(Rumor { crashed, ..Rumor::default() }) };
+    sim.inject(recipient, sim.address(reporter), &MessageCodec::new(&config().cluster).encode(&report));
+}
+
 #[test]
 fn false_reports_convict_no_node_and_are_not_relayed() {
     let (mut sim, nodes) = watching_cluster(checked_simulation(1), 5);
     let accused = nodes[4];
-    let generation = sim.core(accused).generation();
-    let crashed = Some(DigestEntry { id: sim.id(accused), generation, max: Version(0) });
     sim.pause(accused, PausedDelivery::Wait);
     for &reporter in &nodes[1..4] {
-        let core = sim.core(reporter);
-        let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-        let sender = Sender { id: sim.id(reporter), head, max: core.own_version() };
-        let report =
-            Message { sender, exchange: 0, body: Body::Rumor(Rumor { crashed, ..Rumor::default() }) };
-        sim.inject(nodes[0], sim.address(reporter), &MessageCodec::new(&config().cluster).encode(&report));
+        inject_crash_report(&mut sim, reporter, nodes[0], accused);
     }
     sim.run(SECOND);
     sim.resume(accused);
     sim.run(5 * SECOND);
     assert_no_node_was_convicted(&sim);
     assert_eq!(sim.counts().port_checks, 1);
+}
+
+/// A NAT refuses everything on a port that it chose, except for the one UDP flow that the port belongs to.
+#[test]
+fn port_chosen_by_a_nat_is_not_checked() {
+    let (mut sim, nodes) = watching_cluster(checked_simulation(5), 3);
+    let translated = sim.address(nodes[2]);
+    let advertised = (translated.ip(), 9_999).into();
+    let gateway = sim.start("gateway", config(), &[]);
+    sim.crash(gateway);
+    sim.forward_address(advertised, gateway);
+    sim.restart_advertising(nodes[2], advertised);
+    for address in [advertised, translated] {
+        sim.run_until(MINUTE, |sim| sim.member(nodes[0], nodes[2]).unwrap().address == address).unwrap();
+    }
+    sim.run(2 * MINUTE);
+    let earlier_checks = sim.counts().port_checks;
+    inject_crash_report(&mut sim, nodes[1], nodes[0], nodes[2]);
+    sim.run(SECOND);
+    assert_eq!(sim.counts().port_checks, earlier_checks);
 }
 
 #[test]

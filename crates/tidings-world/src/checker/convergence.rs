@@ -48,6 +48,9 @@ const MAX_STABILITY_WAIT_INTERVALS: u32 = 10 * STABLE_MEMBERSHIP_INTERVALS;
 /// for ten seconds before it is closed. A state fetch that received no data is then not retried for another
 /// ten seconds.
 const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
+/// The time within which a node closes a stream that it was serving when the peer's machine was lost. The node
+/// waits one minute, plus one second for each KiB that it has sent.
+const MAX_TIME_TO_CLOSE_ABANDONED_STREAM: Duration = Duration::from_secs(6 * 60);
 /// The extra convergence time allowed if peers told a node that it has a later generation than it really has.
 /// A node refutes such a claim by starting a new generation. After two refutations, it may wait this long
 /// before the next one.
@@ -197,6 +200,7 @@ impl Simulation {
             elapsed_intervals += 1;
         }
         self.run_until_crashes_detected(down_nodes, interval);
+        self.run_until_abandoned_streams_closed(interval);
         let mut stable_intervals = self.run_until_membership_stable(down_nodes, interval);
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
         // a while.
@@ -214,6 +218,24 @@ impl Simulation {
             stable_intervals += 1;
         }
         self.check_final_state(stable_intervals);
+    }
+
+    /// Runs until no node serves a stream, if a machine has been lost. Such a machine never closes its
+    /// connections, so its peers have to wait for their timeouts.
+    fn run_until_abandoned_streams_closed(&mut self, interval: Duration) {
+        if !self.nodes.iter().any(|node| node.was_machine_ever_lost) {
+            return;
+        }
+        for _ in 0..whole_intervals(MAX_TIME_TO_CLOSE_ABANDONED_STREAM, interval) {
+            let is_serving = |&node_index: &NodeIndex| {
+                let now = self.nodes[node_index.0].local_monotonic_time(self.now);
+                self.core(node_index).bookkeeping_stats(now).serving > 0
+            };
+            if !self.running_nodes().iter().any(is_serving) {
+                return;
+            }
+            self.run_fault_free_interval(interval);
+        }
     }
 
     /// Returns the factor by which push-only gossip is slower because some pushes go to nodes that are down.

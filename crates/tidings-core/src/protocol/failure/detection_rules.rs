@@ -161,7 +161,7 @@ impl<'a> DetectionRules<'a> {
 
     /// Returns how many of this node's probes of the node `id` must fail to reach the maximum phi that one
     /// probing node may contribute.
-    fn failed_probes_to_reach_phi_cap(&self, id: NodeId) -> u32 {
+    pub(super) fn failed_probes_to_reach_phi_cap(&self, id: NodeId) -> u32 {
         let max_phi = self.max_phi_per_reporter(
             id,
             self.suspicion(id).map_or(self.now, |suspicion| suspicion.first_failure_at),

@@ -18,7 +18,7 @@ use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
 use crate::state::outbox::AliveReport;
-use crate::state::suspicion::{MAX_REPORTERS, MIN_FAILURES_FOR_MAX_PHI, Suspicion};
+use crate::state::suspicion::{MAX_REPORTERS, Suspicion};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -62,9 +62,11 @@ impl FailureDetection<'_> {
         let should_add_helpers =
             suspicion.asked_helpers.is_empty() || suspicion.own_failed_probes.is_multiple_of(2);
         let can_add_helpers = suspicion.asked_helpers.len() < MAX_HELPERS_ASKED;
-        // A helper whose reports already have their full weight need not be asked again.
+        // A helper whose reports already have their full weight need not be asked again. The higher the
+        // packet loss, the more failed probes that takes.
+        let full_weight_failures = rules.failed_probes_to_reach_phi_cap(id);
         let mut full_weight_reports = suspicion.failure_reports(self.cluster.local_id());
-        full_weight_reports.retain(|(_, failed_probes)| *failed_probes >= MIN_FAILURES_FOR_MAX_PHI);
+        full_weight_reports.retain(|(_, failed_probes)| *failed_probes >= full_weight_failures);
         let has_full_weight =
             |helper: &NodeId| full_weight_reports.iter().any(|(reporter, _)| reporter == helper);
         let mut new_helpers =

@@ -2,12 +2,13 @@
 //!
 //! If a selector passes through a list, the comparison matches when any list item matches. This also holds
 //! for negated operators. So `Checks.Status != critical` selects instances with at least one non-critical
-//! check, whereas `not Checks.Status == critical` selects instances with no critical check. Regular
-//! expressions are not supported.
+//! check, whereas `not Checks.Status == critical` selects instances with no critical check.
 
 mod parser;
+mod pattern;
 pub(crate) mod schema;
 
+use regex_lite::Regex;
 use serde_json::Value;
 
 use crate::error::RequestError;
@@ -34,7 +35,7 @@ enum Expression {
 struct Comparison {
     selector: Vec<String>,
     operator: Operator,
-    /// Whether the operator is `!=`, `not in`, `not contains` or `is not empty`.
+    /// Whether the operator is `!=`, `not in`, `not contains`, `not matches` or `is not empty`.
     is_negated: bool,
 }
 
@@ -45,6 +46,8 @@ enum Operator {
     /// this substring.
     Contains(String),
     IsEmpty,
+    /// Matches if the regular expression is found anywhere in the selected string.
+    Matches(Regex),
 }
 
 impl Filter {
@@ -55,7 +58,7 @@ impl Filter {
                 "Failed to create boolean expression evaluator: {reason} in {text:?}"
             ))
         };
-        let expression = parser::parse(text).map_err(|reason| invalid_filter(reason.to_owned()))?;
+        let expression = parser::parse(text).map_err(|reason| invalid_filter(reason.into_owned()))?;
         expression.validate(item_type).map_err(invalid_filter)?;
         Ok(Self { expression, item_type })
     }
@@ -102,6 +105,7 @@ impl Comparison {
                 Operator::Contains(_),
                 FieldType::String | FieldType::List(FieldType::String) | FieldType::Map(_),
             )
+            | (Operator::Matches(_), FieldType::String)
             | (Operator::IsEmpty, FieldType::String | FieldType::List(_) | FieldType::Map(_)) => Ok(()),
             _ => Err(format!("Invalid match operator for selector {selector:?}")),
         }
@@ -147,7 +151,9 @@ impl Operator {
             (Self::Equals(text), ..) => value_text == text,
             (Self::Contains(text), _, Value::Array(items)) => items.iter().any(|item| item == text),
             (Self::Contains(text), _, Value::Object(entries)) => entries.contains_key(text),
+            (Self::Contains(_), FieldType::List(_) | FieldType::Map(_), _) => false,
             (Self::Contains(text), ..) => value_text.contains(text),
+            (Self::Matches(pattern), ..) => pattern.is_match(value_text),
             (Self::IsEmpty, _, Value::Array(items)) => items.is_empty(),
             (Self::IsEmpty, _, Value::Object(entries)) => entries.is_empty(),
             (Self::IsEmpty, ..) => value_text.is_empty(),
@@ -210,8 +216,12 @@ mod tests {
             ("(Service.ID == b", "incomplete"),
             ("Service.ID is", "incomplete"),
             ("Service.Meta[env] == b", "incomplete"),
-            ("Service.ID matches b", "regular expressions"),
-            ("Service.ID not matches b", "regular expressions"),
+            ("Service.ID matches `(`", "Failed to compile regular expression"),
+            ("Service.ID matches `(a{100}){100}`", "size limit"),
+            ("Service.ID matches `(?i)é`", "ASCII"),
+            (&format!("Service.ID matches {}", "a".repeat(513)), "longer than"),
+            (&["Service.ID matches a"; 17].join(" or "), "more than 16"),
+            ("Service.Tags not matches b", "Invalid match operator"),
             ("\"Service\" == b", "incomplete"),
             (&deeply_nested, "too deeply"),
             ("Service.Nope != 1", "Selector \"Service.Nope\" is not valid"),

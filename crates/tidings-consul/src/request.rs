@@ -3,6 +3,9 @@
 //! Features that need consensus, such as key-value writes, sessions and transactions, are rejected with 403,
 //! as are the service mesh and cluster administration. Reads of keys and sessions succeed, but find nothing.
 
+mod agent_command;
+mod query_params;
+
 use std::time::Duration;
 
 use serde::Serialize;
@@ -14,6 +17,8 @@ use crate::filter::schema::{self, FieldType};
 use crate::health_check::Status;
 use crate::json_fields::{self, JsonFields};
 use crate::service_catalog::{WatchScope, lowercase_service_name};
+pub use agent_command::AgentCommand;
+use query_params::QueryParams;
 
 /// A parsed request to the Consul API.
 #[derive(Debug)]
@@ -28,8 +33,8 @@ pub enum ApiRequest {
 #[derive(Debug)]
 pub struct ReadRequest {
     pub(crate) endpoint: ReadEndpoint,
-    /// The data that the request watches as a blocking query. `None` for endpoints that have no index and
-    /// never block, such as those under `/v1/agent`.
+    /// The data that the request watches as a blocking query. `None` for endpoints that have no index,
+    /// such as those under `/v1/agent`.
     pub subject: Option<WatchScope>,
     /// The last blocking-query index that the client saw (`?index`). The request blocks until the data has a
     /// higher index. With 0, the request does not block.
@@ -40,9 +45,13 @@ pub struct ReadRequest {
     pub is_pretty: bool,
     pub(crate) passing_only: bool,
     pub(crate) required_tags: Vec<String>,
-    pub(crate) has_node_meta_filter: bool,
+    /// Whether `?node-meta` asks for metadata that Tidings nodes do not have.
+    pub(crate) excludes_all_nodes: bool,
+    /// The hash of the service definition that the client last saw (`?hash`).
+    pub(crate) content_hash: Option<String>,
+    pub(crate) wants_plain_text: bool,
     pub(crate) sort_near_node: Option<String>,
-    filter: Option<Filter>,
+    filter: Option<Box<Filter>>,
 }
 
 /// The endpoint that a read request addresses. Most variants are named after their path under `/v1/`.
@@ -53,12 +62,14 @@ pub(crate) enum ReadEndpoint {
     AgentServices,
     AgentService(String),
     AgentChecks,
+    AgentHealth(LocalServiceSelector),
     AgentMembers,
     StatusLeader,
     StatusPeers,
     CatalogDatacenters,
     CatalogNodes,
     CatalogNode(String),
+    CatalogNodeServices(String),
     /// `catalog/services`: the names of all services, with their tags.
     CatalogServices,
     CatalogService(String),
@@ -77,14 +88,17 @@ impl ReadEndpoint {
     fn filter_item_type(&self) -> Option<FieldType> {
         match self {
             Self::CatalogNodes => Some(schema::NODE_SCHEMA),
-            Self::AgentServices | Self::CatalogNode(_) => Some(schema::SERVICE_SCHEMA),
+            Self::AgentMembers => Some(schema::MEMBER_SCHEMA),
+            Self::AgentServices | Self::CatalogNode(_) | Self::CatalogNodeServices(_) => {
+                Some(schema::SERVICE_SCHEMA)
+            }
             Self::AgentChecks | Self::HealthChecks(_) => Some(schema::HEALTH_CHECK_SCHEMA),
             Self::CatalogServices | Self::CatalogService(_) => Some(schema::CATALOG_ENTRY_SCHEMA),
             Self::HealthService(_) => Some(schema::HEALTH_ENTRY_SCHEMA),
             Self::AgentSelf
             | Self::AgentHost
             | Self::AgentService(_)
-            | Self::AgentMembers
+            | Self::AgentHealth(_)
             | Self::StatusLeader
             | Self::StatusPeers
             | Self::CatalogDatacenters
@@ -100,6 +114,12 @@ pub(crate) enum HealthCheckSelector {
     ByNode(String),
     ByStatus(Status),
     All,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LocalServiceSelector {
+    Id(String),
+    Name(String),
 }
 
 /// A parsed request to change the instances or checks of this agent.
@@ -141,30 +161,6 @@ const DEFAULT_BLOCKING_WAIT: Duration = Duration::from_secs(300);
 /// The upper limit on `?wait`. Longer values are reduced to it.
 const MAX_BLOCKING_WAIT: Duration = Duration::from_secs(600);
 
-/// The decoded name-value pairs of a URL's query string.
-struct QueryParams<'a>(&'a [(String, String)]);
-
-impl QueryParams<'_> {
-    fn first_value(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-    }
-
-    fn non_empty_value(&self, name: &str) -> Option<&str> {
-        self.first_value(name).filter(|value| !value.is_empty())
-    }
-
-    /// Returns whether the flag `name` is set: present either without a value, or with a value that means
-    /// true. Fails if the value is not a boolean.
-    fn parse_flag(&self, name: &str) -> Result<bool, RequestError> {
-        match self.first_value(name) {
-            None => Ok(false),
-            Some("") => Ok(true),
-            Some(text) => json_fields::parse_go_bool(text)
-                .ok_or_else(|| RequestError::bad_request(format!("Invalid value for ?{name}"))),
-        }
-    }
-}
-
 impl ApiRequest {
     /// Parses a request to the Consul API. `path` holds the decoded segments after `/v1/`, and `datacenter`
     /// is the name of this agent's datacentre.
@@ -185,6 +181,8 @@ impl ApiRequest {
         let segments: Vec<_> = path.iter().map(String::as_str).collect();
         let segments = segments.as_slice();
         reject_unsupported_route(method, segments)?;
+        query.reject_unsupported()?;
+        reject_missing_name(segments)?;
         if method == "PUT" {
             let write_request = parse_write_route(segments, &query, body, &join_path_from)?;
             return write_request.map(Self::Change).ok_or_else(|| unknown_route_error(method, path));
@@ -247,6 +245,20 @@ fn reject_unsupported_route(method: &str, segments: &[&str]) -> Result<(), Reque
     Err(RequestError::permission_denied(reason))
 }
 
+/// Rejects a request whose path ends where a name should follow. An empty result would hide the mistake.
+fn reject_missing_name(segments: &[&str]) -> Result<(), RequestError> {
+    let missing = match segments {
+        ["catalog" | "health", "service", ""]
+        | ["health", "checks", ""]
+        | ["agent", "health", "service", "name", ""] => "service name",
+        ["agent", "health", "service", "id", ""] | ["agent", "service", "maintenance", ""] => "service ID",
+        ["catalog" | "health", "node", ""] | ["catalog", "node-services", ""] => "node name",
+        ["health", "state", ""] => "check state",
+        _ => return Ok(()),
+    };
+    Err(RequestError::bad_request(format!("Missing {missing}")))
+}
+
 fn parse_write_route(
     segments: &[&str],
     query: &QueryParams<'_>,
@@ -258,19 +270,11 @@ fn parse_write_route(
             WriteRequest::Register { replaces_checks: query.parse_flag("replace-existing-checks")? }
         }
         ["agent", "service", "deregister", _, ..] => WriteRequest::Deregister(join_path_from(3)),
-        ["agent", "service", "maintenance", _, ..] => {
-            let Some(enable_param) = query.non_empty_value("enable") else {
-                return Err(RequestError::bad_request("Missing value for enable"));
-            };
-            let is_enabled = json_fields::parse_go_bool(enable_param).ok_or_else(|| {
-                RequestError::bad_request(format!("Invalid value for enable: {enable_param:?}"))
-            })?;
-            WriteRequest::Maintain {
-                id: join_path_from(3),
-                is_on: is_enabled,
-                reason: query.first_value("reason").unwrap_or_default().to_owned(),
-            }
-        }
+        ["agent", "service", "maintenance", _, ..] => WriteRequest::Maintain {
+            id: join_path_from(3),
+            is_on: query.parse_enable()?,
+            reason: query.first_value("reason").unwrap_or_default().to_owned(),
+        },
         ["agent", "check", "register"] => WriteRequest::RegisterCheck,
         ["agent", "check", "deregister", _, ..] => WriteRequest::DeregisterCheck(join_path_from(3)),
         ["agent", "check", verb @ ("pass" | "warn" | "fail"), _, ..] => {
@@ -310,12 +314,21 @@ fn parse_read_route(
         ["agent", "services"] => (ReadEndpoint::AgentServices, None),
         ["agent", "service", _, ..] => (ReadEndpoint::AgentService(join_path_from(2)), None),
         ["agent", "checks"] => (ReadEndpoint::AgentChecks, None),
+        ["agent", "health", "service", "id", _, ..] => {
+            (ReadEndpoint::AgentHealth(LocalServiceSelector::Id(join_path_from(4))), None)
+        }
+        ["agent", "health", "service", "name", _, ..] => {
+            (ReadEndpoint::AgentHealth(LocalServiceSelector::Name(join_path_from(4))), None)
+        }
         ["agent", "members"] => (ReadEndpoint::AgentMembers, None),
         ["status", "leader"] => (ReadEndpoint::StatusLeader, None),
         ["status", "peers"] => (ReadEndpoint::StatusPeers, None),
         ["catalog", "datacenters"] => (ReadEndpoint::CatalogDatacenters, None),
         ["catalog", "nodes"] => watch_all(ReadEndpoint::CatalogNodes),
         ["catalog", "node", _, ..] => watch_all(ReadEndpoint::CatalogNode(join_path_from(2))),
+        ["catalog", "node-services", _, ..] => {
+            watch_all(ReadEndpoint::CatalogNodeServices(join_path_from(2)))
+        }
         ["catalog", "services"] => watch_all(ReadEndpoint::CatalogServices),
         ["catalog", "service", _, ..] => watch_service(ReadEndpoint::CatalogService),
         ["health", "service", _, ..] => watch_service(ReadEndpoint::HealthService),
@@ -326,9 +339,10 @@ fn parse_read_route(
             watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::ByNode(join_path_from(2))))
         }
         ["health", "state", "any"] => watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::All)),
-        ["health", "state", status] => {
-            watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::ByStatus(Status::from_name(status)?)))
-        }
+        ["health", "state", status] => match Status::from_name(status) {
+            Some(status) => watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::ByStatus(status))),
+            None => (ReadEndpoint::AlwaysEmptyList, Some(WatchScope::Nothing)),
+        },
         ["health", "connect" | "ingress", _, ..] | ["catalog", "connect", _, ..] | ["session", ..] => {
             (ReadEndpoint::AlwaysEmptyList, Some(WatchScope::Nothing))
         }
@@ -344,12 +358,17 @@ impl ReadRequest {
         query: &QueryParams<'_>,
         datacenter: &str,
     ) -> Result<Self, RequestError> {
-        if query.parse_flag("stale")? && query.parse_flag("consistent")? {
+        if query.parse_flag("stale").unwrap_or(true) && query.parse_flag("consistent").unwrap_or(true) {
             return Err(RequestError::bad_request(
                 "Cannot specify ?stale with ?consistent, conflicting semantics.",
             ));
         }
-        if query.non_empty_value("dc").is_some_and(|dc| !dc.eq_ignore_ascii_case(datacenter)) {
+        // Consul ignores the datacentre on the routes that an agent answers without asking a server.
+        let is_cluster_query =
+            scope.is_some() || matches!(endpoint, ReadEndpoint::StatusLeader | ReadEndpoint::StatusPeers);
+        let requested_datacenter =
+            query.non_empty_value("dc").or_else(|| query.non_empty_value("datacenter"));
+        if is_cluster_query && requested_datacenter.is_some_and(|dc| !dc.eq_ignore_ascii_case(datacenter)) {
             return Err(RequestError::new(500, "No path to datacenter"));
         }
         let index = query
@@ -360,20 +379,13 @@ impl ReadRequest {
             .non_empty_value("wait")
             .map_or(Some(DEFAULT_BLOCKING_WAIT), json_fields::parse_go_duration)
             .ok_or_else(|| RequestError::bad_request("Invalid wait time"))?;
-        let non_empty_values = |name: &str| {
-            query
-                .0
-                .iter()
-                .filter(|(key, value)| key == name && !value.is_empty())
-                .map(|(_, value)| value.clone())
-                .collect()
-        };
+        let is_health_lookup = matches!(endpoint, ReadEndpoint::HealthService(_));
+        let accepts_tags = is_health_lookup || matches!(endpoint, ReadEndpoint::CatalogService(_));
+        let accepts_hash = matches!(endpoint, ReadEndpoint::AgentService(_));
         // Consul ignores `node-meta` where the route already names a node.
-        let route_names_a_node = matches!(
-            endpoint,
-            ReadEndpoint::CatalogNode(_) | ReadEndpoint::HealthChecks(HealthCheckSelector::ByNode(_))
-        );
-        let has_node_meta = query.non_empty_value("node-meta").is_some() && !route_names_a_node;
+        let accepts_node_meta =
+            !matches!(endpoint, ReadEndpoint::HealthChecks(HealthCheckSelector::ByNode(_)));
+        let is_default_meta = |pair| matches!(pair, "consul-network-segment" | "consul-network-segment:");
         let filter = query.non_empty_value("filter").zip(endpoint.filter_item_type());
         let filter = filter.map(|(text, item_type)| Filter::parse(text, item_type)).transpose()?;
         Ok(Self {
@@ -382,11 +394,18 @@ impl ReadRequest {
             index,
             wait: if wait.is_zero() { DEFAULT_BLOCKING_WAIT } else { wait.min(MAX_BLOCKING_WAIT) },
             is_pretty: query.first_value("pretty").is_some(),
-            passing_only: query.parse_flag("passing")?,
-            required_tags: non_empty_values("tag"),
-            has_node_meta_filter: has_node_meta,
+            passing_only: is_health_lookup && query.parse_flag("passing")?,
+            required_tags: query
+                .non_empty_values("tag")
+                .filter(|_| accepts_tags)
+                .map(str::to_owned)
+                .collect(),
+            excludes_all_nodes: accepts_node_meta
+                && !query.non_empty_values("node-meta").all(is_default_meta),
+            content_hash: query.non_empty_value("hash").filter(|_| accepts_hash).map(str::to_owned),
+            wants_plain_text: query.non_empty_values("format").any(|format| format == "text"),
             sort_near_node: query.non_empty_value("near").map(str::to_owned),
-            filter,
+            filter: filter.map(Box::new),
         })
     }
 
@@ -397,6 +416,28 @@ impl ReadRequest {
     /// Returns whether `item` satisfies the request's `?filter`. Every item does if there is no filter.
     pub(crate) fn matches_filter(&self, item: &impl Serialize) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches(&json!(item)))
+    }
+
+    /// Returns the scope whose changes may end this request's wait, or `None` if it is not a blocking query.
+    #[must_use]
+    pub fn blocking_scope(&self) -> Option<&WatchScope> {
+        if self.content_hash.is_some() {
+            return Some(&WatchScope::All);
+        }
+        self.subject.as_ref().filter(|_| self.index != 0)
+    }
+
+    /// Returns whether the response should show the latest outputs of this agent's own checks.
+    #[must_use]
+    pub fn shows_local_checks(&self) -> bool {
+        matches!(self.endpoint, ReadEndpoint::AgentChecks | ReadEndpoint::AgentHealth(_))
+    }
+
+    /// Returns whether this is a request for `/v1/agent/host`. The catalog knows nothing about the machine,
+    /// so it answers with an empty object.
+    #[must_use]
+    pub fn is_host_request(&self) -> bool {
+        self.endpoint == ReadEndpoint::AgentHost
     }
 
     /// Returns whether this is a request for `/v1/status/leader`. Clients interpret an empty response to it

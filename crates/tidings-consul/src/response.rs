@@ -1,21 +1,23 @@
 //! Builds the JSON responses to Consul read requests from the [`Directory`].
 //!
 //! The responses have the shape that Consul's clients expect. Fields without an equivalent in Tidings, such
-//! as `CreateIndex` or the Serf port, hold fixed values.
+//! as the Serf port, hold fixed values.
+
+mod agent_info;
+mod local_services;
+mod read_response;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::health_check::Status;
-use crate::name_conversion;
 use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
 use crate::response_items::{CatalogEntry, CheckItem, HealthEntry, NodeItem, ServiceItem};
-use crate::service_catalog::{CatalogInstance, Directory, Host, InstanceRef};
-
-/// The Consul version that the agent reports. Clients compare it with the minimum version that they require.
-const CONSUL_VERSION: &str = "1.15.0";
+use crate::service_catalog::{CatalogInstance, Directory, InstanceRef};
+pub use local_services::LatestCheckOutputs;
+pub use read_response::ReadResponse;
 
 /// The body of a response. The lists that clients poll to discover services borrow from the catalog.
 #[derive(Serialize)]
@@ -27,71 +29,95 @@ enum ResponseBody<'a> {
     Other(Value),
 }
 
+impl ResponseBody<'_> {
+    fn to_text(&self) -> String {
+        serde_json::to_string(self).expect("text and numbers are JSON")
+    }
+}
+
 impl Directory {
     /// Returns the JSON response to a read request, or `None` if the requested instance or key does not
     /// exist.
     #[must_use]
     pub fn answer(&self, request: &ReadRequest) -> Option<Value> {
-        self.response_body(request).map(|body| json!(body))
+        self.response_body(request, &LatestCheckOutputs::default()).map(|body| json!(body))
     }
 
     /// Returns the same response as [`answer`](Self::answer), as compact JSON text. This is much faster than
     /// serialising the result of `answer`.
     #[must_use]
     pub fn answer_text(&self, request: &ReadRequest) -> Option<String> {
-        let body = self.response_body(request)?;
-        Some(serde_json::to_string(&body).expect("text and numbers are JSON"))
+        self.response_body(request, &LatestCheckOutputs::default()).map(|body| body.to_text())
     }
 
-    fn response_body(&self, request: &ReadRequest) -> Option<ResponseBody<'_>> {
+    /// Returns the whole response to a read request, including its HTTP status. `outputs` matters only if the
+    /// request [shows local checks](ReadRequest::shows_local_checks).
+    #[must_use]
+    pub fn respond(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> ReadResponse {
+        if let ReadEndpoint::AgentHealth(selector) = &request.endpoint {
+            return self.local_health(selector, outputs).into_response(request.wants_plain_text);
+        }
+        if let ReadEndpoint::AgentService(id) = &request.endpoint {
+            return self.local_service_response(id);
+        }
+        match self.response_body(request, outputs) {
+            Some(body) => ReadResponse::json(200, body.to_text()),
+            None => ReadResponse::text(404, String::new()),
+        }
+    }
+
+    /// Returns the value of `X-Consul-Index` for `request`, or 0 if its endpoint has no index.
+    ///
+    /// This is more precise than the [index](Self::index) of the request's scope: the catalog's lists of
+    /// nodes and services do not change when only a check does.
+    #[must_use]
+    pub fn request_index(&self, request: &ReadRequest) -> u64 {
+        use ReadEndpoint::{CatalogNode, CatalogNodeServices, CatalogNodes, CatalogServices};
+        if request.endpoint == CatalogNodes {
+            self.node_list_index
+        } else if matches!(request.endpoint, CatalogServices | CatalogNode(_) | CatalogNodeServices(_)) {
+            self.node_list_index.max(self.definitions_index)
+        } else {
+            request.subject.as_ref().map_or(0, |scope| self.index(scope))
+        }
+    }
+
+    /// Returns whether a blocking query has to keep waiting, because its `?index` or `?hash` shows that the
+    /// client already has the current response.
+    #[must_use]
+    pub fn should_block(&self, request: &ReadRequest) -> bool {
+        if let ReadEndpoint::AgentService(id) = &request.endpoint {
+            return self
+                .local_service_with_hash(id)
+                .is_some_and(|(_, hash)| Some(hash) == request.content_hash);
+        }
+        request.subject.is_some() && self.request_index(request) <= request.index
+    }
+
+    fn response_body(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Option<ResponseBody<'_>> {
         let response = match &request.endpoint {
             ReadEndpoint::AgentSelf => self.agent_self_json(),
             ReadEndpoint::AgentHost => json!({}),
             ReadEndpoint::StatusLeader => json!(self.leader_address()),
             ReadEndpoint::StatusPeers => self.leader_address().into_iter().collect(),
             ReadEndpoint::CatalogDatacenters => json!([self.datacenter]),
-            ReadEndpoint::AgentMembers => self.members_json(),
-            ReadEndpoint::AgentServices => {
-                let services = self.local_instances().map(|instance_ref @ (_, _, instance)| {
-                    (instance.service.id.clone(), self.agent_service_json(instance_ref))
-                });
-                Value::Object(services.filter(|(_, service)| request.matches_filter(service)).collect())
-            }
-            ReadEndpoint::AgentService(id) => {
-                let instance_ref =
-                    self.local_instances().find(|(_, _, instance)| instance.service.id == *id)?;
-                self.agent_service_json(instance_ref)
-            }
-            ReadEndpoint::AgentChecks => {
-                let checks = self.local_instances().flat_map(|(node, _, instance)| {
-                    instance.checks.iter().map(move |check| {
-                        (check.id.clone(), json!(CheckItem::new(node, check, &instance.service)))
-                    })
-                });
-                Value::Object(checks.filter(|(_, check)| request.matches_filter(check)).collect())
-            }
-            ReadEndpoint::CatalogNodes => self
-                .hosts
-                .iter()
-                .filter(|_| !request.has_node_meta_filter)
-                .map(|(name, host)| json!(NodeItem::new(name, host, &self.datacenter)))
-                .filter(|node| request.matches_filter(node))
-                .collect(),
-            ReadEndpoint::CatalogNode(name) => {
-                let Some((name, host)) = self.find_host(name) else {
-                    return Some(ResponseBody::Other(Value::Null));
-                };
-                let node = NodeItem::new(name, host, &self.datacenter);
-                let services: Map<_, _> = self
-                    .matching_instances(request, self.instances_on_node(name))
-                    .into_iter()
-                    .map(|instance_ref @ (_, _, instance)| {
-                        (instance.service.id.clone(), json!(ServiceItem::new(instance_ref)))
-                    })
-                    .filter(|(_, service)| request.matches_filter(service))
-                    .collect();
-                json!({"Node": node, "Services": services})
-            }
+            ReadEndpoint::AgentMembers => self.members_json(request),
+            ReadEndpoint::AgentServices => self.local_services_json(request),
+            ReadEndpoint::AgentService(id) => self.local_service_with_hash(id)?.0,
+            ReadEndpoint::AgentChecks => self.local_checks_json(request, outputs),
+            ReadEndpoint::AgentHealth(selector) => self.local_health(selector, outputs).into_json()?,
+            ReadEndpoint::CatalogNodes => json!(self.nodes(request)),
+            ReadEndpoint::CatalogNode(name) => match self.node_with_services(request, name) {
+                Some((node, services)) => json!({"Node": node, "Services": BTreeMap::from_iter(services)}),
+                None => Value::Null,
+            },
+            ReadEndpoint::CatalogNodeServices(name) => match self.node_with_services(request, name) {
+                Some((node, services)) => {
+                    let services: Vec<_> = services.into_iter().map(|(_, service)| service).collect();
+                    json!({"Node": node, "Services": services})
+                }
+                None => json!({"Node": null, "Services": null}),
+            },
             ReadEndpoint::CatalogServices => self.service_names_json(request),
             ReadEndpoint::CatalogService(name) => {
                 return Some(ResponseBody::Catalog(self.catalog_entries(request, name)));
@@ -119,45 +145,54 @@ impl Directory {
         request: &ReadRequest,
         mut instances: Vec<InstanceRef<'a>>,
     ) -> Vec<InstanceRef<'a>> {
-        // Tidings nodes have no metadata, so no node can match `?node-meta`.
-        if request.has_node_meta_filter {
+        if request.excludes_all_nodes {
             return Vec::new();
         }
         let has_tag = |instance: &CatalogInstance, tag: &str| {
-            instance.service.tags.iter().any(|instance_tag| instance_tag.eq_ignore_ascii_case(tag))
+            instance.service.tags.iter().any(|instance_tag| eq_ignore_case(instance_tag, tag))
         };
         instances.retain(|(_, _, instance)| request.required_tags.iter().all(|tag| has_tag(instance, tag)));
-        if let Some(near_name) = &request.sort_near_node {
-            let near_name = if near_name == "_agent" { &self.local_node } else { near_name };
-            let near_node = self.find_host(near_name).map(|(name, _)| name.as_str());
-            instances.sort_by_key(|(node, ..)| Some(*node) != near_node);
-        }
+        self.move_near_node_first(request, &mut instances, |(node, ..)| node);
         instances
     }
 
-    fn leader_address(&self) -> Option<String> {
-        self.hosts.get(&self.local_node).map(|host| std::net::SocketAddr::new(host.address, 8300).to_string())
+    /// Moves the items of the node that `?near` names to the front.
+    fn move_near_node_first<T>(&self, request: &ReadRequest, items: &mut [T], node_of: fn(&T) -> &str) {
+        let Some(name) = &request.sort_near_node else { return };
+        let name = if name == "_agent" { &self.local_node } else { name };
+        if let Some((near_node, _)) = self.find_host(name) {
+            items.sort_by_key(|item| node_of(item) != near_node);
+        }
     }
 
-    fn agent_self_json(&self) -> Value {
-        let address =
-            self.hosts.get(&self.local_node).map(|host| host.address.to_string()).unwrap_or_default();
-        json!({
-            "Config": {
-                "Datacenter": self.datacenter, "PrimaryDatacenter": self.datacenter, "NodeName": self.local_node, "NodeID": name_conversion::node_uuid(&self.local_node),
-                "Revision": concat!("tidings-", env!("CARGO_PKG_VERSION")), "Server": false, "Version": CONSUL_VERSION,
-            },
-            "DebugConfig": {}, "Coord": null, "Stats": {}, "Meta": {},
-            "Member": {"Name": self.local_node, "Addr": address, "Port": 8301, "Tags": {}, "Status": 1},
-        })
+    fn nodes(&self, request: &ReadRequest) -> Vec<NodeItem<'_>> {
+        if request.excludes_all_nodes {
+            return Vec::new();
+        }
+        let mut hosts: Vec<_> = self.hosts.iter().collect();
+        self.move_near_node_first(request, &mut hosts, |(name, _)| name);
+        hosts
+            .into_iter()
+            .map(|(name, host)| NodeItem::new(name, host, &self.datacenter))
+            .filter(|node| request.matches_filter(node))
+            .collect()
     }
 
-    fn members_json(&self) -> Value {
-        let member_json = |(name, host): (&String, &Host)| {
-            let status = if host.is_up { 1 } else { 4 };
-            json!({"Name": name, "Addr": host.address, "Port": 8301, "Tags": {"dc": self.datacenter}, "Status": status})
-        };
-        self.hosts.iter().map(member_json).collect()
+    /// Returns a node, and those of its instances that match the request's filter, each with its service ID.
+    fn node_with_services(
+        &self,
+        request: &ReadRequest,
+        name_or_id: &str,
+    ) -> Option<(NodeItem<'_>, Vec<(&str, ServiceItem<'_>)>)> {
+        let (name, host) = self.find_host_by_name_or_id(name_or_id)?;
+        let services = self
+            .instances_on_node(name)
+            .into_iter()
+            .map(|instance_ref @ (_, _, instance)| {
+                (instance.service.id.as_str(), ServiceItem::new(instance_ref))
+            })
+            .filter(|(_, service)| request.matches_filter(service));
+        Some((NodeItem::new(name, host, &self.datacenter), services.collect()))
     }
 
     /// Builds the response to `catalog/services`: each service's name, with the tags of all its instances.
@@ -178,16 +213,9 @@ impl Directory {
         json!(tags_by_service)
     }
 
-    fn agent_service_json(&self, instance_ref: InstanceRef<'_>) -> Value {
-        let mut service = json!(ServiceItem::new(instance_ref));
-        service["Datacenter"] = json!(self.datacenter);
-        service
-    }
-
     fn health_entries(&self, request: &ReadRequest, service: &str) -> Vec<HealthEntry<'_>> {
-        let is_passing = |(_, host, instance): &InstanceRef<'_>| {
-            host.is_up && instance.checks.iter().all(|check| check.status == Status::Passing)
-        };
+        let is_passing =
+            |(_, host, instance): &InstanceRef<'_>| host.is_passing() && instance.status() == Status::Passing;
         self.matching_instances(request, self.instances_on_known_hosts(Some(service)))
             .into_iter()
             .filter(|instance_ref| !request.passing_only || is_passing(instance_ref))
@@ -205,7 +233,7 @@ impl Directory {
     }
 
     fn checks(&self, request: &ReadRequest, selector: &HealthCheckSelector) -> Vec<CheckItem<'_>> {
-        if request.has_node_meta_filter {
+        if request.excludes_all_nodes {
             return Vec::new();
         }
         let mut checks = Vec::new();
@@ -213,21 +241,26 @@ impl Directory {
             HealthCheckSelector::ByService(name) => self.instances_on_known_hosts(Some(name)),
             HealthCheckSelector::ByNode(name) => {
                 let Some((node, host)) = self.find_host(name) else { return Vec::new() };
-                checks.push(CheckItem::serf_health(node, host));
+                checks.extend(CheckItem::of_node(node, host));
                 self.instances_on_node(node)
             }
             HealthCheckSelector::ByStatus(_) | HealthCheckSelector::All => {
-                checks.extend(self.hosts.iter().map(|(node, host)| CheckItem::serf_health(node, host)));
+                checks.extend(self.hosts.iter().flat_map(|(node, host)| CheckItem::of_node(node, host)));
                 self.instances_on_known_hosts(None)
             }
         };
-        for (node, _, instance) in self.matching_instances(request, instances) {
+        for (node, _, instance) in instances {
             checks.extend(instance.checks.iter().map(|check| CheckItem::new(node, check, &instance.service)));
         }
         if let HealthCheckSelector::ByStatus(status) = selector {
             checks.retain(|check| check.status == *status);
         }
         checks.retain(|check| request.matches_filter(check));
+        self.move_near_node_first(request, &mut checks, |check| check.node);
         checks
     }
+}
+
+fn eq_ignore_case(left: &str, right: &str) -> bool {
+    left.eq_ignore_ascii_case(right) || (!right.is_ascii() && left.to_lowercase() == right.to_lowercase())
 }

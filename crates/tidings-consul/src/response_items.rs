@@ -4,53 +4,61 @@
 //! are in the order in which a `Value` sorts its keys, so both ways produce the same text.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use serde::Serialize;
 
 use crate::health_check::Status;
-use crate::name_conversion;
-use crate::service_catalog::{GossipedHealthCheckResult, Host, InstanceRef};
-use crate::service_instance::{ConsulService, TaggedAddress, Weights};
+use crate::service_catalog::{CatalogNode, GossipedHealthCheckResult, InstanceRef, MAINTENANCE_CHECK_TYPE};
+use crate::service_instance::{ConsulService, Locality, ServicePort, TaggedAddress, Weights};
 
-/// The `CreateIndex` and `ModifyIndex` of every item. Tidings has no Raft log to take them from.
-const RAFT_INDEX: u64 = 1;
+/// The notes of the node maintenance check if the operator gave no reason.
+const DEFAULT_NODE_MAINTENANCE_REASON: &str =
+    "Maintenance mode is enabled for this node, but no reason was provided. This is a default message.";
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct EmptyObject {}
+
+/// The `Proxy` field of a service that is not a proxy.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NoProxy {
+    expose: EmptyObject,
+    mesh_gateway: EmptyObject,
+}
+
+/// The metadata that Consul gives every node by default. Tidings nodes have no other.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct NodeMeta {
+    consul_network_segment: &'static str,
+}
 
 /// An item of `catalog/nodes`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct NodeItem<'a> {
-    address: IpAddr,
+    address: &'a str,
     create_index: u64,
     datacenter: &'a str,
     #[serde(rename = "ID")]
-    id: String,
-    meta: EmptyObject,
+    id: &'a str,
+    meta: NodeMeta,
     modify_index: u64,
     node: &'a str,
-    tagged_addresses: NodeAddresses,
-}
-
-#[derive(Serialize)]
-struct NodeAddresses {
-    lan: IpAddr,
-    wan: IpAddr,
+    tagged_addresses: &'a BTreeMap<&'static str, String>,
 }
 
 impl<'a> NodeItem<'a> {
-    pub(crate) fn new(node: &'a str, host: &Host, datacenter: &'a str) -> Self {
+    pub(crate) fn new(node: &'a str, host: &'a CatalogNode, datacenter: &'a str) -> Self {
         Self {
-            address: host.address,
-            create_index: RAFT_INDEX,
+            address: &host.address_text,
+            create_index: host.indexes.create,
             datacenter,
-            id: name_conversion::node_uuid(node),
-            meta: EmptyObject {},
-            modify_index: RAFT_INDEX,
+            id: &host.id,
+            meta: NodeMeta::default(),
+            modify_index: host.indexes.modify,
             node,
-            tagged_addresses: NodeAddresses { lan: host.address, wan: host.address },
+            tagged_addresses: &host.tagged_addresses,
         }
     }
 }
@@ -59,44 +67,46 @@ impl<'a> NodeItem<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ServiceItem<'a> {
-    address: ServiceAddress<'a>,
+    address: &'a str,
+    connect: EmptyObject,
     create_index: u64,
     enable_tag_override: bool,
     #[serde(rename = "ID")]
     id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<&'a Locality>,
     meta: &'a BTreeMap<String, String>,
     modify_index: u64,
     port: u16,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    ports: &'a [ServicePort],
+    proxy: NoProxy,
     service: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    socket_path: &'a str,
     tagged_addresses: &'a BTreeMap<String, TaggedAddress>,
     tags: &'a [String],
     weights: Weights,
 }
 
-#[derive(Serialize)]
-#[serde(untagged)]
-enum ServiceAddress<'a> {
-    Node(IpAddr),
-    Registered(&'a str),
-}
-
 impl<'a> ServiceItem<'a> {
     pub(crate) fn new((_, host, instance): InstanceRef<'a>) -> Self {
         let service = &instance.service;
-        let address = if instance.uses_node_address {
-            ServiceAddress::Node(host.address)
-        } else {
-            ServiceAddress::Registered(&service.address)
-        };
+        let address = if instance.uses_node_address { &host.address_text } else { &service.address };
         Self {
             address,
-            create_index: RAFT_INDEX,
-            enable_tag_override: false,
+            connect: EmptyObject {},
+            create_index: instance.indexes.create,
+            enable_tag_override: service.enable_tag_override,
             id: &service.id,
+            locality: service.locality.as_ref(),
             meta: &service.meta,
-            modify_index: RAFT_INDEX,
+            modify_index: instance.indexes.modify,
             port: service.port,
+            ports: &service.ports,
+            proxy: NoProxy::default(),
             service: &service.name,
+            socket_path: &service.socket_path,
             tagged_addresses: &service.tagged_addresses,
             tags: &service.tags,
             weights: service.weights,
@@ -109,21 +119,21 @@ impl<'a> ServiceItem<'a> {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CheckItem<'a> {
     #[serde(rename = "CheckID")]
-    check_id: &'a str,
+    pub(crate) check_id: &'a str,
     create_index: u64,
     definition: EmptyObject,
     modify_index: u64,
     name: &'a str,
-    node: &'a str,
+    pub(crate) node: &'a str,
     notes: &'a str,
-    output: &'a str,
+    pub(crate) output: &'a str,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
     service_tags: &'a [String],
     pub(crate) status: Status,
     #[serde(rename = "Type")]
-    kind: &'a str,
+    pub(crate) kind: &'a str,
 }
 
 impl<'a> CheckItem<'a> {
@@ -134,9 +144,9 @@ impl<'a> CheckItem<'a> {
     ) -> Self {
         Self {
             check_id: &check.id,
-            create_index: RAFT_INDEX,
+            create_index: check.indexes.create,
             definition: EmptyObject {},
-            modify_index: RAFT_INDEX,
+            modify_index: check.indexes.modify,
             name: &check.name,
             node,
             notes: &check.notes,
@@ -145,12 +155,34 @@ impl<'a> CheckItem<'a> {
             service_name: &service.name,
             service_tags: &service.tags,
             status: check.status,
-            kind: "",
+            kind: &check.kind,
         }
     }
 
+    /// Returns the checks that belong to the node itself.
+    pub(crate) fn of_node(node: &'a str, host: &'a CatalogNode) -> impl Iterator<Item = Self> {
+        Self::node_maintenance(node, host).into_iter().chain([Self::serf_health(node, host)])
+    }
+
+    /// Builds the critical check that a node has while it is in maintenance.
+    pub(crate) fn node_maintenance(node: &'a str, host: &'a CatalogNode) -> Option<Self> {
+        let maintenance = host.maintenance.as_ref()?;
+        let reason = &maintenance.reason;
+        Some(Self {
+            check_id: "_node_maintenance",
+            create_index: maintenance.indexes.create,
+            modify_index: maintenance.indexes.modify,
+            name: "Node Maintenance Mode",
+            notes: if reason.is_empty() { DEFAULT_NODE_MAINTENANCE_REASON } else { reason },
+            output: "",
+            status: Status::Critical,
+            kind: MAINTENANCE_CHECK_TYPE,
+            ..Self::serf_health(node, host)
+        })
+    }
+
     /// Builds the `serfHealth` check that every Consul node has, which reports whether the node is reachable.
-    pub(crate) fn serf_health(node: &'a str, host: &Host) -> Self {
+    fn serf_health(node: &'a str, host: &'a CatalogNode) -> Self {
         let (status, output) = if host.is_up {
             (Status::Passing, "Agent alive and reachable")
         } else {
@@ -158,9 +190,9 @@ impl<'a> CheckItem<'a> {
         };
         Self {
             check_id: "serfHealth",
-            create_index: RAFT_INDEX,
+            create_index: host.liveness_indexes.create,
             definition: EmptyObject {},
-            modify_index: RAFT_INDEX,
+            modify_index: host.liveness_indexes.modify,
             name: "Serf Health Status",
             node,
             notes: "",
@@ -189,7 +221,7 @@ impl<'a> HealthEntry<'a> {
         let service_checks =
             instance.checks.iter().map(|check| CheckItem::new(node, check, &instance.service));
         Self {
-            checks: std::iter::once(CheckItem::serf_health(node, host)).chain(service_checks).collect(),
+            checks: CheckItem::of_node(node, host).chain(service_checks).collect(),
             node: NodeItem::new(node, host, datacenter),
             service: ServiceItem::new(instance_ref),
         }
@@ -200,25 +232,34 @@ impl<'a> HealthEntry<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CatalogEntry<'a> {
-    address: IpAddr,
+    address: &'a str,
     create_index: u64,
     datacenter: &'a str,
     #[serde(rename = "ID")]
-    id: String,
+    id: &'a str,
     modify_index: u64,
     node: &'a str,
-    node_meta: EmptyObject,
-    service_address: ServiceAddress<'a>,
+    node_meta: NodeMeta,
+    service_address: &'a str,
+    service_connect: EmptyObject,
     service_enable_tag_override: bool,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
+    service_kind: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_locality: Option<&'a Locality>,
     service_meta: &'a BTreeMap<String, String>,
     service_name: &'a str,
     service_port: u16,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    service_ports: &'a [ServicePort],
+    service_proxy: NoProxy,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    service_socket_path: &'a str,
     service_tagged_addresses: &'a BTreeMap<String, TaggedAddress>,
     service_tags: &'a [String],
     service_weights: Weights,
-    tagged_addresses: NodeAddresses,
+    tagged_addresses: &'a BTreeMap<&'static str, String>,
 }
 
 impl<'a> CatalogEntry<'a> {
@@ -228,18 +269,24 @@ impl<'a> CatalogEntry<'a> {
         let service = ServiceItem::new(instance_ref);
         Self {
             address: node.address,
-            create_index: RAFT_INDEX,
+            create_index: service.create_index,
             datacenter,
             id: node.id,
-            modify_index: RAFT_INDEX,
+            modify_index: service.modify_index,
             node: node_name,
             node_meta: node.meta,
             service_address: service.address,
+            service_connect: service.connect,
             service_enable_tag_override: service.enable_tag_override,
             service_id: service.id,
+            service_kind: "",
+            service_locality: service.locality,
             service_meta: service.meta,
             service_name: service.service,
             service_port: service.port,
+            service_ports: service.ports,
+            service_proxy: service.proxy,
+            service_socket_path: service.socket_path,
             service_tagged_addresses: service.tagged_addresses,
             service_tags: service.tags,
             service_weights: service.weights,

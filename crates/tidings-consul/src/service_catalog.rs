@@ -5,48 +5,25 @@
 //! noticed a change, raised if necessary so that it always increases. Indexes therefore need no storage, and
 //! keep increasing across a restart of the agent. Indexes from different agents cannot be compared.
 
+mod endpoints;
+mod instance;
+mod node;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
-use serde::Deserialize;
-use serde_json::Value;
-use tidings_services::{Health, Registration};
+use tidings_services::Registration;
 
-use crate::health_check::Status;
-use crate::name_conversion;
-use crate::service_instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
+pub use endpoints::ServiceEndpoint;
+pub(crate) use instance::{CatalogInstance, GossipedHealthCheckResult, MAINTENANCE_CHECK_TYPE};
+pub(crate) use node::CatalogNode;
+pub use node::Host;
+use node::NodeMaintenance;
 
-/// A node in the Consul catalog. Every cluster member that has not left appears as such a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Host {
-    /// The node's IP address.
-    pub address: IpAddr,
-    /// Whether the node is running and reachable, which determines its `serfHealth` check.
-    pub is_up: bool,
-}
+/// The key that a node has while it is in maintenance. Its value is the reason.
+const NODE_MAINTENANCE_KEY: &str = "service/_maintenance";
 
-/// A service instance on any node, as Consul clients see it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CatalogInstance {
-    pub(crate) service: ConsulService,
-    /// Whether the instance has no address of its own, so that responses show its node's address instead.
-    pub(crate) uses_node_address: bool,
-    pub(crate) checks: Vec<GossipedHealthCheckResult>,
-}
-
-/// A service instance, with its node's name and that node's [`Host`] record.
-pub(crate) type InstanceRef<'a> = (&'a str, &'a Host, &'a CatalogInstance);
-
-/// The gossiped result of one health check of an instance.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct GossipedHealthCheckResult {
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) status: Status,
-    pub(crate) output: String,
-    #[serde(default)]
-    pub(crate) notes: String,
-}
+/// A service instance, with its node's name and that node's record.
+pub(crate) type InstanceRef<'a> = (&'a str, &'a CatalogNode, &'a CatalogInstance);
 
 /// The identity of a service instance: its node's name, and the gossip state key that holds its registration.
 type NodeAndRegistrationKey = (String, String);
@@ -72,7 +49,9 @@ struct IndexedService {
 pub struct Directory {
     pub(crate) local_node: String,
     pub(crate) datacenter: String,
-    pub(crate) hosts: BTreeMap<String, Host>,
+    pub(crate) hosts: BTreeMap<String, CatalogNode>,
+    /// The nodes in maintenance. `hosts` has copies, but a node's keys may arrive before it is listed there.
+    node_maintenance: BTreeMap<String, NodeMaintenance>,
     /// Each instance, with the version of the write that it was parsed from.
     instances: BTreeMap<NodeAndRegistrationKey, (u64, CatalogInstance)>,
     /// The services, keyed by their names in lower case.
@@ -81,6 +60,10 @@ pub struct Directory {
     unknown_service_index: u64,
     /// The blocking-query index of the most recent change to any service or node.
     latest_index: u64,
+    /// The index at which a node was last added, removed or given another address.
+    pub(crate) node_list_index: u64,
+    /// The index at which an instance was last added, removed or redefined. Check results do not count.
+    pub(crate) definitions_index: u64,
     /// The services that have changed since the last call to [`Self::take_changes`].
     changed_services: BTreeSet<String>,
 }
@@ -110,10 +93,13 @@ impl Directory {
             local_node: local_node.to_owned(),
             datacenter: datacenter.to_owned(),
             hosts: BTreeMap::new(),
+            node_maintenance: BTreeMap::new(),
             instances: BTreeMap::new(),
             services: BTreeMap::new(),
             unknown_service_index: now_ms.max(1),
             latest_index: now_ms.max(1),
+            node_list_index: now_ms.max(1),
+            definitions_index: now_ms.max(1),
             changed_services: BTreeSet::new(),
         }
     }
@@ -122,22 +108,31 @@ impl Directory {
     /// queries, a service counts as changed if it has an instance on a node that was added, removed or
     /// updated.
     pub fn set_hosts(&mut self, hosts: BTreeMap<String, Host>, now_ms: u64) {
-        if hosts == self.hosts {
+        let has_changed =
+            |name: &&String| self.hosts.get(*name).map(CatalogNode::to_host).as_ref() != hosts.get(*name);
+        let changed_nodes: BTreeSet<_> =
+            hosts.keys().chain(self.hosts.keys()).filter(has_changed).cloned().collect();
+        if changed_nodes.is_empty() {
             return;
         }
-        let previous_hosts = std::mem::replace(&mut self.hosts, hosts);
-        let has_host_changed = |node: &String| previous_hosts.get(node) != self.hosts.get(node);
-        let affected_instances = self.instances.iter().filter(|((node, _), _)| has_host_changed(node));
-        let affected_services: BTreeSet<_> =
-            affected_instances.map(|(_, (_, instance))| instance.service.name.clone()).collect();
-        self.advance_blocking_query_index(now_ms);
-        for name in affected_services {
-            self.mark_service_changed(&name);
+        self.latest_index = self.next_index(now_ms);
+        for name in changed_nodes {
+            self.mark_services_on_node_changed(&name);
+            let previous = self.hosts.remove(&name);
+            let host = hosts.get(&name);
+            if previous.as_ref().map(|node| node.address) != host.map(|host| host.address) {
+                self.node_list_index = self.latest_index;
+            }
+            if let Some(host) = host {
+                let mut node = CatalogNode::new(&name, host, previous.as_ref(), self.latest_index);
+                node.maintenance = self.node_maintenance.get(&name).cloned();
+                self.hosts.insert(name, node);
+            }
         }
     }
 
-    /// Applies a write to one of `node`'s keys. `value` is `None` if the key was deleted. Keys that are not
-    /// service registrations are ignored.
+    /// Applies a write to one of `node`'s keys. `value` is `None` if the key was deleted. Keys are ignored
+    /// unless they hold a service registration or the node's maintenance mode.
     pub fn apply_key_update(
         &mut self,
         node: &str,
@@ -146,11 +141,19 @@ impl Directory {
         value: Option<&[u8]>,
         now_ms: u64,
     ) {
+        if key == NODE_MAINTENANCE_KEY {
+            self.apply_maintenance_update(node, version, value, now_ms);
+            return;
+        }
         if Registration::parse_key(key).is_none() {
             return;
         }
         let instance_key = (node.to_owned(), key.to_owned());
-        let instance = value.and_then(|value| CatalogInstance::from_key_value(key, value));
+        let index = self.next_index(now_ms);
+        let mut instance = value.and_then(|value| CatalogInstance::from_key_value(key, value));
+        if let Some(instance) = &mut instance {
+            instance.assign_indexes(self.instances.get(&instance_key).map(|(_, previous)| previous), index);
+        }
         let previous = match &instance {
             Some(instance) => self.instances.insert(instance_key.clone(), (version, instance.clone())),
             None => self.instances.remove(&instance_key),
@@ -159,7 +162,10 @@ impl Directory {
         if previous == instance {
             return;
         }
-        self.advance_blocking_query_index(now_ms);
+        self.latest_index = index;
+        if instance.as_ref().is_none_or(|instance| instance.indexes.modify == index) {
+            self.definitions_index = index;
+        }
         if let Some(previous) = previous {
             self.mark_service_changed(&previous.service.name).instance_keys.remove(&instance_key);
         }
@@ -174,28 +180,61 @@ impl Directory {
         }
     }
 
-    /// Removes every instance whose node and key are not in `keys_to_keep`. Use this to resynchronise the
-    /// catalog with the gossip state after some key updates were missed.
+    fn apply_maintenance_update(&mut self, node: &str, version: u64, value: Option<&[u8]>, now_ms: u64) {
+        let reason = value.map(|value| String::from_utf8_lossy(value).into_owned());
+        let previous = self.node_maintenance.remove(node);
+        let mut indexes = previous.as_ref().map(|previous| previous.indexes).unwrap_or_default();
+        if previous.map(|previous| previous.reason) != reason {
+            self.latest_index = self.next_index(now_ms);
+            indexes.record_change(self.latest_index);
+            self.mark_services_on_node_changed(node);
+        }
+        if let Some(reason) = reason {
+            self.node_maintenance.insert(node.to_owned(), NodeMaintenance { version, reason, indexes });
+        }
+        if let Some(host) = self.hosts.get_mut(node) {
+            host.maintenance = self.node_maintenance.get(node).cloned();
+        }
+    }
+
+    /// Removes everything whose node and key are not in `keys_to_keep`. Use this to resynchronise the catalog
+    /// with the gossip state after some key updates were missed.
     pub fn retain_keys(&mut self, keys_to_keep: &BTreeSet<(String, String)>, now_ms: u64) {
-        let stale_keys: Vec<_> = self
-            .instances
-            .keys()
-            .filter(|instance_key| !keys_to_keep.contains(instance_key))
-            .cloned()
-            .collect();
+        self.remove_keys(|key| !keys_to_keep.contains(key), now_ms);
+    }
+
+    /// Removes the instances and the maintenance mode of a node that the cluster has forgotten.
+    pub fn forget_node(&mut self, node: &str, now_ms: u64) {
+        self.remove_keys(|(owner, _)| owner == node, now_ms);
+    }
+
+    fn remove_keys(&mut self, is_stale: impl Fn(&(String, String)) -> bool, now_ms: u64) {
+        let maintenance_keys =
+            self.node_maintenance.keys().map(|node| (node.clone(), NODE_MAINTENANCE_KEY.to_owned()));
+        let stale_keys: Vec<_> =
+            self.instances.keys().cloned().chain(maintenance_keys).filter(is_stale).collect();
         for (node, key) in stale_keys {
             self.apply_key_update(&node, &key, 0, None, now_ms);
         }
     }
 
-    /// Removes all instances of a node that the cluster has forgotten.
-    pub fn forget_node(&mut self, node: &str, now_ms: u64) {
-        let keys_to_keep = self.instances.keys().filter(|(owner, _)| owner != node).cloned().collect();
-        self.retain_keys(&keys_to_keep, now_ms);
+    fn next_index(&self, now_ms: u64) -> u64 {
+        now_ms.max(self.latest_index + 1)
     }
 
-    fn advance_blocking_query_index(&mut self, now_ms: u64) {
-        self.latest_index = now_ms.max(self.latest_index + 1);
+    fn mark_services_on_node_changed(&mut self, node: &str) {
+        let names: Vec<_> =
+            self.instances_owned_by(node).map(|instance| instance.service.name.clone()).collect();
+        for name in names {
+            self.mark_service_changed(&name);
+        }
+    }
+
+    fn instances_owned_by<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a CatalogInstance> {
+        self.instances
+            .range((node.to_owned(), String::new())..)
+            .take_while(move |((owner, _), _)| owner == node)
+            .map(|(_, (_, instance))| instance)
     }
 
     fn mark_service_changed(&mut self, name: &str) -> &mut IndexedService {
@@ -227,10 +266,13 @@ impl Directory {
         }
     }
 
-    /// Returns the version of the latest write applied to `node`'s `key`, or `None` if that key holds no
-    /// instance.
+    /// Returns the version of the latest write applied to `node`'s `key`, or `None` if the catalog does not
+    /// hold that key.
     #[must_use]
     pub fn key_version(&self, node: &str, key: &str) -> Option<u64> {
+        if key == NODE_MAINTENANCE_KEY {
+            return self.node_maintenance.get(node).map(|maintenance| maintenance.version);
+        }
         self.instances.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
     }
 
@@ -247,23 +289,28 @@ impl Directory {
 
     /// Finds a node by name, ignoring case. An exact match wins, because Tidings node names may differ only
     /// in case.
-    pub(crate) fn find_host(&self, name: &str) -> Option<(&String, &Host)> {
+    pub(crate) fn find_host(&self, name: &str) -> Option<(&String, &CatalogNode)> {
         let find_ignoring_case = || self.hosts.iter().find(|(node, _)| node.eq_ignore_ascii_case(name));
         self.hosts.get_key_value(name).or_else(find_ignoring_case)
+    }
+
+    /// Finds a node by its name, by its ID, or by a unique prefix of its ID that has at least 8 characters.
+    pub(crate) fn find_host_by_name_or_id(&self, text: &str) -> Option<(&String, &CatalogNode)> {
+        self.find_host(text).or_else(|| {
+            let prefix = text.to_ascii_lowercase();
+            let mut matches = self.hosts.iter().filter(|(_, host)| host.id.starts_with(&prefix));
+            matches.next().filter(|_| prefix.len() >= 8 && matches.next().is_none())
+        })
     }
 
     /// Returns the instances of all services on `node`, or none if that node has left.
     pub(crate) fn instances_on_node(&self, node: &str) -> Vec<InstanceRef<'_>> {
         let Some((node, host)) = self.hosts.get_key_value(node) else { return Vec::new() };
-        self.instances
-            .range((node.clone(), String::new())..)
-            .take_while(|((owner, _), _)| owner == node)
-            .map(|(_, (_, instance))| (node.as_str(), host, instance))
-            .collect()
+        self.instances_owned_by(node).map(|instance| (node.as_str(), host, instance)).collect()
     }
 
     /// Returns the instances of the service `service_name`, or of all services if it is `None`. Each instance
-    /// comes with its node's name and [`Host`] record. Instances on nodes that have left are omitted.
+    /// comes with its node's name and record. Instances on nodes that have left are omitted.
     pub(crate) fn instances_on_known_hosts<'a>(&'a self, service_name: Option<&str>) -> Vec<InstanceRef<'a>> {
         let with_host =
             |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
@@ -284,82 +331,9 @@ impl Directory {
     }
 }
 
-impl CatalogInstance {
-    /// Parses an instance from a gossiped key and value, or returns `None` if they are not a valid
-    /// registration.
-    ///
-    /// If a Consul client registered the instance, the registration's `consul` field reproduces it exactly.
-    /// Otherwise the native Tidings registration is translated to Consul's form.
-    fn from_key_value(key: &str, value: &[u8]) -> Option<Self> {
-        #[derive(Deserialize)]
-        struct ConsulExtension {
-            #[serde(default)]
-            consul: Value,
-        }
-        let registration = Registration::from_value(&value.into())?;
-        let consul_field = serde_json::from_slice::<ConsulExtension>(value).ok()?.consul;
-        let mut instance = Self::from_consul_field(&consul_field)
-            .or_else(|| Self::from_native_registration(key, &registration))?;
-        if registration.health == Health::Maintenance {
-            instance.checks.push(GossipedHealthCheckResult {
-                id: format!("_service_maintenance:{}", instance.service.id),
-                name: "Service Maintenance Mode".to_owned(),
-                status: Status::Critical,
-                output: String::new(),
-                notes: maintenance_reason(&instance.service).to_owned(),
-            });
-        }
-        Some(instance)
-    }
-
-    /// Parses the `consul` field of a registration. Returns `None` if the field is malformed, or is absent
-    /// because no Consul client registered the instance.
-    fn from_consul_field(consul_field: &Value) -> Option<Self> {
-        let service = ConsulService::deserialize(consul_field).ok()?;
-        let checks = consul_field
-            .get("Checks")
-            .map_or(Ok(Vec::new()), Vec::<GossipedHealthCheckResult>::deserialize)
-            .ok()?;
-        Some(Self { service, uses_node_address: false, checks })
-    }
-
-    fn from_native_registration(key: &str, registration: &Registration) -> Option<Self> {
-        let (name, id) = Registration::parse_key(key)?;
-        let Registration { address, port, tags, weight, zone, health, doubtful, reason, .. } = registration;
-        let mut meta = tags.clone();
-        meta.extend(zone.iter().map(|zone| ("zone".to_owned(), zone.clone())));
-        let service = ConsulService {
-            id: format!("{name}:{id}"),
-            name: name.to_string(),
-            tags: name_conversion::to_consul_tags(tags),
-            meta,
-            address: address.map_or_else(String::new, |ip| ip.to_string()),
-            port: *port,
-            tagged_addresses: BTreeMap::<String, TaggedAddress>::new(),
-            weights: Weights { passing: *weight, warning: 1 },
-            reason: String::new(),
-        };
-        let status = match health {
-            Health::Failing => Status::Critical,
-            Health::Passing if *doubtful => Status::Warning,
-            // Maintenance is reported as a separate check.
-            Health::Passing | Health::Maintenance => Status::Passing,
-        };
-        let check = GossipedHealthCheckResult {
-            id: format!("service:{}", service.id),
-            name: format!("Service '{name}' check"),
-            status,
-            output: reason.clone().unwrap_or_default(),
-            notes: String::new(),
-        };
-        // Not all clients fall back to the node's address when a service has none, so responses fill it in.
-        Some(Self { service, uses_node_address: address.is_none(), checks: vec![check] })
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::request::ApiRequest;
@@ -493,7 +467,8 @@ mod tests {
         let mut directory = directory_with_two_hosts();
         directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
         directory.take_changes();
-        let mut hosts = directory.hosts.clone();
+        let mut hosts: BTreeMap<_, _> =
+            directory.hosts.iter().map(|(name, node)| (name.clone(), node.to_host())).collect();
         hosts.entry("b".to_owned()).and_modify(|host| host.is_up = false);
         directory.set_hosts(hosts.clone(), 1_200);
         assert_eq!(directory.take_changes(), ["web".to_owned()].into());
@@ -512,6 +487,25 @@ mod tests {
         directory.apply_key_update("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
         let check = &response_json(&directory, "health/checks/db")[0];
         assert_eq!((&check["Status"], &check["Output"]), (&json!("warning"), &json!("no answer")));
+    }
+
+    #[test]
+    fn node_maintenance_lasts_exactly_as_long_as_its_key() {
+        let mut directory = Directory::new("a", "dc1", 1_000);
+        let value = br#"{"port": 80, "health": "maintenance", "own": {"health": "passing"}}"#;
+        directory.apply_key_update("b", NODE_MAINTENANCE_KEY, 1, Some(b"kernel"), 1_100);
+        directory.apply_key_update("b", "service/web/80", 2, Some(value), 1_100);
+        let host = Host { address: [10, 0, 0, 2].into(), is_up: true };
+        directory.set_hosts([("b".to_owned(), host)].into(), 1_200);
+        directory.forget_node("c", 1_300);
+        let critical = response_json(&directory, "health/state/critical");
+        assert_eq!(critical.as_array().map(Vec::len), Some(1));
+        assert_eq!(critical[0]["Notes"], "kernel");
+
+        directory.take_changes();
+        directory.retain_keys(&[("b".to_owned(), "service/web/80".to_owned())].into(), 1_400);
+        assert_eq!(directory.take_changes(), ["web".to_owned()].into());
+        assert_eq!(response_json(&directory, "health/state/critical"), json!([]));
     }
 
     #[test]

@@ -15,8 +15,16 @@ use tempfile::TempDir;
 use crate::harness::{Agent, HttpResponse, http_request};
 use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
 
+mod definition_files;
+mod dns;
 mod http_checks;
 mod lookups;
+mod migration;
+mod node_maintenance;
+mod read_endpoints;
+mod real_consul_command;
+mod registrations;
+mod tls_and_grpc_checks;
 
 const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];
 

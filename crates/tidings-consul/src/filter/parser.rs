@@ -3,6 +3,9 @@
 //! `not` binds more tightly than `and`, which binds more tightly than `or`. Selectors are not checked here;
 //! `filter.rs` validates them against the route's schema.
 
+use std::borrow::Cow;
+
+use super::pattern::PatternCompiler;
 use super::{Comparison, Expression, Operator};
 
 /// The maximum nesting depth of parentheses and `not`. This bounds the recursion of the parser and the
@@ -11,7 +14,7 @@ const MAX_DEPTH: usize = 32;
 const INCOMPLETE_COMPARISON_ERROR: &str = "a comparison is incomplete";
 
 /// The result of a parsing step. The error is a message that describes the syntax error.
-type ParseResult<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, Cow<'static, str>>;
 
 #[derive(Debug)]
 enum Token<'a> {
@@ -23,12 +26,12 @@ enum Token<'a> {
 
 pub(super) fn parse(text: &str) -> ParseResult<Expression> {
     let tokens = tokenize(text)?;
-    let mut parser = Parser { tokens: &tokens };
+    let mut parser = Parser { tokens: &tokens, patterns: PatternCompiler::default() };
     let expression = parser.parse_disjunction(0)?;
     if parser.tokens.is_empty() {
         Ok(expression)
     } else {
-        Err("unexpected text after the end of the expression")
+        Err("unexpected text after the end of the expression".into())
     }
 }
 
@@ -59,8 +62,8 @@ fn first_token(text: &str) -> ParseResult<(Token<'_>, usize)> {
         let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
         return match strings.next() {
             Some(Ok(content)) => Ok((Token::Quoted(content), strings.byte_offset())),
-            Some(Err(error)) if !error.is_eof() => Err("a string has an unsupported escape sequence"),
-            _ => Err(UNCLOSED_QUOTE_ERROR),
+            Some(Err(error)) if !error.is_eof() => Err("a string has an unsupported escape sequence".into()),
+            _ => Err(UNCLOSED_QUOTE_ERROR.into()),
         };
     }
     let is_delimiter = |c: char| c.is_whitespace() || "()[]\"`=!".contains(c);
@@ -71,6 +74,7 @@ fn first_token(text: &str) -> ParseResult<(Token<'_>, usize)> {
 
 struct Parser<'a> {
     tokens: &'a [Token<'a>],
+    patterns: PatternCompiler,
 }
 
 impl Parser<'_> {
@@ -86,7 +90,7 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, expected: &str) -> ParseResult<()> {
-        if self.consume_if(expected) { Ok(()) } else { Err(INCOMPLETE_COMPARISON_ERROR) }
+        if self.consume_if(expected) { Ok(()) } else { Err(INCOMPLETE_COMPARISON_ERROR.into()) }
     }
 
     fn parse_disjunction(&mut self, depth: usize) -> ParseResult<Expression> {
@@ -107,7 +111,7 @@ impl Parser<'_> {
 
     fn parse_term(&mut self, depth: usize) -> ParseResult<Expression> {
         if depth >= MAX_DEPTH {
-            Err("the expression is nested too deeply")
+            Err("the expression is nested too deeply".into())
         } else if self.consume_if("not") {
             Ok(Expression::Not(Box::new(self.parse_term(depth + 1)?)))
         } else if self.consume_if("(") {
@@ -139,12 +143,12 @@ impl Parser<'_> {
         } else {
             let is_negated = self.consume_if("not");
             if self.consume_if("matches") {
-                return Err(
-                    "Tidings does not support regular expressions (`matches`): use ==, in or contains",
-                );
+                let pattern = self.parse_value()?;
+                (Operator::Matches(self.patterns.compile(&pattern)?), is_negated)
+            } else {
+                self.expect("contains")?;
+                (Operator::Contains(self.parse_value()?), is_negated)
             }
-            self.expect("contains")?;
-            (Operator::Contains(self.parse_value()?), is_negated)
         };
         Ok(Comparison { selector, operator, is_negated })
     }
@@ -153,7 +157,7 @@ impl Parser<'_> {
         let (value, rest) = match self.tokens {
             [Token::Word(value), rest @ ..] => (*value, rest),
             [Token::Quoted(value), rest @ ..] => (value.as_str(), rest),
-            _ => return Err(INCOMPLETE_COMPARISON_ERROR),
+            _ => return Err(INCOMPLETE_COMPARISON_ERROR.into()),
         };
         self.tokens = rest;
         Ok(value.to_owned())
@@ -162,7 +166,7 @@ impl Parser<'_> {
     /// Parses a selector such as `Service.Meta.owner` or `Service.Meta["owner"]` into its field names.
     fn parse_selector(&mut self) -> ParseResult<Vec<String>> {
         let [Token::Word(first_word), rest @ ..] = self.tokens else {
-            return Err(INCOMPLETE_COMPARISON_ERROR);
+            return Err(INCOMPLETE_COMPARISON_ERROR.into());
         };
         self.tokens = rest;
         let mut names: Vec<_> = first_word.split('.').map(str::to_owned).collect();

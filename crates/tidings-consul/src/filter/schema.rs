@@ -1,8 +1,7 @@
 //! The fields that Consul filter expressions may select, for each kind of item in a response.
 //!
 //! Some fields, such as `Kind` and `Proxy`, are always empty in Tidings. They are listed because clients
-//! filter on them to exclude service mesh proxies. A health check's `Type` is not listed: agents do not
-//! gossip it, so a filter on it would select the wrong checks.
+//! filter on them to exclude service mesh proxies.
 
 use FieldType::{Bool, Integer, List, Map, String, Struct};
 
@@ -35,6 +34,7 @@ impl FieldType {
 
 const TAGGED_ADDRESSES_SCHEMA: FieldType = Map(&Struct(&[("Address", String), ("Port", Integer)]));
 const WEIGHTS_SCHEMA: FieldType = Struct(&[("Passing", Integer), ("Warning", Integer)]);
+const PORTS_SCHEMA: FieldType = List(&Struct(&[("Default", Bool), ("Name", String), ("Port", Integer)]));
 const CONNECT_SCHEMA: FieldType = Struct(&[("Native", Bool)]);
 const MESH_GATEWAY_SCHEMA: FieldType = Struct(&[("Mode", String)]);
 
@@ -59,6 +59,15 @@ const PROXY_SCHEMA: FieldType = Struct(&[
     ("Upstreams", List(&UPSTREAM_SCHEMA)),
 ]);
 
+/// The filterable fields of a member in `agent/members`.
+pub(crate) const MEMBER_SCHEMA: FieldType = Struct(&[
+    ("Addr", String),
+    ("Name", String),
+    ("Port", Integer),
+    ("Status", Integer),
+    ("Tags", Map(&String)),
+]);
+
 /// The filterable fields of a node in `catalog/nodes`.
 pub(crate) const NODE_SCHEMA: FieldType = Struct(&[
     ("Address", String),
@@ -81,8 +90,10 @@ pub(crate) const SERVICE_SCHEMA: FieldType = Struct(&[
     ("Meta", Map(&String)),
     ("PeerName", String),
     ("Port", Integer),
+    ("Ports", PORTS_SCHEMA),
     ("Proxy", PROXY_SCHEMA),
     ("Service", String),
+    ("SocketPath", String),
     ("TaggedAddresses", TAGGED_ADDRESSES_SCHEMA),
     ("Tags", List(&String)),
     ("Weights", WEIGHTS_SCHEMA),
@@ -100,6 +111,7 @@ pub(crate) const HEALTH_CHECK_SCHEMA: FieldType = Struct(&[
     ("ServiceName", String),
     ("ServiceTags", List(&String)),
     ("Status", String),
+    ("Type", String),
 ]);
 
 /// The filterable fields of an item in `health/service/NAME`.
@@ -122,7 +134,9 @@ pub(crate) const CATALOG_ENTRY_SCHEMA: FieldType = Struct(&[
     ("ServiceMeta", Map(&String)),
     ("ServiceName", String),
     ("ServicePort", Integer),
+    ("ServicePorts", PORTS_SCHEMA),
     ("ServiceProxy", PROXY_SCHEMA),
+    ("ServiceSocketPath", String),
     ("ServiceTaggedAddresses", TAGGED_ADDRESSES_SCHEMA),
     ("ServiceTags", List(&String)),
     ("ServiceWeights", WEIGHTS_SCHEMA),

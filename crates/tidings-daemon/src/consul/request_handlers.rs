@@ -3,18 +3,23 @@
 //! One fallback handler passes every request to the parser in `tidings-consul`. Reads, including blocking
 //! queries, are answered here from the catalog view, and writes go to the `write_handlers` module.
 
+mod agent_commands;
+mod host_info;
+
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Query, Request, State};
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tidings::services::Label;
 use tidings_api::text_format::redact_url_credentials;
-use tidings_consul::{ApiRequest, ReadRequest, RequestError, WatchScope};
+use tidings_consul::{
+    AgentCommand, ApiRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
+};
 
 use crate::consul::ConsulApi;
 use crate::http::consul_server::plain_text_error_response;
@@ -39,6 +44,10 @@ impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
         let (parts, body) = request.into_parts();
         let bad_request = |message: &str| request_error_response(RequestError::bad_request(message));
+        if parts.uri.path() == "/" {
+            // Scripts and load balancers request this path to see whether the agent is up.
+            return Ok("Consul Agent".into_response());
+        }
         let Some(path) = parts.uri.path().strip_prefix("/v1/") else {
             let message = "this port serves the Consul-compatible API of a Tidings agent: use a path that \
                  starts with /v1/";
@@ -50,9 +59,10 @@ impl ConsulApi {
             .map(decode_segment)
             .collect::<Result<_, _>>()
             .map_err(|_| bad_request("the URL path is not valid UTF-8"))?;
-        let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
+        let mut query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| bad_request(&error.body_text()))?
             .0;
+        append_header_params(&parts.headers, &mut query);
         let body = to_bytes(body, MAX_BODY_BYTES).await;
         let body = body.map_err(|_| {
             request_error_response(RequestError::new(
@@ -62,16 +72,15 @@ impl ConsulApi {
         })?;
         // HEAD is handled like GET, because the server strips the response body.
         let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
+        let command = AgentCommand::parse(method.as_str(), &path, &query).map_err(request_error_response)?;
+        if let Some(command) = command {
+            self.run_agent_command(command).await.map_err(request_error_response)?;
+            return Ok(StatusCode::OK.into_response());
+        }
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
             .map_err(request_error_response)?
         {
-            ApiRequest::Question(read_request) => {
-                self.handle_read_request(
-                    &read_request,
-                    path.starts_with(&["agent", "checks"].map(String::from)),
-                )
-                .await
-            }
+            ApiRequest::Question(read_request) => self.handle_read_request(&read_request).await,
             ApiRequest::Change(change) => self
                 .apply_write_detached(change, body)
                 .await
@@ -80,27 +89,25 @@ impl ConsulApi {
         }
     }
 
-    async fn handle_read_request(
-        &self,
-        read_request: &ReadRequest,
-        is_agent_checks_request: bool,
-    ) -> Result<Response, Response> {
-        let mut is_complete = true;
-        if let Some(scope) = &read_request.subject {
-            if *scope != WatchScope::Nothing {
-                is_complete = self.is_catalog_complete().await?;
-            }
-            self.wait_for_catalog_change(scope, read_request).await?;
-        } else if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
+    async fn handle_read_request(&self, read_request: &ReadRequest) -> Result<Response, Response> {
+        if read_request.is_host_request() {
+            return Ok(json_response(host_info::collect().to_string(), read_request.is_pretty));
+        }
+        if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
             return Ok(json_response(Value::from("").to_string(), false));
         }
-        let (index, mut body) = self.catalog_view.evaluate_query(read_request);
-        if let Some(body) = body.as_mut().filter(|_| is_agent_checks_request) {
-            let mut checks = parse_response_body(body);
-            self.insert_latest_check_outputs(&mut checks).await;
-            *body = checks.to_string();
-        }
-        let is_empty = body.as_deref() == Some("[]");
+        let reads_cluster = read_request.subject.as_ref().is_some_and(|scope| *scope != WatchScope::Nothing);
+        let is_complete = !reads_cluster || self.is_catalog_complete().await?;
+        self.wait_for_catalog_change(read_request).await?;
+        let outputs = if read_request.shows_local_checks() {
+            self.latest_check_outputs().await
+        } else {
+            LatestCheckOutputs::default()
+        };
+        let (index, answer) = self.catalog_view.read_directory(|directory| {
+            (directory.request_index(read_request), directory.respond(read_request, &outputs))
+        });
+        let is_empty = matches!(answer.body.as_str(), "[]" | "null" | r#"{"Node":null,"Services":null}"#);
         if !is_complete && is_empty {
             // Only a node that has joined its cluster can be sure that the result is really empty.
             return Err(no_leader_response());
@@ -108,10 +115,7 @@ impl ConsulApi {
         if is_empty && let Some(WatchScope::Service(name)) = &read_request.subject {
             self.refuse_if_service_pending(name).await?;
         }
-        let mut response = match body {
-            Some(body) => json_response(body, read_request.is_pretty),
-            None => StatusCode::NOT_FOUND.into_response(),
-        };
+        let mut response = http_response(answer, read_request.is_pretty);
         if read_request.subject.is_some() {
             let headers = response.headers_mut();
             headers.insert("x-consul-index", index.into());
@@ -121,9 +125,9 @@ impl ConsulApi {
         Ok(response)
     }
 
-    /// Updates the response to `agent/checks` with the latest check outputs, which may not have been
-    /// published yet.
-    async fn insert_latest_check_outputs(&self, checks: &mut Value) {
+    /// Returns the latest outputs of this agent's checks, which may not have been published yet.
+    async fn latest_check_outputs(&self) -> LatestCheckOutputs {
+        let mut outputs = LatestCheckOutputs::default();
         for instance in self
             .registry
             .consul_instances()
@@ -132,12 +136,10 @@ impl ConsulApi {
             .filter_map(|local_instance| local_instance.consul_instance)
         {
             for check in instance.checks() {
-                let Some(check_json) = checks.get_mut(&check.id) else { continue };
-                if check_json["ServiceID"] == instance.id() && check_json["Status"] == check.status.as_str() {
-                    check_json["Output"] = redact_url_credentials(&check.output).into();
-                }
+                outputs.insert(instance.id(), &check.id, check.status, redact_url_credentials(&check.output));
             }
         }
+        outputs
     }
 
     /// Returns whether the [`CatalogView`](super::CatalogView) contains the instances of the whole cluster.
@@ -163,21 +165,40 @@ impl ConsulApi {
         Ok(())
     }
 
-    async fn wait_for_catalog_change(
-        &self,
-        scope: &WatchScope,
-        read_request: &ReadRequest,
-    ) -> Result<(), Response> {
-        if read_request.index == 0 {
-            return Ok(());
-        }
+    async fn wait_for_catalog_change(&self, read_request: &ReadRequest) -> Result<(), Response> {
+        let Some(scope) = read_request.blocking_scope() else { return Ok(()) };
         let _reader_permit = self.app_state.acquire_watcher_permit().map_err(plain_text_error_response)?;
         tokio::select! {
             biased;
             problem = self.app_state.wait_for_shutdown() => Err(plain_text_error_response(problem)),
-            () = self.catalog_view.wait_for_newer_index(scope, read_request.index, read_request.wait) => Ok(()),
+            () = self.catalog_view.wait_for_new_response(scope, read_request) => Ok(()),
         }
     }
+}
+
+/// Translates the headers that Consul accepts in place of query parameters.
+fn append_header_params(headers: &HeaderMap, query: &mut Vec<(String, String)>) {
+    for (header_name, param) in [("x-consul-namespace", "ns"), ("x-consul-partition", "partition")] {
+        if let Some(value) = headers.get(header_name) {
+            query.push((param.to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
+        }
+    }
+    if headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")) {
+        query.push(("format".to_owned(), "text".to_owned()));
+    }
+}
+
+fn http_response(answer: ReadResponse, is_pretty: bool) -> Response {
+    let mut response =
+        if answer.is_json { json_response(answer.body, is_pretty) } else { answer.body.into_response() };
+    *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    for (name, value) in answer.headers {
+        // A value may quote a name from the request, which can contain characters that no header allows.
+        if let Ok(value) = HeaderValue::try_from(value) {
+            response.headers_mut().insert(name, value);
+        }
+    }
+    response
 }
 
 /// Builds the "No cluster leader" error, which Consul clients treat as a temporary failure.

@@ -113,32 +113,28 @@ impl CatalogView {
         self.update_sender.send_replace(());
     }
 
-    /// Evaluates a read request. Returns the Consul index of the last change to the requested data, and the
-    /// response body as compact JSON (`None` means not found).
-    pub(super) fn evaluate_query(&self, read_request: &ReadRequest) -> (u64, Option<String>) {
-        let state = self.lock();
-        let index = read_request.subject.as_ref().map_or(0, |scope| state.directory.index(scope));
-        (index, state.directory.answer_text(read_request))
+    /// Runs `read` on the current catalog.
+    pub(super) fn read_directory<T>(&self, read: impl FnOnce(&Directory) -> T) -> T {
+        read(&self.lock().directory)
     }
 
-    /// Waits until the Consul index of `scope` (the part of the catalog that a query reads) is greater than
-    /// `index`, for at most `max_wait`.
-    pub(super) async fn wait_for_newer_index(&self, scope: &WatchScope, index: u64, max_wait: Duration) {
-        let mut deadline = Instant::now() + max_wait;
+    /// Waits until the response to the blocking query `request` has changed, or its wait time is over.
+    /// `scope` is the part of the catalog that the query reads.
+    pub(super) async fn wait_for_new_response(&self, scope: &WatchScope, request: &ReadRequest) {
+        let mut deadline = Instant::now() + request.wait;
         let mut waiter = {
             let mut state = self.lock();
-            let current_index = state.directory.index(scope);
-            if current_index > index {
+            if !state.directory.should_block(request) {
                 return;
             }
-            if current_index < index {
+            if state.directory.request_index(request) < request.index {
                 deadline = deadline.min(Instant::now() + UNKNOWN_INDEX_QUERY_TIMEOUT);
             }
             let changes = state.waiters.entry(scope.clone()).or_default().subscribe();
             BlockingQueryWaiter { view: self, scope, change_receiver: Some(changes) }
         };
         while let Ok(Ok(())) = timeout_at(deadline, waiter.wait_for_change()).await {
-            if self.lock().directory.index(scope) > index {
+            if !self.lock().directory.should_block(request) {
                 break;
             }
         }
@@ -147,14 +143,18 @@ impl CatalogView {
     /// Waits until this agent's latest write to one of its own instances appears in this [`CatalogView`], so
     /// that a client can read its own writes.
     pub(super) async fn wait_for_own_write(&self, (service, id): &(Label, Label)) {
+        self.wait_for_own_key(Registration::key(service, id).as_str()).await;
+    }
+
+    /// Waits until this agent's latest write to its key `key` appears in this [`CatalogView`].
+    pub(super) async fn wait_for_own_key(&self, key: &str) {
         let local_name = self.node.name().as_str();
-        let key = Registration::key(service, id);
         let mut updates = self.update_sender.subscribe();
-        let Ok(entry) = self.node.get(local_name, key.as_str()).await else { return };
+        let Ok(entry) = self.node.get(local_name, key).await else { return };
         let written_version = entry.map(|entry| entry.version.0);
         let caught_up = async {
             loop {
-                let version = self.lock().directory.key_version(local_name, key.as_str());
+                let version = self.lock().directory.key_version(local_name, key);
                 let is_caught_up =
                     version >= written_version && version.is_some() == written_version.is_some();
                 if is_caught_up || updates.changed().await.is_err() {

@@ -13,7 +13,7 @@ use super::{
 use crate::harness::Agent;
 
 /// Returns the sorted IDs of the instances, checks, nodes or services in a response body.
-fn sorted_ids(body: &Value) -> Vec<&str> {
+pub(super) fn sorted_ids(body: &Value) -> Vec<&str> {
     let items = body.get("Services").unwrap_or(body);
     let mut ids: Vec<_> = match items.as_object() {
         Some(by_id) => by_id.keys().map(String::as_str).collect(),
@@ -28,7 +28,7 @@ fn item_id(item: &Value) -> &str {
     candidates.into_iter().find_map(Value::as_str).expect("an ID")
 }
 
-fn path_with_filter(route: &str, filter: &str) -> String {
+pub(super) fn path_with_filter(route: &str, filter: &str) -> String {
     format!("{route}?filter={}", utf8_percent_encode(filter, NON_ALPHANUMERIC))
 }
 

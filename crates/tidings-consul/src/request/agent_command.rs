@@ -1,0 +1,45 @@
+//! Parses the requests that act on the agent as a whole, rather than on one of its instances.
+
+use super::query_params::QueryParams;
+use crate::error::RequestError;
+
+/// A request that acts on the whole agent. A server that supports these requests tries [`Self::parse`] before
+/// [`ApiRequest::parse`](crate::ApiRequest::parse), which rejects them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AgentCommand {
+    /// Puts the node into maintenance for the given reason, which may be empty. `None` ends the maintenance.
+    SetMaintenance(Option<String>),
+    /// Reloads the agent's configuration.
+    Reload,
+}
+
+impl AgentCommand {
+    /// Parses a request whose decoded path segments after `/v1/` are `path`. Returns `None` if the path is
+    /// not that of a command.
+    ///
+    /// # Errors
+    /// Returns a 405 error if the method is not `PUT`, and a 400 error for a missing or invalid parameter.
+    pub fn parse(
+        method: &str,
+        path: &[String],
+        query: &[(String, String)],
+    ) -> Result<Option<Self>, RequestError> {
+        if method == "PUT" && path == ["agent", "check", "deregister", "_node_maintenance"] {
+            return Ok(Some(Self::SetMaintenance(None)));
+        }
+        let is_reload = path == ["agent", "reload"];
+        if !is_reload && path != ["agent", "maintenance"] {
+            return Ok(None);
+        }
+        if method != "PUT" {
+            return Err(RequestError::new(405, format!("method {method} not allowed: use PUT")));
+        }
+        if is_reload {
+            return Ok(Some(Self::Reload));
+        }
+        let query = QueryParams(query);
+        let reason = query.first_value("reason").unwrap_or_default();
+        Ok(Some(Self::SetMaintenance(query.parse_enable()?.then(|| reason.to_owned()))))
+    }
+}

@@ -4,14 +4,18 @@
 //! |---|---|
 //! | `web.service.tidings.` | A, AAAA and SRV of the live instances, in random order |
 //! | `_web._tcp.service.tidings.` | the same, as RFC 2782 names it |
+//! | `primary.web.service.tidings.`, `_web._primary.service.tidings.` | the same, for one tag |
 //! | `api-1.node.tidings.` | A or AAAA of a live node |
 //! | `0a000007.addr.tidings.` | the address 10.0.0.7: what SRV records point to |
+//!
+//! While the Consul API is enabled, the server also answers for Consul's names under `consul.`.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use domain::base::iana::Rtype;
 use quinn_udp::RecvMeta;
 use tidings::Node;
 use tidings::net::{bind_tcp, bind_udp};
@@ -24,11 +28,17 @@ use crate::http::{ConnectionLimiter, ConnectionPermit};
 use crate::limits;
 use crate::services::ServiceCatalog;
 use message::DnsTransport;
+use records::{DnsLookupResult, DnsName, Zone, lowercase_labels};
 use udp_response_limits::LocalNetworks;
 use udp_socket::DnsUdpSocket;
 
+#[cfg(feature = "consul")]
+mod consul_names;
+#[cfg(feature = "consul")]
+mod consul_zone;
 mod message;
 mod name_resolution;
+mod records;
 mod udp_response_limits;
 mod udp_socket;
 
@@ -36,6 +46,9 @@ mod udp_socket;
 pub(crate) struct DnsServer {
     pub(crate) node: Node,
     pub(crate) catalog: Arc<ServiceCatalog>,
+    /// The source of the names under `consul.`, or `None` if the Consul API is disabled.
+    #[cfg(feature = "consul")]
+    pub(crate) consul: Option<crate::consul::DnsCatalog>,
 }
 
 /// The bound UDP and TCP sockets of the DNS server, which share one address.
@@ -102,6 +115,23 @@ impl DnsServer {
         let dns = Arc::new(self);
         // UDP and TCP are served concurrently, so that neither blocks the other.
         tokio::join!(dns.serve_udp(&udp), dns.serve_tcp(&tcp));
+    }
+
+    /// Resolves `name` in the zone that contains it. Returns `None` if this server has no such zone.
+    async fn resolve(&self, name: &DnsName, query_type: Rtype) -> Option<(Zone<'_>, DnsLookupResult)> {
+        match lowercase_labels(name).last()?.as_str() {
+            name_resolution::DOMAIN => {
+                Some((name_resolution::ZONE, self.resolve_name(name, query_type).await))
+            }
+            #[cfg(feature = "consul")]
+            consul_zone::DOMAIN => {
+                let catalog = self.consul.as_ref()?;
+                let zone = Zone { domain: consul_zone::DOMAIN, datacenter: Some(catalog.datacenter()) };
+                let resolver = consul_zone::ConsulResolver { server: self, catalog, zone, query_type };
+                Some((zone, resolver.resolve(name).await))
+            }
+            _ => None,
+        }
     }
 
     async fn serve_udp(&self, udp: &DnsUdpSocket) {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use domain::base::iana::{OptRcode, Rcode, Rtype};
 use domain::base::{Message, MessageBuilder, Name, Ttl};
-use domain::rdata::{Ns, Soa};
+use domain::rdata::{AllRecordData, Ns, Soa};
 use tempfile::TempDir;
 
 use crate::harness::Agent;
@@ -46,6 +46,65 @@ pub(crate) fn query_with_edns(
     let len = socket.recv(&mut response).expect("an answer");
     response.truncate(len);
     Message::from_octets(response).expect("a message")
+}
+
+/// Asks a `question` such as `web.service.tidings A`. Returns the sorted answer records, `NODATA`, or the
+/// error code. A record starts with its owner only if that is not the queried name.
+pub(crate) fn answer_summary(server: SocketAddr, question: &str) -> String {
+    let (name, record_type) = question.split_once(' ').expect("a name and a type");
+    let response = query_with_edns(server, name, record_type.parse().expect("a record type"), 0);
+    if response.header().rcode() != Rcode::NOERROR {
+        return response.header().rcode().to_string();
+    }
+    let mut records = Vec::new();
+    for record in response.answer().expect("a section").limit_to::<AllRecordData<_, _>>() {
+        let record = record.expect("the record is well formed");
+        assert_eq!(record.ttl(), Ttl::ZERO, "{question}");
+        let owner = record.owner().to_string();
+        let prefix = if owner.eq_ignore_ascii_case(name) { String::new() } else { format!("{owner} ") };
+        records.push(format!("{prefix}{} {}", record.rtype(), record.data()));
+    }
+    records.sort();
+    if records.is_empty() { "NODATA".to_owned() } else { records.join(", ") }
+}
+
+#[test]
+fn tags_select_instances() {
+    let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
+    for (id, tag) in [("1", "Primary="), ("2", "version=1.2")] {
+        let address = format!("127.0.0.{id}:80");
+        agent.run_cli_ok(&["service", "register", "db", "--id", id, "--address", &address, "--tag", tag]);
+    }
+    let server = agent.dns_address.expect("the agent serves DNS");
+    for (question, expected) in [
+        ("primary.db.service.tidings A", "A 127.0.0.1"),
+        ("primary.db.service.tidings AAAA", "NODATA"),
+        ("version=1.2.db.service.tidings A", "A 127.0.0.2"),
+        ("2.db.service.tidings A", "NODATA"),
+        ("version.db.service.tidings A", "NXDOMAIN"),
+        ("_db._primary.service.tidings SRV", "SRV 1 1 80 7f000001.addr.tidings"),
+        ("_primary.service.tidings A", "NODATA"),
+        ("_standby.service.tidings A", "NXDOMAIN"),
+        ("_db._udp.service.tidings A", "A 127.0.0.1, A 127.0.0.2"),
+    ] {
+        assert_eq!(answer_summary(server, question), expected, "{question}");
+    }
+}
+
+#[test]
+fn refuses_zone_transfers() {
+    let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
+    let server = agent.dns_address.expect("the agent serves DNS");
+    for question in ["tidings AXFR", "tidings IXFR"] {
+        assert_eq!(answer_summary(server, question), "REFUSED", "{question}");
+    }
+}
+
+#[test]
+fn soa_record_has_a_mailbox() {
+    let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
+    let answer = answer_summary(agent.dns_address.expect("the agent serves DNS"), "tidings SOA");
+    assert_eq!(answer, "SOA a.node.tidings. hostmaster.tidings. 1 3600 3600 86400 0");
 }
 
 #[test]

@@ -15,15 +15,17 @@ use tempfile::TempDir;
 use crate::event_stream::EventStream;
 use crate::harness::{Agent, http_request, reserve_address, sleep_between_polls};
 
+#[cfg(feature = "consul")]
+mod consul_dns;
 mod dns_resolvers;
 mod restarts_under_load;
 
 /// A third-party server process, which is terminated on drop.
-struct ServerProcess(Child);
+pub(crate) struct ServerProcess(Child);
 
 impl ServerProcess {
     /// Spawns `command`, and waits until the server accepts connections at `address`.
-    fn start(command: &mut Command, address: SocketAddr) -> Self {
+    pub(crate) fn start(command: &mut Command, address: SocketAddr) -> Self {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).stdin(Stdio::null()).spawn();
         let server = Self(child.expect("the package is installed"));
         wait_until("it listens", || TcpStream::connect(address).is_ok());
@@ -40,7 +42,7 @@ impl Drop for ServerProcess {
     }
 }
 
-fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !condition() {
         assert!(started_at.elapsed() < Duration::from_secs(60), "in a minute, {description} was never so");
@@ -49,20 +51,20 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Writes a file into a new temporary directory. Returns the directory and the file's path.
-fn write_temp_file(name: &str, text: &str) -> (TempDir, String) {
+pub(crate) fn write_temp_file(name: &str, text: &str) -> (TempDir, String) {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().join(name).to_str().expect("a path in UTF-8").to_owned();
     fs::write(&path, text).expect("the file is written");
     (dir, path)
 }
 
-fn start_nginx(dir: &Path, upstream: &str, address: SocketAddr) -> ServerProcess {
+fn start_nginx(dir: &Path, http_directives: &str, location: &str, address: SocketAddr) -> ServerProcess {
     let path = dir.display();
     let config = format!(
         "daemon off; pid {path}/pid; error_log {path}/error; events {{}}
          http {{ access_log off; client_body_temp_path {path}/b; proxy_temp_path {path}/p; fastcgi_temp_path {path}/f;
-                 uwsgi_temp_path {path}/u; scgi_temp_path {path}/s; {upstream}
-                 server {{ listen {address}; location / {{ proxy_pass http://agents; }} }} }}"
+                 uwsgi_temp_path {path}/u; scgi_temp_path {path}/s; {http_directives}
+                 server {{ listen {address}; location / {{ {location} }} }} }}"
     );
     fs::write(dir.join("conf"), config).expect("the file is written");
     ServerProcess::start(
@@ -84,7 +86,7 @@ fn nginx_proxies_requests_and_does_not_buffer_events() {
         "upstream agents {{ server {}; server {}; }}",
         first_agent.api_address, second_agent.api_address
     );
-    let _nginx = start_nginx(dir.path(), &upstream, address);
+    let _nginx = start_nginx(dir.path(), &upstream, "proxy_pass http://agents;", address);
     let request_via_proxy =
         |request: &str, body: &[u8]| http_request(address, request, &["Host: tidings.example"], body);
     let nodes: Vec<_> =

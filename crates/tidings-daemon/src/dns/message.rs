@@ -1,16 +1,16 @@
 //! Parses DNS queries and encodes the responses, including EDNS (RFC 6891) and truncation. The
-//! `name_resolution` module decides which records a name has.
+//! `name_resolution` and `consul_zone` modules decide which records a name has.
 
 use std::net::IpAddr;
 
-use domain::base::iana::{Class, ExtendedErrorCode, Opcode, OptRcode, Rcode};
+use domain::base::iana::{Class, ExtendedErrorCode, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::{AnswerBuilder, StaticCompressor};
-use domain::base::name::{Name, ToLabelIter as _, ToName as _};
+use domain::base::name::ToName as _;
 use domain::base::{Message, MessageBuilder, Serial, Ttl};
 use domain::rdata::{A, Aaaa, Ns, Soa, Srv};
 
 use super::DnsServer;
-use super::name_resolution::{DOMAIN, DnsLookupResult, DnsRecord};
+use super::records::{DnsLookupResult, DnsName, DnsRecord, Zone};
 
 /// The maximum size of a UDP query, in bytes, as advertised to clients in the OPT record.
 pub(super) const ADVERTISED_UDP_PAYLOAD_SIZE: u16 = 1_232;
@@ -73,27 +73,24 @@ impl DnsServer {
             return error_response(Rcode::NOERROR);
         }
         let Ok(question) = message.sole_question() else { return error_response(Rcode::FORMERR) };
-        let labels: Vec<String> = question
-            .qname()
-            .iter_labels()
-            .filter(|label| !label.is_root())
-            .map(|label| String::from_utf8_lossy(label.as_slice()).to_ascii_lowercase())
-            .collect();
-        let is_internet_class = matches!(question.qclass(), Class::IN | Class::ANY);
-        let lookup = if is_internet_class {
-            self.resolve_name(&labels, question.qtype()).await
-        } else {
-            DnsLookupResult::OutsideZone
+        let query_type = question.qtype();
+        let is_zone_transfer = matches!(query_type, Rtype::AXFR | Rtype::IXFR);
+        if is_zone_transfer || !matches!(question.qclass(), Class::IN | Class::ANY) {
+            return error_response(Rcode::REFUSED);
+        }
+        let name = question.qname().to_vec();
+        let Some((zone, lookup)) = self.resolve(&name, query_type).await else {
+            return error_response(Rcode::REFUSED);
         };
         let is_doubtful = matches!(lookup, DnsLookupResult::PossiblyStaleRecords(_));
-        let (rcode, records) = match lookup {
+        let (rcode, mut records) = match lookup {
             DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) => {
                 (Rcode::NOERROR, records)
             }
             DnsLookupResult::NoSuchName => (Rcode::NXDOMAIN, Vec::new()),
-            DnsLookupResult::OutsideZone => return error_response(Rcode::REFUSED),
             DnsLookupResult::NotReady => return error_response(Rcode::SERVFAIL),
         };
+        records.retain(|record| record.answers(query_type));
         let max_bytes = match transport {
             DnsTransport::Tcp => u16::MAX,
             DnsTransport::Udp { max_response_bytes } => edns
@@ -107,19 +104,24 @@ impl DnsServer {
         builder.set_push_limit(push_limit);
         let mut answer = builder.start_answer(&message, rcode).ok()?;
         answer.header_mut().set_aa(true);
-        let owner_name = question.qname().to_vec();
-        let all_fit = records.iter().all(|record| self.push_record(&mut answer, &owner_name, record));
+        let mut owner_name = &name;
+        let all_fit =
+            records.iter().all(|record| self.push_record(&mut answer, zone, &mut owner_name, record));
         answer.header_mut().set_tc(!all_fit);
-        finish_response(answer, edns, &records, records.is_empty().then(|| self.soa_record()), is_doubtful)
+        let authority = records.is_empty().then(|| (zone.apex(), self.soa_record(zone)));
+        finish_response(answer, edns, &records, authority, is_doubtful)
     }
 
-    /// Appends a record to the answer section. Returns `false` if the record does not fit.
-    fn push_record(
+    /// Appends a record of `next_owner` to the answer section. A CNAME makes its target the next owner.
+    /// Returns `false` if the record does not fit.
+    fn push_record<'a>(
         &self,
         answer: &mut DnsAnswerBuilder,
-        owner_name: &Name<Vec<u8>>,
-        record: &DnsRecord,
+        zone: Zone<'_>,
+        next_owner: &mut &'a DnsName,
+        record: &'a DnsRecord,
     ) -> bool {
+        let owner_name = *next_owner;
         let push_result = match record {
             DnsRecord::Address(IpAddr::V4(ip)) => {
                 answer.push((owner_name, Class::IN, RECORD_TTL, A::new(*ip)))
@@ -127,11 +129,17 @@ impl DnsServer {
             DnsRecord::Address(IpAddr::V6(ip)) => {
                 answer.push((owner_name, Class::IN, RECORD_TTL, Aaaa::new(*ip)))
             }
-            DnsRecord::Soa => answer.push((owner_name, Class::IN, RECORD_TTL, self.soa_record())),
-            DnsRecord::Ns => answer.push((owner_name, Class::IN, RECORD_TTL, Ns::new(self.name_server()))),
-            DnsRecord::Srv { weight, port, .. } => {
-                let Some((name, _)) = record.srv_target() else { return false };
-                answer.push((owner_name, Class::IN, RECORD_TTL, Srv::new(1, *weight, *port, name)))
+            DnsRecord::Soa => answer.push((owner_name, Class::IN, RECORD_TTL, self.soa_record(zone))),
+            DnsRecord::Ns => {
+                answer.push((owner_name, Class::IN, RECORD_TTL, Ns::new(self.name_server(zone))))
+            }
+            DnsRecord::Srv { weight, port, target } => {
+                answer.push((owner_name, Class::IN, RECORD_TTL, Srv::new(1, *weight, *port, &target.name)))
+            }
+            #[cfg(feature = "consul")]
+            DnsRecord::Cname(target) => {
+                *next_owner = target;
+                answer.push((owner_name, Class::IN, RECORD_TTL, domain::rdata::Cname::new(target)))
             }
         };
         push_result.is_ok()
@@ -139,16 +147,14 @@ impl DnsServer {
 
     /// Returns the zone's SOA record, which accompanies negative responses. Its minimum TTL of zero forbids
     /// caching them (RFC 2308).
-    fn soa_record(&self) -> Soa<Name<Vec<u8>>> {
+    fn soa_record(&self, zone: Zone<'_>) -> Soa<DnsName> {
         let [hour, day] = [3_600, 86_400].map(Ttl::from_secs);
-        Soa::new(self.name_server(), zone_apex(), Serial(1), hour, hour, day, Ttl::ZERO)
+        Soa::new(self.name_server(zone), zone.mailbox(), Serial(1), hour, hour, day, Ttl::ZERO)
     }
 
     /// Returns the DNS name of this agent's node, which is the zone's name server.
-    fn name_server(&self) -> Name<Vec<u8>> {
-        let name = format!("{}.node.{DOMAIN}.", self.node.name());
-        // Some node names are not valid DNS names.
-        Name::vec_from_str(&name).unwrap_or_else(|_| zone_apex())
+    fn name_server(&self, zone: Zone<'_>) -> DnsName {
+        zone.node_name(self.node.name().as_str()).unwrap_or_else(|| zone.apex())
     }
 }
 
@@ -158,19 +164,19 @@ fn finish_response(
     answer: DnsAnswerBuilder,
     edns: Option<EdnsParams>,
     records: &[DnsRecord],
-    authority: Option<Soa<Name<Vec<u8>>>>,
+    authority: Option<(DnsName, Soa<DnsName>)>,
     is_doubtful: bool,
 ) -> Option<Vec<u8>> {
     let mut authority_section = answer.authority();
-    if let Some(authority) = authority {
+    if let Some((apex, soa)) = authority {
         // The response means the same without the SOA record, so the record is left out if it does not fit.
-        let _ = authority_section.push((zone_apex(), Class::IN, RECORD_TTL, authority));
+        let _ = authority_section.push((apex, Class::IN, RECORD_TTL, soa));
     }
     let mut additional_section = authority_section.additional();
     // The addresses of the SRV targets save the client another query. Those that do not fit are left out.
     let mut srv_targets: Vec<_> = records.iter().filter_map(DnsRecord::srv_target).collect();
-    srv_targets.sort_unstable_by_key(|(_, ip)| *ip);
-    srv_targets.dedup_by_key(|(_, ip)| *ip);
+    srv_targets.sort_unstable();
+    srv_targets.dedup();
     for (name, ip) in srv_targets {
         let _ = match ip {
             IpAddr::V4(ip) => additional_section.push((name, Class::IN, RECORD_TTL, A::new(ip))),
@@ -195,8 +201,4 @@ fn finish_response(
             .ok()?;
     }
     Some(additional_section.finish().into_target())
-}
-
-fn zone_apex() -> Name<Vec<u8>> {
-    Name::vec_from_str(DOMAIN).expect("it is a label")
 }

@@ -10,6 +10,7 @@ use tidings::services::BalancingStrategy;
 use tidings_cli::client::ClientArgs;
 use tidings_cli::key_and_status_commands::{KeyLifetimeArgs, WriteArgs};
 use tidings_cli::keyring_command::KeyringCommand;
+use tidings_cli::maintenance_command::MaintenanceArgs;
 use tidings_cli::output::OutputArgs;
 use tidings_cli::pubsub_commands::{PublishArgs, QueryArgs, SubscribeArgs};
 use tidings_cli::service_commands::{ServiceCommand, ServicesArgs, parse_service_label};
@@ -187,6 +188,12 @@ pub(crate) enum Command {
     Service(ServiceCommand),
     /// List the service instances on all nodes, with their health
     Services(ServicesArgs),
+    /// Take all of this node's instances out of service, or put them back
+    ///
+    /// Maintenance also covers instances that are registered later, and survives a restart if the agent has a
+    /// data directory. Turning it off gives each instance its own health again. For a single service, use
+    /// `tidings service maintenance`.
+    Maintenance(MaintenanceArgs),
     /// Pick a live instance of a service and print its address
     Pick {
         /// The service name

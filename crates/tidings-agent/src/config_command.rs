@@ -32,5 +32,6 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     resolved.print_warnings();
     show::print_settings(&resolved, *format)?;
     // Validation comes last, so that the table is also shown for an invalid configuration.
-    resolved.config.validate().map(drop)
+    resolved.config.validate()?;
+    resolved.config.check_consul_definitions()
 }

@@ -18,7 +18,7 @@ use crate::shell_completion;
 const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Cluster", &["agent", "members", "status", "wait", "leave", "remove", "keyring", "config"]),
     ("Keys", &["get", "set", "delete", "state", "watch"]),
-    ("Services", &["service", "services", "pick", "route"]),
+    ("Services", &["service", "services", "maintenance", "pick", "route"]),
     ("Messages", &["topics", "publish", "subscribe", "query"]),
     ("Troubleshooting", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
     ("Simulator", &["demo", "sim"]),
@@ -67,6 +67,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("service maintenance", ["tidings service maintenance web on", "tidings service maintenance web off"]),
     ("service load", ["tidings service load web 12", "tidings service load web 12 --id 8080"]),
     ("services", ["tidings services", "tidings services web --live --watch"]),
+    ("maintenance", ["tidings maintenance on --reason reboot", "tidings maintenance off"]),
     ("pick", ["tidings pick web", "tidings pick web --by round-robin --tag version=2"]),
     ("route", ["tidings route alice", "tidings route alice -n 1 --service web"]),
     ("topics", ["tidings topics", "tidings topics -o json"]),

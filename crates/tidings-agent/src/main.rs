@@ -9,8 +9,9 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
 use tidings_cli::{
-    key_and_status_commands, keyring_command, member_commands, pubsub_commands, service_commands,
-    timeline_command, trace_write_command, wait_command, watch_command, why_and_views_commands,
+    key_and_status_commands, keyring_command, maintenance_command, member_commands, pubsub_commands,
+    service_commands, timeline_command, trace_write_command, wait_command, watch_command,
+    why_and_views_commands,
 };
 use tidings_daemon::process;
 
@@ -78,6 +79,7 @@ fn main() -> ExitCode {
         Command::Keyring(command) => keyring_command::run(&command),
         Command::Service(command) => service_commands::run_service(&command),
         Command::Services(args) => service_commands::run_services(&args),
+        Command::Maintenance(args) => maintenance_command::run(&args),
         Command::Pick { service, by: strategy, tag: tags, zone, client_args } => {
             service_commands::run_pick(&service, strategy, &tags, zone.as_deref(), &client_args)
         }

@@ -443,6 +443,10 @@ pub struct StatusBody {
     /// affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loopback: Option<LoopbackNotice>,
+    /// Whether the node is in maintenance, which takes all its service instances out of service. This does
+    /// not affect `ok`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub maintenance: bool,
 }
 
 /// A live node whose recent replies did not arrive at this agent's node, which suggests a one-way network
@@ -665,6 +669,7 @@ impl StatusBody {
             seeds,
             unanswered: Vec::new(),
             loopback: None,
+            maintenance: false,
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod instance_address;
 pub mod instance_drain;
 pub mod json_bodies;
 pub mod listen_address;
+pub mod node_maintenance;
 pub mod text_format;
 pub mod timeline;
 pub mod timeouts;

@@ -267,7 +267,7 @@ pub fn status_problems(status: &StatusBody) -> Vec<String> {
 /// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
 fn format_status_table(status: &StatusBody, service_health: &str, verbose: bool) -> String {
     let mut lines = loopback_warning::format_problem_list(
-        "this node is healthy",
+        if status.maintenance { "this node is healthy and in maintenance" } else { "this node is healthy" },
         &status_problems(status),
         &status.notes,
         status.loopback.as_ref(),
@@ -528,6 +528,7 @@ mod tests {
             seeds: vec![],
             unanswered: vec![],
             loopback: None,
+            maintenance: false,
         };
         assert_eq!(
             format_status_table(&status, "none registered", false).lines().next(),

@@ -10,6 +10,7 @@ mod drain_command;
 pub mod key_and_status_commands;
 pub mod keyring_command;
 pub mod loopback_warning;
+pub mod maintenance_command;
 pub mod member_commands;
 pub mod output;
 pub mod pubsub_commands;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
-use tidings::services::{BalancingStrategy, Label};
+use tidings::services::{BalancingStrategy, Label, NODE_MAINTENANCE_REASON};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::health_check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::instance_address::parse_required_port;
@@ -88,9 +88,9 @@ pub struct RegisterArgs {
     /// The zone that the instance runs in, for example eu-1a. Defaults to this node's zone
     #[arg(long)]
     zone: Option<String>,
-    /// The instance's health check: http://:PORT/PATH, tcp://:PORT, or a TTL such as ttl:15s. A TTL check
-    /// fails unless you run `tidings service renew` within each TTL period. A check that runs a command
-    /// (check = "cmd:COMMAND") can be set only in the agent's configuration file
+    /// The instance's health check: http(s)://:PORT/PATH, grpc(s)://:PORT/SERVICE, tcp://:PORT, or a TTL such
+    /// as ttl:15s. A TTL check fails unless you run `tidings service renew` within each TTL period. A check
+    /// that runs a command (check = "cmd:COMMAND") can be set only in the agent's configuration file
     #[arg(long)]
     check: Option<String>,
     /// The interval between health checks. Defaults to 5s
@@ -480,7 +480,8 @@ fn describe_instance_name(InstanceName { service, id, node }: &InstanceName) -> 
 
 fn describe_instance(instance: &InstanceBody) -> String {
     let InstanceBody { service, id, node, health, check, every, error, checked, reason, .. } = instance;
-    let error = reason_suffix(error.as_deref());
+    let node_maintenance = reason.as_deref().filter(|reason| reason.starts_with(NODE_MAINTENANCE_REASON));
+    let error = reason_suffix(node_maintenance.or(error.as_deref()));
     let subject = format!("{service} (ID {id}) on {node} at {}", format_instance_address(instance));
     let health_check_text = match check {
         Some(check) => {

@@ -41,6 +41,7 @@ mod member_diagnostics_handlers;
 mod member_handlers;
 mod memory_budget;
 mod metrics;
+mod node_maintenance_handlers;
 mod not_found_errors;
 mod one_way_link_detection;
 mod openapi;

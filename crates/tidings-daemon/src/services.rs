@@ -24,7 +24,7 @@ pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition
 #[cfg(feature = "consul")]
 pub(crate) use detached_tasks::DetachedTasks;
 #[cfg(feature = "consul")]
-pub(crate) use health_check::{CheckError, http, sleep_for_unpaused_duration, tcp};
+pub(crate) use health_check::{CheckError, grpc, http, sleep_for_unpaused_duration, tcp, tls};
 pub(crate) use health_check::{CheckSchedule, HealthCheck};
 #[cfg(feature = "consul")]
 pub(crate) use registry::UpdatePersistence;

@@ -6,6 +6,7 @@
 
 mod keyring_manager;
 pub(crate) mod local_address;
+mod maintenance;
 mod pending_replies;
 mod persistence;
 mod seed_retry_socket;
@@ -82,6 +83,8 @@ pub(crate) enum Command {
     ChangeKey(Request, WriteReplySender),
     /// Asks the named node to change one of its keys, and waits up to the given timeout for the outcome.
     RequestChange(NodeName, Request, Duration, ChangeRequestReplySender),
+    /// Turns node maintenance on with the given reason, or off.
+    SetMaintenance(Option<Value>, oneshot::Sender<Result<(), Error>>),
     /// Removes another node that is no longer live from the cluster.
     RemoveNode(NodeName, oneshot::Sender<Result<RemovedNode, Error>>),
     /// Runs a closure with read-only access to the core and the driver's statistics.
@@ -145,6 +148,7 @@ impl std::fmt::Debug for Command {
             Self::WaitUntilSaved(_) => "WaitUntilSaved",
             Self::ChangeKey(..) => "ChangeKey",
             Self::RequestChange(..) => "RequestChange",
+            Self::SetMaintenance(..) => "SetMaintenance",
             Self::RemoveNode(..) => "RemoveNode",
             Self::Inspect(_) => "Inspect",
             Self::WaitForSilentNode(..) => "WaitForSilentNode",
@@ -212,6 +216,9 @@ pub(crate) struct Driver {
     saved_peers: SavedPeers,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
     peer_save_deadline: Instant,
+    /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
+    /// `None` if they all match.
+    maintenance_sync_at: Option<Instant>,
     /// The callers whose writes have been accepted but cannot be read yet, each with the version of its
     /// write.
     pending_writes: Vec<(Version, WriteReplySender)>,
@@ -325,6 +332,7 @@ impl Driver {
             peers_save_task: None,
             saved_peers: SavedPeers::default(),
             peer_save_deadline: Instant::now(),
+            maintenance_sync_at: Some(Instant::now()),
             pending_writes: Vec::new(),
             pending_change_requests: BTreeMap::new(),
             change_request_handler: None,
@@ -542,6 +550,7 @@ impl Driver {
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();
         self.emit_events();
+        self.sync_maintenance_if_due();
         let now = self.clock.now();
         self.update_snapshot_addresses();
         self.subscriptions.notify_subscribers(&mut self.core);
@@ -577,6 +586,9 @@ impl Driver {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
             self.stats.service_change_log.send_if_modified(|log| log.record(&event));
+            if self.needs_maintenance_sync(&event) {
+                self.maintenance_sync_at = Some(Instant::now());
+            }
             if matches!(event.kind, EventKind::Forgotten { .. }) {
                 self.saved_key_fingerprints_by_node.remove(&event.node);
             }
@@ -778,7 +790,7 @@ impl Driver {
     /// Executes a command from a `Node` handle.
     fn handle_command(&mut self, command: Command) {
         let now = self.clock.now();
-        match command {
+        match self.mask_registrations(command) {
             Command::Set(key_values, lifetime, reply) => {
                 let result = self.core.set_with_lifetime(now, key_values, lifetime);
                 self.reply_when_write_visible(result, reply);
@@ -795,6 +807,7 @@ impl Driver {
             Command::RequestChange(owner, request, timeout, reply) => {
                 self.request_change(now, owner, request, timeout, reply);
             }
+            Command::SetMaintenance(reason, reply) => respond(reply, self.set_maintenance(now, reason)),
             Command::RemoveNode(name, reply) => respond(reply, self.remove_node(now, &name)),
             Command::Inspect(inspect) => {
                 self.expire_values_and_emit_events(now);

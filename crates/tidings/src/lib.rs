@@ -91,6 +91,7 @@ mod instance_load_reports;
 mod key_file;
 mod live_nodes;
 mod live_service;
+mod maintenance_mask;
 mod memory_network;
 #[doc(hidden)]
 pub mod net;

@@ -15,6 +15,8 @@ mod change_watchers;
 
 mod service_discovery;
 
+mod maintenance;
+
 mod pubsub;
 
 mod change_requests;

@@ -10,6 +10,7 @@
 //! | Read the live instances of one service from any thread | [`LiveService`], from [`Node::live_service`] |
 //! | List or follow the instances of all services | [`Services`], from [`Node::services`] |
 //! | Take this node's instances out of service before a shutdown | [`Node::drain`] |
+//! | Keep all of them out of service, also across restarts | [`Node::set_maintenance`] |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub use tidings_services::{
 
 pub use crate::balancer::{Balancer, PickedInstance};
 pub use crate::live_service::LiveService;
+pub use crate::maintenance_mask::{NODE_MAINTENANCE_KEY, NODE_MAINTENANCE_REASON};
 pub use crate::service_drain::DrainReport;
 
 /// A reader of the instances of all services in the cluster. Created by [`Node::services`].

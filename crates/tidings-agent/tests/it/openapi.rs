@@ -241,6 +241,10 @@ fn exercise_service_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     client.request(ann, 200, "POST /v1/services/web/1/drain?wait=5s", b"");
     client.request(ann, 400, "POST /v1/services/web/1/drain?wait=5", b"");
     client.request(ann, 404, "POST /v1/services/web/2/drain", b"");
+    client.request(ann, 200, "PUT /v1/maintenance?reason=reboot", b"on");
+    client.request(ann, 200, "GET /v1/maintenance", b"");
+    client.request(ann, 400, "PUT /v1/maintenance", b"");
+    client.request(ann, 200, "PUT /v1/maintenance", b"off");
     client.request(ann, 200, "PUT /v1/services/web/1/maintenance", b"on");
     client.request(ann, 503, "GET /v1/services/web/pick", b"");
     client.request(ann, 200, "DELETE /v1/services/web/1", b"");

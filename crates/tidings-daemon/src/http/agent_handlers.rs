@@ -14,6 +14,7 @@ use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody,
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::{self, expand_bare_query_flags};
+use crate::http::node_maintenance_handlers::maintenance_body;
 use crate::http::one_way_link_detection;
 use crate::http::problem_details::{Problem, ProblemKind};
 
@@ -27,11 +28,17 @@ pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
     let seeds =
         state.node.seeds().await?.into_iter().map(|seed| SeedBody::new(seed, seeds_source.as_deref()));
     let one_way_nodes = one_way_link_detection::find_one_way_links(&state, &members).await?;
-    Ok(Json(StatusBody {
+    let maintenance = maintenance_body(&state.node).await?;
+    let mut body = StatusBody {
+        maintenance: maintenance.maintenance,
         unanswered: one_way_nodes,
         loopback: state.loopback_notice(),
         ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
-    }))
+    };
+    if body.maintenance {
+        body.notes.insert(0, maintenance.describe());
+    }
+    Ok(Json(body))
 }
 
 /// Returns a warning if log lines were dropped because stderr was not being read.

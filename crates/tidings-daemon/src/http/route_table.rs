@@ -14,6 +14,7 @@ use tidings_api::json_bodies::{
     InstanceBody, InstanceName, KeyAssigneeBody, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
+use tidings_api::node_maintenance::NodeMaintenanceBody;
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tidings_api::write_trace::TraceBody;
@@ -29,8 +30,8 @@ use crate::http::problem_details::ProblemKind::{
 use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
 use crate::http::{
     auth_exempt_paths, event_stream_handler, instance_drain_handler, keyring_handlers, kv_read, kv_write,
-    member_diagnostics_handlers, member_handlers, metrics, openapi, prometheus_discovery, propagation_trace,
-    service_handlers, timeline_handler, topic_handlers, ui,
+    member_diagnostics_handlers, member_handlers, metrics, node_maintenance_handlers, openapi,
+    prometheus_discovery, propagation_trace, service_handlers, timeline_handler, topic_handlers, ui,
 };
 use crate::services::ServiceDefinition;
 
@@ -82,6 +83,21 @@ fn agent_routes() -> Vec<Route> {
         get("/v1/status", get_status, "Returns this node's health and any warnings")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .returns_json::<StatusBody>(),
+        get(
+            "/v1/maintenance",
+            node_maintenance_handlers::get_node_maintenance,
+            "Returns whether this node is in maintenance",
+        )
+        .returns_json::<NodeMaintenanceBody>(),
+        put(
+            "/v1/maintenance",
+            node_maintenance_handlers::set_node_maintenance,
+            "Turns maintenance mode on or off for this node and all its instances; the body is `on` or `off`",
+        )
+        .query_params::<node_maintenance_handlers::MaintenanceParams>()
+        .accepts_bytes()
+        .returns_json::<NodeMaintenanceBody>()
+        .may_fail_with(&[InvalidService, RateLimited, InsufficientStorage, NodeLeaving]),
         post("/v1/leave", leave_cluster, "Makes this node leave the cluster gracefully, and stops the agent")
             .returns_json::<LeaveResponseBody>(),
         get("/metrics", metrics::get_metrics, "Returns the agent's metrics in Prometheus format")

@@ -17,7 +17,8 @@ use schemars::JsonSchema;
 use tidings::Error;
 use tidings::routing::Ring;
 use tidings::services::{
-    BalancingStrategy, ClientKind, Directory, Instance, Label, LookupError, ZonePreference,
+    BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
+    ZonePreference,
 };
 use tidings_api::health_check::InstanceWithHealthCheck;
 use tidings_api::instance_address::InstanceDefinitionError;
@@ -352,7 +353,8 @@ pub(super) async fn register_instance(
         };
         status.instance
     } else {
-        let definition = ServiceDefinition::from_json(text.trim_start_matches('\u{feff}'))?;
+        let json = text.trim_start_matches('\u{feff}');
+        let definition = ServiceDefinition::from_json(json)?;
         // A hostname in the address is resolved, which can block.
         let parse_result =
             spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
@@ -369,6 +371,12 @@ pub(super) async fn register_instance(
         // that back, the instance must keep following the node's address, even after the node has moved.
         local_instance.registration.address =
             local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
+        // The node's maintenance must not become the instance's own, which would outlast it.
+        if local_instance.is_in_maintenance() && echoes_node_maintenance(json) {
+            let previous = state.registry.find_instance(&local_instance.service, &local_instance.id).await;
+            local_instance.registration.health =
+                previous.map_or(Health::Passing, |status| status.instance.registration.health);
+        }
         local_instance
     };
     let status = state.registry.register(local_instance).await?;
@@ -398,17 +406,7 @@ pub(super) async fn set_maintenance(
 ) -> Result<Json<InstanceBody>, Problem> {
     let service = parse_label(&service)?;
     let id = parse_label(&id)?;
-    let is_on = match read_text_body(body).await?.trim().to_ascii_lowercase().as_str() {
-        "on" | "true" => true,
-        "off" | "false" => false,
-        invalid => {
-            return Err(InstanceDefinitionError::new(
-                format!("invalid maintenance mode {invalid:?}"),
-                "send `on` or `off` as the request body",
-            )
-            .into());
-        }
-    };
+    let is_on = read_maintenance_mode(body).await?;
     let Some(status) = state.registry.set_maintenance(&service, &id, is_on).await? else {
         return Err(instance_not_found(&state, &service, &id).await);
     };
@@ -535,6 +533,25 @@ impl AppState {
         }
         Ok(body)
     }
+}
+
+/// Reads a request body of `on` or `off`, and returns whether it is `on`.
+pub(super) async fn read_maintenance_mode(body: Body) -> Result<bool, Problem> {
+    match read_text_body(body).await?.trim_start_matches('\u{feff}').trim().to_ascii_lowercase().as_str() {
+        "on" | "true" => Ok(true),
+        "off" | "false" => Ok(false),
+        invalid => Err(InstanceDefinitionError::new(
+            format!("invalid maintenance mode {invalid:?}"),
+            "send `on` or `off` as the request body",
+        )
+        .into()),
+    }
+}
+
+/// Returns whether a registration repeats a response that showed the instance's node in maintenance.
+fn echoes_node_maintenance(json: &str) -> bool {
+    let fields: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
+    fields["reason"].as_str().is_some_and(|reason| reason.starts_with(NODE_MAINTENANCE_REASON))
 }
 
 async fn read_text_body(body: Body) -> Result<String, Problem> {

@@ -532,8 +532,15 @@ impl ServiceRegistry {
 
     /// Returns the service name, the ID and the health of each local instance.
     pub(crate) async fn list_instance_health(&self) -> Vec<(Label, Label, Health)> {
+        let is_node_in_maintenance = matches!(self.node.maintenance().await, Ok(Some(_)));
         let entries = self.entries.lock().await;
-        let health = |entry: &RegistryEntry| entry.instance.to_registration(&entry.health_state).health;
+        let health = |entry: &RegistryEntry| {
+            if is_node_in_maintenance {
+                Health::Maintenance
+            } else {
+                entry.instance.to_registration(&entry.health_state).health
+            }
+        };
         entries
             .iter()
             .map(|((service_name, id), entry)| (service_name.clone(), id.clone(), health(entry)))

@@ -63,6 +63,16 @@ impl StartupInstances {
         }
     }
 
+    /// Removes the saved instances that came from Consul definition files and are no longer among `defined`.
+    pub(crate) fn remove_undefined_consul_instances(&mut self, defined: &[tidings_consul::Instance]) {
+        let is_removed = |instance: &LocalInstance| {
+            instance.consul_instance.as_ref().is_some_and(|saved| saved.is_removed_from_files(defined))
+        };
+        let (removed, kept): (Vec<_>, Vec<_>) = self.instances.drain(..).partition(is_removed);
+        self.instances = kept;
+        self.removed_from_config.extend(removed);
+    }
+
     /// Leaves the saved instances out of the node's initial gossiped state. A saved instance that exceeds the
     /// state's size limits then cannot prevent the node from starting.
     pub(crate) fn defer_publishing(&mut self) {

@@ -16,6 +16,7 @@ use tidings_services::{
 
 use super::Builder;
 use crate::error::Error;
+use crate::maintenance_mask::{MaintenanceMask, unmask};
 
 /// An invalid initial key or service instance. Unlike [`Error`], it can be cloned along with the builder.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -236,6 +237,7 @@ pub(super) fn write_initial_state(
     }
     core.describe(now, description.to_value())?;
     let name = core.name().clone();
+    let mask = MaintenanceMask::current(core);
     let configured_instances: Vec<(Key, Value)> = services
         .iter()
         .map(|(service, id, registration)| (Registration::key(service, id), registration.to_value()))
@@ -247,19 +249,22 @@ pub(super) fn write_initial_state(
         if Registration::parse_key(key.as_str()).is_none() || configured_keys.contains(&key) {
             continue;
         }
-        let undrained_value = clear_drained(&saved.value);
-        let failing_value = mark_check_lost(undrained_value.as_ref().unwrap_or(&saved.value));
+        let own_value = unmask(&saved.value);
+        let undrained_value = clear_drained(&own_value);
+        let failing_value = mark_check_lost(undrained_value.as_ref().unwrap_or(&own_value));
         if let Some(failed) = failing_value.filter(|_| saved.lifetime == Lifetime::default()) {
-            if failed != saved.value {
-                publish_unhealthy_instance(core, now, key, failed)?;
+            if mask.apply(&key, &failed) != saved.value {
+                publish_unhealthy_instance(core, now, key, &failed)?;
             }
         } else if let Some(undrained) = undrained_value {
             // The remaining time to live may have dropped below the minimum that a write accepts.
             let ttl = saved.lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
+            let undrained = mask.apply(&key, &undrained);
             core.set_with_lifetime(now, [(key, undrained)], Lifetime { ttl, ..saved.lifetime })?;
         }
     }
     for (key, value) in configured_instances {
+        let value = mask.apply(&key, &value);
         let is_unchanged = core.value(&name, key.as_str()).is_some_and(|(_, saved)| saved.value == value);
         if !is_unchanged {
             core.announce(now, [(key, Some(value))])?;
@@ -268,14 +273,30 @@ pub(super) fn write_initial_state(
     Ok(description)
 }
 
+/// Writes keys that were set on the builder. Registrations among them follow the saved maintenance mode.
+pub(super) fn write_initial_keys(
+    core: &mut Gossiper,
+    now: Time,
+    mut keys: Vec<(Key, Value)>,
+    lifetime: Lifetime,
+) -> Result<(), Error> {
+    let mask = MaintenanceMask::current(core);
+    for (key, value) in &mut keys {
+        *value = mask.apply(key, value);
+    }
+    core.set_with_lifetime(now, keys, lifetime)?;
+    Ok(())
+}
+
 /// Publishes the registration of a service instance that is failing its health check. The failure reason is
 /// left out if it would exceed the size limit of the node's state.
-fn publish_unhealthy_instance(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
-    let without_reason = Registration::from_value(&value).map(|mut without_reason| {
+fn publish_unhealthy_instance(core: &mut Gossiper, now: Time, key: Key, value: &Value) -> Result<(), Error> {
+    let mask = MaintenanceMask::current(core);
+    let without_reason = Registration::from_value(value).map(|mut without_reason| {
         without_reason.reason = None;
-        without_reason.to_value()
+        mask.apply(&key, &without_reason.to_value())
     });
-    if core.announce(now, [(key.clone(), Some(value))]).is_err() {
+    if core.announce(now, [(key.clone(), Some(mask.apply(&key, value)))]).is_err() {
         core.announce(now, [(key, without_reason)])?;
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use super::initial_state::write_initial_state;
+use super::initial_state::{write_initial_keys, write_initial_state};
 use super::{Builder, bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
 use crate::disk::{Disk, RecoveredState};
@@ -107,7 +107,7 @@ impl Builder {
         let description =
             write_initial_state(&mut core, clock.now(), &self.node_description, &self.initial_instances)?;
         for (keys, lifetime) in self.initial_key_batches {
-            core.set_with_lifetime(clock.now(), keys, lifetime)?;
+            write_initial_keys(&mut core, clock.now(), keys, lifetime)?;
         }
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (event_sender, _) = broadcast::channel(event_reader::EVENT_BUFFER_CAPACITY);

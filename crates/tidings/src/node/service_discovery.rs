@@ -15,6 +15,7 @@ use crate::balancer::Balancer;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::live_service::LiveService;
+use crate::maintenance_mask::{MaintenanceMask, unmask};
 use crate::rate_limit::RateLimit;
 use crate::service_drain::DrainReport;
 use crate::services::Services;
@@ -57,9 +58,15 @@ impl Node {
         registration.check()?;
         let key = Registration::key(&service, &id);
         let value = registration.to_value();
-        let existing = self.get(self.name().as_str(), key.as_str()).await?;
-        let is_unchanged =
-            existing.is_some_and(|record| record.value == value && record.lifetime == Lifetime::default());
+        let own_key = key.clone();
+        let (existing, mask) = self
+            .inspect_state(move |view| {
+                (view.core.value(view.core.name(), own_key.as_str()), MaintenanceMask::current(view.core))
+            })
+            .await?;
+        let is_unchanged = existing.is_some_and(|(_, entry)| {
+            entry.value == mask.apply(&key, &value) && entry.lifetime == Lifetime::default()
+        });
         if is_unchanged {
             return Ok(());
         }
@@ -124,7 +131,8 @@ impl Node {
         let key = Registration::key(&Label::new(service)?, &Label::new(id)?);
         let record = self.get(self.name().as_str(), key.as_str()).await?;
         let instance = record.and_then(|record| {
-            Some((Registration::from_value(&record.value)?, mark_drained(&record.value)?, record.lifetime))
+            let value = unmask(&record.value);
+            Some((Registration::from_value(&value)?, mark_drained(&value)?, record.lifetime))
         });
         let (registration, drained_value, lifetime) =
             instance.ok_or_else(|| WriteError::Absent { key: key.clone() })?;

@@ -14,6 +14,7 @@ mod fault_injection;
 mod join_and_replication;
 mod live_nodes;
 mod load_balancing;
+mod node_maintenance;
 mod pubsub;
 mod rate_limit;
 mod service_discovery;

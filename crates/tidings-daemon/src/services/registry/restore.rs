@@ -197,14 +197,13 @@ async fn reconcile_with_published_registrations(
     Ok(reconciled)
 }
 
-/// Returns the registration that the node currently publishes for an instance, or `None` if the instance is
-/// not published.
+/// Returns the registration that the node currently publishes for an instance, disregarding node maintenance,
+/// or `None` if the instance is not published.
 pub(super) async fn published_registration(
     node: &Node,
     (service, id): &InstanceKey,
 ) -> Result<Option<Registration>, Error> {
-    let stored = node.get(node.name().as_str(), Registration::key(service, id).as_str()).await?;
-    Ok(stored.and_then(|stored| Registration::from_value(&stored.value)))
+    node.own_registration(service.as_str(), id.as_str()).await
 }
 
 /// Polls the instances whose health check definition was lost. Withdraws the warning about an instance once

@@ -12,6 +12,7 @@ import {
   formatCheckOutput,
   instanceColumns,
   instanceRows,
+  isInNodeMaintenance,
   maintenanceCommand,
   summariseHealthCheck,
 } from "../tables/instance-columns.js";
@@ -169,10 +170,13 @@ function renderInstanceActions(app, row, instanceCount) {
       app.refreshFeed("checks");
     });
   const isInMaintenance = health === "maintenance";
+  const maintenance = isInNodeMaintenance(row)
+    ? { subject: "This instance's node", endLabel: "End node maintenance", path: "v1/maintenance" }
+    : { subject: "This instance", endLabel: "End maintenance", path: `${path}/maintenance` };
   return renderDestructiveButton(app, `deregister ${path}`, {
     openLabel: "Deregister…",
     hint: isInMaintenance
-      ? "This instance is in maintenance, so lookups of live instances skip it."
+      ? `${maintenance.subject} is in maintenance, so lookups of live instances skip it.`
       : "Maintenance takes this instance out of service without deregistering it.",
     title: `Deregister ${quoteName(service)} on ${row.name}?`,
     consequences: [
@@ -185,8 +189,8 @@ function renderInstanceActions(app, row, instanceCount) {
     confirmLabel: "Deregister",
     run: () => refreshAfter(app.mutate("DELETE", path)),
     alternative: {
-      label: isInMaintenance ? "End maintenance" : "Start maintenance",
-      run: () => refreshAfter(app.mutate("PUT", `${path}/maintenance`, isInMaintenance ? "off" : "on")),
+      label: isInMaintenance ? maintenance.endLabel : "Start maintenance",
+      run: () => refreshAfter(app.mutate("PUT", maintenance.path, isInMaintenance ? "off" : "on")),
     },
   });
 }

@@ -109,15 +109,25 @@ export const instanceColumns = (timeContext) => [
 ];
 
 /**
+ * Returns whether an instance is out of service because its whole node is in maintenance.
+ * @param {Pick<Instance, "reason">} instance
+ */
+export function isInNodeMaintenance({ reason }) {
+  return reason?.startsWith("its node is in maintenance") ?? false;
+}
+
+/**
  * Returns the shell command that starts or ends maintenance for an instance on another node. The command uses `ssh` if that node
  * is on another machine, because an agent's API listens on loopback by default.
- * @param {Pick<Instance, "service" | "id" | "health">} instance
+ * @param {Pick<Instance, "service" | "id" | "health" | "reason">} instance
  * @param {{address: string, api?: string} | undefined} member the instance's node
  */
-export function maintenanceCommand({ service, id, health }, member) {
+export function maintenanceCommand({ service, id, health, reason }, member) {
   const apiArgs = member?.api ? ["--api", member.api] : [];
-  const args = [service, health === "maintenance" ? "off" : "on", "--id", id, ...apiArgs];
-  const command = `tidings service maintenance ${args.map(quoteForShell).join(" ")}`;
+  const args = isInNodeMaintenance({ reason })
+    ? ["maintenance", "off"]
+    : ["service", "maintenance", service, health === "maintenance" ? "off" : "on", "--id", id];
+  const command = `tidings ${[...args, ...apiArgs].map(quoteForShell).join(" ")}`;
   const host = member?.address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
   if (!host || /^(127\.|::1$)/.test(host)) return command;
   // The command is quoted a second time, because both the local and the remote shell parse it.

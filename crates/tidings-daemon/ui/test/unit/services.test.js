@@ -156,6 +156,8 @@ test("the maintenance command uses ssh only for a node on another machine", () =
   assert.equal(maintenanceCommand(instance, { address: "[fd00::8]:8434" }), `ssh fd00::8 '${command}'`);
   assert.equal(maintenanceCommand(instance, { address: "127.0.0.1:1", api: "127.0.0.1:2" }), `${command} --api 127.0.0.1:2`);
   assert.equal(maintenanceCommand({ ...instance, health: "maintenance" }, undefined), command.replace(" on ", " off "));
+  const reason = "its node is in maintenance: reboot";
+  assert.equal(maintenanceCommand({ ...instance, health: "maintenance", reason }, undefined), "tidings maintenance off");
 });
 
 test("the maintenance command passes its arguments unchanged through the local and the remote shell", () => {

@@ -1,16 +1,12 @@
 //! Consul health checks: their definitions, as clients register them, and their latest results.
 //!
-//! TTL, HTTP and TCP checks are supported. Script and Docker checks are rejected, because anyone who can
-//! reach the API could use them to run commands. This module only holds state; the agent runs the checks.
+//! This module only holds state. `check_parser.rs` reads the definitions, and the agent runs the checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use crate::error::RequestError;
-use crate::json_fields::JsonFields;
 
 /// The status that a health check reports for an instance, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,14 +74,14 @@ pub enum CheckKind {
     Ttl,
     /// The agent opens a TCP connection to the given `HOST:PORT`.
     Tcp(String),
-    /// The agent sends the given HTTP request.
+    /// The agent sends the given HTTP request, or makes a [gRPC call](crate::CheckOptions::grpc).
     Http(HttpCheckRequest),
 }
 
 /// The request that an HTTP health check sends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpCheckRequest {
-    /// The URL to request, starting with `http://` or `https://`.
+    /// The URL to request, starting with `http://` or `https://`, or with `grpc://` for a gRPC check.
     pub url: String,
     /// The HTTP method, which defaults to `GET`.
     pub method: String,
@@ -97,12 +93,6 @@ pub struct HttpCheckRequest {
     pub is_any_certificate: bool,
 }
 
-/// The shortest allowed check interval or TTL. Shorter values are raised to it.
-const MIN_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of a check whose definition has no `Timeout`.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest allowed `DeregisterCriticalServiceAfter`. Shorter values are raised to it.
-const MIN_DEREGISTER_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of bytes of a check's output that are stored and gossiped to all nodes.
 const MAX_OUTPUT_BYTES: usize = 512;
 /// The output that an HTTP or TCP health check shows after an agent restart, until the check runs again. A
@@ -112,69 +102,6 @@ const AWAITING_RECHECK_OUTPUT: &str = "not checked since the agent started";
 impl Check {
     /// The output of a TTL check whose TTL expired without an update.
     pub const TTL_EXPIRED: &str = "TTL expired";
-
-    /// Parses a check definition from a request's JSON fields. A definition without an ID gets `default_id`.
-    pub(crate) fn from_fields(
-        mut fields: JsonFields,
-        default_id: &str,
-        service_name: &str,
-    ) -> Result<Self, RequestError> {
-        let invalid_check = |reason: &str| RequestError::bad_request(format!("Invalid check: {reason}"));
-        if ["script", "args", "scriptargs", "dockercontainerid"]
-            .iter()
-            .any(|name| fields.has_non_empty_field(name))
-        {
-            let reason = "scripts are disabled on this agent, because anyone who can reach its Consul API \
-                 could run any command";
-            return Err(invalid_check(&format!("{reason}: use a TTL, HTTP or TCP check")));
-        }
-        let ttl = fields.take_duration("ttl")?;
-        let interval = fields.take_duration("interval")?;
-        let url = fields.take_string("http")?;
-        let tcp = fields.take_string("tcp")?;
-        let kind = match (ttl, url.is_empty(), tcp.is_empty()) {
-            (Some(_), true, true) => CheckKind::Ttl,
-            (None, false, true) => CheckKind::Http(parse_http_request(url, &mut fields)?),
-            (None, true, false) => CheckKind::Tcp(
-                parse_host_port(&tcp)
-                    .ok_or_else(|| invalid_check("the TCP field must have the form HOST:PORT"))?,
-            ),
-            (None, true, true) => {
-                return Err(invalid_check(
-                    "Tidings supports only TTL, HTTP and TCP checks: set one of these fields",
-                ));
-            }
-            _ => return Err(invalid_check("set only one of the fields TTL, HTTP and TCP")),
-        };
-        let Some(interval) = ttl.or(interval) else {
-            return Err(invalid_check(
-                "Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or OSService checks",
-            ));
-        };
-        let status_name = fields.take_string("status")?;
-        let status = Status::from_name(&status_name);
-        if status.is_none() && !status_name.is_empty() {
-            return Err(RequestError::bad_request("Status for checks must 'passing', 'warning', 'critical'"));
-        }
-        let name = fields.take_string("name")?;
-        let id = fields.take_first_non_empty_string(&["checkid", "id"])?;
-        let mut take_threshold = |name: &str| Ok::<_, RequestError>(fields.take_u16(name, 1)?.max(1));
-        let thresholds = (take_threshold("successbeforepassing")?, take_threshold("failuresbeforecritical")?);
-        Ok(Self {
-            id: if id.is_empty() { default_id.to_owned() } else { id },
-            name: if name.is_empty() { format!("Service '{service_name}' check") } else { name },
-            kind,
-            every: interval.max(MIN_INTERVAL),
-            limit: fields.take_duration("timeout")?.unwrap_or(DEFAULT_TIMEOUT),
-            remove_after: fields
-                .take_duration("deregistercriticalserviceafter")?
-                .map(|delay| delay.max(MIN_DEREGISTER_AFTER)),
-            needed: thresholds,
-            status: status.unwrap_or(Status::Critical),
-            output: String::new(),
-            heard: None,
-        })
-    }
 
     /// Copies the latest result from `previous`, the health check that this one replaces, if any. As a
     /// result, the initial `Status` in a registration takes effect only for a check that did not exist
@@ -228,11 +155,7 @@ impl Check {
     /// changed.
     pub(crate) fn record_result(&mut self, status: Status, output: &str, now_ms: u64) -> bool {
         self.heard = Some(now_ms);
-        let mut truncated_len = MAX_OUTPUT_BYTES.min(output.len());
-        while !output.is_char_boundary(truncated_len) {
-            truncated_len -= 1;
-        }
-        output[..truncated_len].clone_into(&mut self.output);
+        truncate_output(output, MAX_OUTPUT_BYTES).clone_into(&mut self.output);
         let previous_status = std::mem::replace(&mut self.status, status);
         previous_status != status
     }
@@ -264,30 +187,11 @@ impl fmt::Display for Check {
     }
 }
 
-fn parse_http_request(url: String, fields: &mut JsonFields) -> Result<HttpCheckRequest, RequestError> {
-    let lowercase_url = url.to_ascii_lowercase();
-    if !lowercase_url.starts_with("http://") && !lowercase_url.starts_with("https://") {
-        return Err(RequestError::bad_request(
-            "Invalid check: the HTTP field must be a URL that starts with http:// or https://",
-        ));
+/// Returns the longest prefix of `output` that has at most `max_bytes` bytes.
+pub(crate) fn truncate_output(output: &str, max_bytes: usize) -> &str {
+    let mut len = max_bytes.min(output.len());
+    while !output.is_char_boundary(len) {
+        len -= 1;
     }
-    let method = Some(fields.take_string("method")?).filter(|method| !method.is_empty());
-    let headers = fields.take_string_multimap("header")?;
-    let body = fields.take_string("body")?;
-    let skips_tls_verification = fields.take_bool("tlsskipverify")?;
-    Ok(HttpCheckRequest {
-        url,
-        method: method.unwrap_or_else(|| "GET".to_owned()),
-        headers,
-        body,
-        is_any_certificate: skips_tls_verification,
-    })
-}
-
-/// Returns `text` without surrounding whitespace if it is a `HOST:PORT` with a non-zero port, and `None`
-/// otherwise.
-fn parse_host_port(text: &str) -> Option<String> {
-    let (host, port) = text.trim().rsplit_once(':')?;
-    port.parse::<u16>().ok().filter(|port| *port != 0)?;
-    (!host.is_empty()).then(|| text.trim().to_owned())
+    &output[..len]
 }

@@ -4,6 +4,7 @@
 //! are matched without regard to case or underscores. Booleans and durations follow Go's syntax.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -13,7 +14,17 @@ use crate::error::RequestError;
 /// The fields of a JSON object, keyed by their names in lower case and without underscores. Each `take_`
 /// method removes the field that it parses.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct JsonFields(BTreeMap<String, Value>);
+pub(crate) struct JsonFields(BTreeMap<String, Field>);
+
+#[derive(Debug, Clone, PartialEq)]
+struct Field {
+    /// The field's name as the client wrote it, for error messages.
+    spelling: String,
+    value: Value,
+}
+
+/// The longest duration that Go can represent. The limit also keeps deadlines from overflowing.
+const MAX_DURATION: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
 
 impl JsonFields {
     /// Parses a request body as a JSON object, ignoring a leading byte order mark.
@@ -32,8 +43,9 @@ impl JsonFields {
         match value {
             Value::Null => Ok(Self::default()),
             Value::Object(object) => {
-                let normalize_name =
-                    |(name, value): (String, Value)| (name.replace('_', "").to_lowercase(), value);
+                let normalize_name = |(name, value): (String, Value)| {
+                    (name.replace('_', "").to_lowercase(), Field { spelling: name, value })
+                };
                 Ok(Self(object.into_iter().map(normalize_name).collect()))
             }
             Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
@@ -43,7 +55,7 @@ impl JsonFields {
     }
 
     fn take_non_null(&mut self, name: &str) -> Option<Value> {
-        self.0.remove(name).filter(|value| !value.is_null())
+        self.0.remove(name).map(|field| field.value).filter(|value| !value.is_null())
     }
 
     /// Removes the field `name` and returns it as a string, which is empty if the field is missing. Numbers
@@ -54,6 +66,22 @@ impl JsonFields {
             Some(Value::String(text)) => Ok(text),
             Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
             Some(other) => Err(decode_error(&format!("{name} must be a string, not {other}"))),
+        }
+    }
+
+    /// Removes the field `name` and returns it as a string, or `None` if the field is missing or empty.
+    pub(crate) fn take_optional_string(&mut self, name: &str) -> Result<Option<String>, RequestError> {
+        Ok(Some(self.take_string(name)?).filter(|text| !text.is_empty()))
+    }
+
+    /// Removes the field `name` and parses it as a count. Returns `None` if the field is missing or zero.
+    pub(crate) fn take_positive<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, RequestError> {
+        match self.take_string(name)?.trim() {
+            "" | "0" => Ok(None),
+            text => text
+                .parse()
+                .map(Some)
+                .map_err(|_| decode_error(&format!("{name} must be a small positive number, not {text}"))),
         }
     }
 
@@ -93,31 +121,36 @@ impl JsonFields {
     /// Removes the field `name` and parses it as a Go duration. Returns `None` if the field is missing, empty
     /// or zero.
     pub(crate) fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, RequestError> {
-        let duration = match self.take_non_null(name) {
-            None => return Ok(None),
+        let Some(value) = self.take_non_null(name) else { return Ok(None) };
+        let duration = match value.as_str() {
+            Some("") => return Ok(None),
+            Some(text) => parse_go_duration(text),
             // Go serialises a `time.Duration` as a number of nanoseconds.
-            Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
-            Some(Value::String(text)) if text.is_empty() => return Ok(None),
-            Some(Value::String(text)) => parse_go_duration(&text),
-            Some(_) => None,
+            None => value.as_u64().map(Duration::from_nanos),
         };
-        let duration = duration
-            .ok_or_else(|| decode_error(&format!("{name} must be a duration such as 10s or 1m30s")))?;
+        let duration = duration.filter(|duration| *duration <= MAX_DURATION).ok_or_else(|| {
+            decode_error(&format!("time: invalid duration {value}: set {name} to a value like 10s or 1m30s"))
+        })?;
         Ok(Some(duration).filter(|duration| !duration.is_zero()))
     }
 
     pub(crate) fn take_string_list(&mut self, name: &str) -> Result<Vec<String>, RequestError> {
         match self.take_non_null(name) {
             None => Ok(Vec::new()),
-            Some(value) => serde_json::from_value(value)
+            Some(value) => serde_json::from_value::<Vec<Option<String>>>(value)
+                .map(|items| items.into_iter().map(Option::unwrap_or_default).collect())
                 .map_err(|error| decode_error(&format!("{name} must be a list of strings: {error}"))),
         }
     }
 
     /// Removes the field `name` and returns it as a map of strings. Values that are not strings are converted
-    /// to their JSON text.
+    /// to their JSON text, except that null is empty.
     pub(crate) fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, RequestError> {
-        let to_text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let to_text = |value: Value| match value {
+            Value::Null => String::new(),
+            Value::String(text) => text,
+            Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+        };
         match self.take_non_null(name) {
             None => Ok(BTreeMap::new()),
             Some(Value::Object(object)) => {
@@ -171,25 +204,45 @@ impl JsonFields {
         items.into_iter().map(|value| Self::from_value(value, name)).collect()
     }
 
+    /// Returns whether all remaining fields have [empty values](is_empty_value).
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.values().all(|field| is_empty_value(&field.value))
     }
 
-    /// Returns whether the field `name` has a non-empty value. Null, `false`, `""` and `[]` are empty. An
-    /// object is empty if all its fields are empty.
     pub(crate) fn has_non_empty_field(&self, name: &str) -> bool {
-        let is_unset = |value: &Value| match value {
-            Value::Null | Value::Bool(false) => true,
-            Value::String(text) => text.is_empty(),
-            Value::Array(items) => items.is_empty(),
-            Value::Bool(true) | Value::Number(_) | Value::Object(_) => false,
-        };
-        match self.0.get(name) {
-            None => false,
-            // Some clients serialise an unused object with all of its fields set to their zero values.
-            Some(Value::Object(object)) => !object.values().all(is_unset),
-            Some(value) => !is_unset(value),
+        self.0.get(name).is_some_and(|field| !is_empty_value(&field.value))
+    }
+
+    /// Fails if a field that was not parsed has a value other than its default, unless it is in `ignored`.
+    pub(crate) fn reject_remaining_except(self, ignored: &[&str]) -> Result<(), RequestError> {
+        for (name, Field { spelling, value }) in self.0 {
+            let is_harmless = match name.as_str() {
+                // Without ACLs, a definition's token has no effect.
+                "token" => true,
+                "namespace" | "partition" => {
+                    value.as_str().is_some_and(|text| text.eq_ignore_ascii_case("default"))
+                }
+                name => ignored.contains(&name),
+            };
+            if !is_harmless && !is_empty_value(&value) {
+                return Err(decode_error(&format!(
+                    "unknown field {spelling:?}: Tidings does not support it, so correct or remove it"
+                )));
+            }
         }
+        Ok(())
+    }
+}
+
+/// Returns whether `value` is one of Go's zero values, which many clients send for the options they don't use.
+fn is_empty_value(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(is_set) => !is_set,
+        Value::Number(number) => number.as_u64() == Some(0),
+        Value::String(text) => text.is_empty() || text == "0s",
+        Value::Array(items) => items.is_empty(),
+        Value::Object(object) => object.values().all(is_empty_value),
     }
 }
 

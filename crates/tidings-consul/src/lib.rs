@@ -6,6 +6,8 @@
 //! the Consul-specific data. The [`Directory`] indexes the registrations of all nodes and answers each
 //! [`ReadRequest`].
 
+mod check_options;
+mod check_parser;
 mod compat;
 mod error;
 mod filter;
@@ -18,10 +20,14 @@ mod response_items;
 mod service_catalog;
 mod service_instance;
 
+pub use check_options::{CheckOptions, GrpcTarget};
+pub use check_parser::parse_check_id;
 pub use error::RequestError;
 pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
-pub use request::{ApiRequest, ReadRequest, WriteRequest};
-pub use service_catalog::{Directory, Host, WatchScope};
+pub use request::{AgentCommand, ApiRequest, ReadRequest, WriteRequest};
+pub use response::{LatestCheckOutputs, ReadResponse};
+pub use service_catalog::{Directory, Host, ServiceEndpoint, WatchScope};
+pub use service_instance::definition_file::{DefinitionError, parse_definition_files};
 pub use service_instance::{Instance, parse_check_service_id};
 
 #[doc(hidden)]

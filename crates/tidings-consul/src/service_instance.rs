@@ -6,15 +6,23 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_services::{Health, Label, Registration};
 
+use crate::check_options::CheckOptions;
+use crate::check_parser::parse_check;
 use crate::error::RequestError;
-use crate::health_check::{Check, Status};
+use crate::health_check::{Check, CheckKind, Status, truncate_output};
 use crate::json_fields::JsonFields;
 use crate::name_conversion;
+use saved::SavedInstance;
+
+pub(crate) mod definition_file;
+mod parser;
+mod saved;
 
 /// A service instance's definition, exactly as a Consul client registered it. It is gossiped to all nodes in
 /// the `consul` field of the instance's registration.
@@ -35,13 +43,39 @@ pub(crate) struct ConsulService {
     /// The instance's port, or 0 if it has none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) port: u16,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ports: Vec<ServicePort>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) socket_path: String,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_addresses: BTreeMap<String, TaggedAddress>,
     #[serde(default, skip_serializing_if = "Weights::is_default")]
     pub(crate) weights: Weights,
+    /// This flag is only reported back, because nothing but the instance's own agent can change its tags.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) enable_tag_override: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) locality: Option<Locality>,
     /// The reason given for maintenance mode. It is ignored while the instance is not in maintenance.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) reason: String,
+}
+
+/// A named port of an instance that listens on several.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ServicePort {
+    pub(crate) name: String,
+    pub(crate) port: u16,
+    pub(crate) default: bool,
+}
+
+/// The cloud region and zone in which an instance runs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Locality {
+    pub(crate) region: String,
+    pub(crate) zone: String,
 }
 
 /// An additional address of an instance, for one network or protocol, for example `wan` or `grpc`.
@@ -63,21 +97,23 @@ pub(crate) struct Weights {
 /// A service instance that a Consul client registered with this agent, with its checks and their latest
 /// results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SavedInstance", into = "SavedInstance")]
 pub struct Instance {
-    #[serde(flatten)]
     pub(crate) service: ConsulService,
-    #[serde(default)]
     checks: Vec<Check>,
+    /// The options of those checks that have any, by check ID.
+    check_options: BTreeMap<String, CheckOptions>,
     /// Why clients of the native Tidings API cannot use the instance even if its health checks pass, for
     /// example because it has no port. `None` if they can use it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     unfit: Option<String>,
+    /// The IDs of the checks that definition files give the instance. `None` unless a file defines it.
+    file_check_ids: Option<Vec<String>>,
 }
 
 /// The default text that explains an instance's maintenance mode when the user gave no reason. Consul clients
 /// see it in the notes of the maintenance health check.
 const DEFAULT_MAINTENANCE_REASON: &str =
-    "Maintenance mode is enabled for this service, but no reason was provided.";
+    "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
 fn is_zero(port: &u16) -> bool {
@@ -101,58 +137,28 @@ impl Instance {
     /// Parses the body of `PUT /v1/agent/service/register`.
     ///
     /// # Errors
-    /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid address or check.
+    /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid or unknown field.
     /// Returns a 403 error if it asks for service mesh features.
     pub fn from_register_body(body: &[u8]) -> Result<Self, RequestError> {
         let mut fields = JsonFields::from_body(body)?;
-        let name = fields.take_string("name")?;
-        if name.trim().is_empty() {
-            return Err(RequestError::bad_request("Missing service name"));
-        }
-        let kind = fields.take_string("kind")?;
-        if !["", "typical"].contains(&kind.as_str())
-            || ["connect", "proxy"].iter().any(|name| fields.has_non_empty_field(name))
-        {
-            let reason = "Tidings has no service mesh: register the service without Kind, Connect and Proxy";
-            return Err(RequestError::permission_denied(reason));
-        }
-        let id = Some(fields.take_string("id")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
-        let address = fields.take_string("address")?;
-        if address.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()) {
-            return Err(RequestError::bad_request("Invalid service address"));
-        }
-        let parse_tagged_address = |(address_tag, mut fields): (String, JsonFields)| {
-            Ok((
-                address_tag,
-                TaggedAddress { address: fields.take_string("address")?, port: fields.take_u16("port", 0)? },
-            ))
-        };
-        let tagged_addresses =
-            fields.take_object_map("taggedaddresses")?.into_iter().map(parse_tagged_address);
-        let mut weights = fields.take_object("weights")?.unwrap_or_default();
-        let service = ConsulService {
-            tags: fields.take_string_list("tags")?,
-            meta: fields.take_string_map("meta")?,
-            port: fields.take_u16("port", 0)?,
-            tagged_addresses: tagged_addresses.collect::<Result<_, RequestError>>()?,
-            weights: Weights {
-                passing: weights.take_u16("passing", 1)?,
-                warning: weights.take_u16("warning", 1)?,
-            },
-            reason: String::new(),
-            id,
-            name,
-            address,
-        };
-        let mut check_definitions = fields.take_object_list("checks")?;
-        check_definitions.extend(fields.take_object("check")?.filter(|check| !check.is_empty()));
+        let service = parser::take_service(&mut fields)?;
+        let mut check_definitions =
+            Vec::from_iter(fields.take_object("check")?.filter(|check| !check.is_empty()));
+        check_definitions.extend(fields.take_object_list("checks")?);
+        fields.reject_remaining_except(&[])?;
         let has_single_check = check_definitions.len() == 1;
-        let mut instance = Self { service, checks: Vec::new(), unfit: None };
+        let mut instance = Self {
+            service,
+            checks: Vec::new(),
+            check_options: BTreeMap::new(),
+            unfit: None,
+            file_check_ids: None,
+        };
         for (index, definition) in check_definitions.into_iter().enumerate() {
             let suffix = if has_single_check { String::new() } else { format!(":{}", index + 1) };
             let default_id = format!("service:{}{suffix}", instance.service.id);
-            let check = Check::from_fields(definition, &default_id, &instance.service.name)?;
-            instance.upsert_check(check);
+            let (check, options) = parse_check(definition, &default_id, &instance.service.name)?;
+            instance.upsert_check(check, options);
         }
         Ok(instance)
     }
@@ -163,22 +169,29 @@ impl Instance {
     /// Checks that only `previous` defines are kept too, unless `replace_checks` is true.
     pub fn inherit_state_from(&mut self, previous: &Self, replace_checks: bool) {
         self.service.reason.clone_from(&previous.service.reason);
-        for check in &mut self.checks {
-            check.inherit_result_from(previous.checks.iter().find(|existing| existing.id == check.id));
+        for check in &previous.checks {
+            if self.find_check(&check.id).is_some() {
+                self.inherit_check_result(check);
+            } else if !replace_checks {
+                self.upsert_check(check.clone(), previous.check_options(&check.id).clone());
+            }
         }
-        let is_redefined = |existing: &&Check| self.checks.iter().any(|check| check.id == existing.id);
-        let carried_over: Vec<_> = previous
-            .checks
-            .iter()
-            .filter(|existing| !replace_checks && !is_redefined(existing))
-            .cloned()
-            .collect();
-        self.checks.extend(carried_over);
+        self.reconcile_file_checks(previous);
+    }
+
+    /// Copies the latest result of `previous` to this instance's check with the same ID, if there is one.
+    pub fn inherit_check_result(&mut self, previous: &Check) {
+        if let Some(check) = self.checks.iter_mut().find(|check| check.id == previous.id) {
+            check.inherit_result_from(Some(previous));
+        }
     }
 
     /// Adds a check, replacing any existing check with the same ID.
-    fn upsert_check(&mut self, check: Check) {
-        self.checks.retain(|existing| existing.id != check.id);
+    fn upsert_check(&mut self, check: Check, options: CheckOptions) {
+        self.remove_check(&check.id);
+        if options != CheckOptions::default() {
+            self.check_options.insert(check.id.clone(), options);
+        }
         self.checks.push(check);
     }
 
@@ -188,18 +201,19 @@ impl Instance {
     /// # Errors
     /// Returns a 400 error if the body is malformed, or defines an invalid or unsupported check.
     pub fn add_check(&mut self, body: &[u8]) -> Result<(), RequestError> {
-        let mut check = Check::from_fields(JsonFields::from_body(body)?, "", &self.service.name)?;
+        let (mut check, options) = parse_check(JsonFields::from_body(body)?, "", &self.service.name)?;
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
-        check.inherit_result_from(self.checks.iter().find(|existing| existing.id == check.id));
-        self.upsert_check(check);
+        check.inherit_result_from(self.find_check(&check.id));
+        self.upsert_check(check, options);
         Ok(())
     }
 
     /// Removes the check with the given ID, if the instance has one.
     pub fn remove_check(&mut self, id: &str) {
         self.checks.retain(|check| check.id != id);
+        self.check_options.remove(id);
     }
 
     /// Returns the instance's Consul service ID, which is unique on its node.
@@ -221,6 +235,19 @@ impl Instance {
         &self.checks
     }
 
+    /// Returns the check with the given ID, if the instance has one.
+    #[must_use]
+    pub fn find_check(&self, check_id: &str) -> Option<&Check> {
+        self.checks.iter().find(|check| check.id == check_id)
+    }
+
+    /// Returns the options of the check with the given ID, or the defaults if there is no such check.
+    #[must_use]
+    pub fn check_options(&self, check_id: &str) -> &CheckOptions {
+        static DEFAULTS: LazyLock<CheckOptions> = LazyLock::new(CheckOptions::default);
+        self.check_options.get(check_id).unwrap_or(&DEFAULTS)
+    }
+
     /// Records a result for the check `check_id`, received at `now_ms` (milliseconds since the Unix epoch).
     /// Returns whether the check's status changed, or `None` if there is no such check.
     pub fn record_check_result(
@@ -230,7 +257,13 @@ impl Instance {
         output: &str,
         now_ms: u64,
     ) -> Option<bool> {
+        let max_bytes = self.check_options(check_id).max_output_bytes.unwrap_or(usize::MAX);
         let check = self.checks.iter_mut().find(|check| check.id == check_id)?;
+        if output.len() > max_bytes {
+            let kept = truncate_output(output, max_bytes);
+            let output = format!("{kept} ... (captured {} of {} bytes)", kept.len(), output.len());
+            return Some(check.record_result(status, &output, now_ms));
+        }
         Some(check.record_result(status, output, now_ms))
     }
 
@@ -317,13 +350,27 @@ impl Instance {
     pub fn consul_field_json(&self) -> Value {
         let mut field = serde_json::to_value(&self.service).unwrap_or_default();
         if !self.checks.is_empty() {
-            field["Checks"] = self
-                .checks
-                .iter()
-                .map(|check| json!([check.id, check.name, check.status, check.output]))
-                .collect();
+            field["Checks"] = self.checks.iter().map(|check| self.gossiped_check(check)).collect();
+            // The types have a field of their own, because earlier releases reject a longer check array.
+            field["CheckTypes"] = self.checks.iter().map(|check| self.check_type(check)).collect();
         }
         field
+    }
+
+    fn gossiped_check(&self, check: &Check) -> Value {
+        match self.check_options(&check.id).notes.as_str() {
+            "" => json!([check.id, check.name, check.status, check.output]),
+            notes => json!([check.id, check.name, check.status, check.output, notes]),
+        }
+    }
+
+    fn check_type(&self, check: &Check) -> &'static str {
+        match check.kind {
+            CheckKind::Ttl => "ttl",
+            CheckKind::Tcp(_) => "tcp",
+            CheckKind::Http(_) if self.check_options(&check.id).grpc.is_some() => "grpc",
+            CheckKind::Http(_) => "http",
+        }
     }
 }
 
@@ -486,6 +533,24 @@ mod tests {
             (after_expiry[1].status, after_expiry[1].output.as_str()),
             (Status::Critical, "TTL expired")
         );
+    }
+
+    #[test]
+    fn earlier_releases_find_a_failing_placeholder_for_a_check_they_cannot_run() {
+        for target in [
+            r#""GRPC": "[::1]:1/pay""#,
+            r#""TCP": ":1", "TCPUseTLS": true"#,
+            r#""HTTP": "http://a/", "DisableRedirects": true"#,
+            r#""HTTP": "https://a/", "TLSServerName": "b""#,
+        ] {
+            let body = format!(r#"{{"Name":"a","Check":{{{target},"Interval":"1s","Status":"passing"}}}}"#);
+            let instance = parse_instance(&body);
+            let saved = json!(instance);
+            let placeholder = Check::deserialize(&saved["checks"][0]).expect("a check");
+            assert_eq!(placeholder.status, Status::Critical, "{target}");
+            assert!(matches!(placeholder.kind, CheckKind::Tcp(address) if !address.contains(':')));
+            assert_eq!(Instance::deserialize(saved).ok(), Some(instance));
+        }
     }
 
     #[test]

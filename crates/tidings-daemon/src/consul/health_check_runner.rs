@@ -10,15 +10,19 @@ use std::time::Duration;
 
 use tidings::services::Label;
 use tidings_api::timestamps::unix_time_ms;
-use tidings_consul::{Check, Instance, Status};
+use tidings_consul::{Check, CheckOptions, Instance, Status};
+use tokio::sync::{RwLock, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::consul::{ConsulApi, check_execution};
 use crate::services::{DetachedTasks, LocalInstance, UpdatePersistence, sleep_for_unpaused_duration};
 use output_throttle::OutputThrottle;
+use status_thresholds::StatusThresholds;
 
+mod deregistration_timer;
 mod output_throttle;
+mod status_thresholds;
 
 /// The running health checks that share one check ID, keyed by the Tidings service name and instance ID of
 /// their instance.
@@ -27,16 +31,20 @@ type ChecksByInstance = BTreeMap<(Label, Label), RunningCheck>;
 /// The health checks that are running, and the tasks that apply the write requests of Consul clients.
 #[derive(Default)]
 pub(super) struct RunningChecks {
-    /// The running checks by check ID and then by instance, because clients may use one check ID for several
-    /// instances.
+    /// The running checks by check ID and then by instance. A check ID normally belongs to one instance, but
+    /// instances that an earlier release saved may share one.
     checks: Mutex<BTreeMap<String, ChecksByInstance>>,
+    /// Held for reading to record a result, and for writing while an instance is replaced by a modified
+    /// copy, which would otherwise lose the results that arrive in between.
+    pub(super) results_lock: RwLock<()>,
     pub(super) detached_tasks: DetachedTasks,
 }
 
 struct RunningCheck {
     check: Check,
+    options: CheckOptions,
     /// The time at which the check became critical, or `None` if it is not critical.
-    critical_since: Option<Instant>,
+    critical_since: watch::Sender<Option<Instant>>,
     output_throttle: OutputThrottle,
     task: JoinHandle<()>,
 }
@@ -89,12 +97,15 @@ impl RunningChecks {
         });
     }
 
-    /// Returns how much longer a check may stay critical before its instance is deregistered. Returns `None`
-    /// if the check is not critical or has no such limit.
-    fn time_until_deregistration(&self, key: &(Label, Label), check_id: &str) -> Option<Duration> {
-        self.with_running_check(key, check_id, |running| {
-            Some(running.check.remove_after?.saturating_sub(running.critical_since?.elapsed()))
-        })?
+    /// Returns whether a check has been critical for its `DeregisterCriticalServiceAfter`.
+    fn is_overdue(&self, key: &(Label, Label), check_id: &str) -> bool {
+        let is_overdue = |running: &mut RunningCheck| {
+            let critical_since = *running.critical_since.borrow();
+            critical_since
+                .zip(running.check.remove_after)
+                .is_some_and(|(since, limit)| since.elapsed() >= limit)
+        };
+        self.with_running_check(key, check_id, is_overdue).unwrap_or(false)
     }
 }
 
@@ -107,8 +118,11 @@ impl RunningCheck {
         has_changed: bool,
         now_ms: u64,
     ) -> UpdatePersistence {
-        self.critical_since =
-            (status == Status::Critical).then(|| self.critical_since.unwrap_or_else(Instant::now));
+        let is_critical = status == Status::Critical;
+        let was_critical = self.critical_since.borrow().is_some();
+        if is_critical != was_critical {
+            self.critical_since.send_replace(is_critical.then(Instant::now));
+        }
         self.check.heard = Some(now_ms);
         if self.output_throttle.should_publish(status, has_changed, output) {
             UpdatePersistence::SaveAndPublish
@@ -154,58 +168,105 @@ impl ConsulApi {
         for check in instance.checks() {
             let by_instance = running_checks.entry(check.id.clone()).or_default();
             let previous = by_instance.get(key);
+            let options = instance.check_options(&check.id);
             let is_unchanged = |running: &RunningCheck| {
                 running.check.has_same_definition(check)
+                    && running.options == *options
                     && (!check.is_ttl() || running.check.heard == check.heard)
             };
             if previous.is_some_and(is_unchanged) {
                 continue;
             }
             let critical_since = if check.status == Status::Critical {
-                Some(previous.and_then(|running| running.critical_since).unwrap_or_else(Instant::now))
+                Some(
+                    previous
+                        .and_then(|running| *running.critical_since.borrow())
+                        .unwrap_or_else(Instant::now),
+                )
             } else {
                 None
             };
-            let delay = if check.is_ttl() { check.remaining_ttl(unix_time_ms()) } else { initial_delay };
-            let task = self.spawn_check_task(key, check, delay);
+            let critical_since = watch::Sender::new(critical_since);
+            self.spawn_deregistration_timer(key, check, critical_since.subscribe());
+            let task = if check.is_ttl() {
+                self.spawn_ttl_timer(key, &check.id, check.remaining_ttl(unix_time_ms()), "")
+            } else {
+                let consul = Arc::downgrade(self);
+                tokio::spawn(run_check_loop(
+                    consul,
+                    key.clone(),
+                    check.clone(),
+                    options.clone(),
+                    initial_delay,
+                ))
+            };
             let output_throttle =
                 OutputThrottle::new(if check.awaits_recheck() { "" } else { &check.output });
             by_instance.insert(
                 key.clone(),
-                RunningCheck { check: check.clone(), critical_since, output_throttle, task },
+                RunningCheck {
+                    check: check.clone(),
+                    options: options.clone(),
+                    critical_since,
+                    output_throttle,
+                    task,
+                },
             );
         }
     }
 
     /// Restarts the timer of a TTL check, so that the next heartbeat has the full TTL to arrive.
-    pub(super) fn reset_ttl_timer(self: &Arc<Self>, key: &(Label, Label), check_id: &str) {
+    pub(super) fn reset_ttl_timer(self: &Arc<Self>, key: &(Label, Label), check_id: &str, output: &str) {
         self.running_checks.with_running_check(key, check_id, |running| {
-            let task = self.spawn_check_task(key, &running.check, running.check.every);
+            let task = self.spawn_ttl_timer(key, check_id, running.check.every, output);
             std::mem::replace(&mut running.task, task).abort();
         });
     }
 
-    /// Spawns the task of a health check. An HTTP or TCP check first runs after `delay`. A TTL check expires
-    /// after `delay` unless a heartbeat arrives.
-    fn spawn_check_task(
+    /// Spawns a task that marks a TTL check as critical after `timeout`. Each heartbeat replaces this task.
+    fn spawn_ttl_timer(
         self: &Arc<Self>,
         key: &(Label, Label),
-        check: &Check,
-        delay: Duration,
+        check_id: &str,
+        timeout: Duration,
+        last_output: &str,
     ) -> JoinHandle<()> {
         let consul = Arc::downgrade(self);
         let key = key.clone();
-        let check = check.clone();
-        if check.is_ttl() {
-            tokio::spawn(run_ttl_timer(consul, key, check, delay))
+        let check_id = check_id.to_owned();
+        let output = if last_output.is_empty() {
+            Check::TTL_EXPIRED.to_owned()
         } else {
-            tokio::spawn(run_check_loop(consul, key, check, delay))
-        }
+            format!("{} (last output before timeout follows): {last_output}", Check::TTL_EXPIRED)
+        };
+        tokio::spawn(async move {
+            sleep_for_unpaused_duration(timeout).await;
+            let Some(consul) = consul.upgrade() else { return };
+            let _results_guard = consul.running_checks.results_lock.read().await;
+            consul.on_check_result(&key, &check_id, Status::Critical, &output).await;
+        })
+    }
+
+    fn spawn_deregistration_timer(
+        self: &Arc<Self>,
+        key: &(Label, Label),
+        check: &Check,
+        critical_since: watch::Receiver<Option<Instant>>,
+    ) {
+        let Some(limit) = check.remove_after else { return };
+        let consul = Arc::downgrade(self);
+        let key = key.clone();
+        let check_id = check.id.clone();
+        tokio::spawn(deregistration_timer::run(critical_since, limit, move || {
+            if let Some(consul) = consul.upgrade() {
+                tokio::spawn(consul.deregister_if_still_critical(key.clone(), check_id.clone()));
+            }
+        }));
     }
 
     /// Records the result of a check, and schedules the instance's deregistration if the check has been
     /// critical for too long. Returns whether the result was saved or published, or `None` if the instance
-    /// has no such check.
+    /// has no such check. The caller holds [`RunningChecks::results_lock`].
     pub(super) async fn on_check_result(
         self: &Arc<Self>,
         key: &(Label, Label),
@@ -232,8 +293,7 @@ impl ConsulApi {
                 );
             }
             // The instance keeps only the beginning of a long output.
-            let stored_output =
-                instance.checks().iter().find(|check| check.id == check_id).map_or("", |check| &check.output);
+            let stored_output = instance.find_check(check_id).map_or("", |check| &check.output);
             let effect = self.running_checks.with_running_check(key, check_id, |running| {
                 running.record_result(status, stored_output, has_changed, now_ms)
             });
@@ -245,24 +305,24 @@ impl ConsulApi {
             self.running_checks.stop_check(key, check_id);
             return None;
         };
-        if self.running_checks.time_until_deregistration(key, check_id) == Some(Duration::ZERO) {
+        if self.running_checks.is_overdue(key, check_id) {
             // Deregistration aborts the check task that may be calling this function, so it needs a task of
             // its own.
-            tokio::spawn(Arc::clone(self).deregister_if_still_critical(key.clone()));
+            tokio::spawn(Arc::clone(self).deregister_if_still_critical(key.clone(), check_id.to_owned()));
         }
         Some(effect)
     }
 
-    async fn deregister_if_still_critical(self: Arc<Self>, key: (Label, Label)) {
+    async fn deregister_if_still_critical(self: Arc<Self>, key: (Label, Label), check_id: String) {
         let _change_guard = self.instance_change_lock.lock().await;
         let found_instance = self.registry.find_instance(&key.0, &key.1).await;
         // An instance in maintenance is kept, because the operator expects it back. The check may also have
         // recovered in the meantime.
-        let is_critical =
-            |instance: &Instance| instance.checks().iter().any(|check| check.status == Status::Critical);
+        let has_check = |instance: &Instance| instance.find_check(&check_id).is_some();
         let should_deregister = |local_instance: &LocalInstance| {
             !local_instance.is_in_maintenance()
-                && local_instance.consul_instance.as_deref().is_some_and(is_critical)
+                && local_instance.consul_instance.as_deref().is_some_and(has_check)
+                && self.running_checks.is_overdue(&key, &check_id)
         };
         if !found_instance.is_some_and(|found| should_deregister(&found.instance)) {
             return;
@@ -285,49 +345,24 @@ impl ConsulApi {
 /// shortened if necessary, so that all checks start within [`STARTUP_STAGGER_WINDOW`].
 const STARTUP_STAGGER_STEP: Duration = Duration::from_millis(5);
 const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
-/// How often deregistration is retried for an instance that has been critical for too long but is still
-/// registered, for example because it is in maintenance.
-const DEREGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Marks a TTL check as critical after `timeout`. Each TTL heartbeat replaces this task with a new one.
-///
-/// If the check limits how long its instance may stay critical, the task then sleeps until that limit and
-/// reports the critical status again. That second report deregisters the instance.
-async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, mut timeout: Duration) {
-    loop {
-        sleep_for_unpaused_duration(timeout).await;
-        let Some(consul) = consul.upgrade() else { return };
-        if consul.on_check_result(&key, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
-            return;
-        }
-        let Some(remaining) = consul.running_checks.time_until_deregistration(&key, &check.id) else {
-            return;
-        };
-        timeout = if remaining.is_zero() { DEREGISTRATION_RETRY_INTERVAL } else { remaining };
-    }
-}
-
-/// Runs an HTTP or TCP health check at its interval. A status is recorded only after it has occurred a
-/// configured number of times in a row.
-async fn run_check_loop(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, initial_delay: Duration) {
-    let mut streak_status = check.status;
-    let mut streak_len = u16::MAX;
-    // A check that passed before the agent restarted does not have to reach its threshold again.
-    let mut is_recheck = check.awaits_recheck();
+/// Runs an HTTP, TCP or gRPC health check at its interval.
+async fn run_check_loop(
+    consul: Weak<ConsulApi>,
+    key: (Label, Label),
+    check: Check,
+    options: CheckOptions,
+    initial_delay: Duration,
+) {
+    let mut thresholds = StatusThresholds::new(&check, &options);
     sleep(initial_delay).await;
     loop {
-        let result = check_execution::run_check(&check).await;
+        let result = check_execution::run_check(&check, &options).await;
         let Some(consul) = consul.upgrade() else { return };
+        let result = result.and_then(|(status, output)| Some((thresholds.record(status)?, output)));
         if let Some((status, output)) = result {
-            streak_len = if streak_status == status { streak_len.saturating_add(1) } else { 1 };
-            streak_status = status;
-            let threshold = match status {
-                Status::Passing => check.needed.0,
-                Status::Warning => 1,
-                Status::Critical => check.needed.1,
-            };
-            let is_threshold_met = std::mem::take(&mut is_recheck) || streak_len >= threshold;
-            if is_threshold_met && consul.on_check_result(&key, &check.id, status, &output).await.is_none() {
+            let _results_guard = consul.running_checks.results_lock.read().await;
+            if consul.on_check_result(&key, &check.id, status, &output).await.is_none() {
                 return;
             }
         }

@@ -165,18 +165,27 @@ fn legacy_ttl_heartbeat_record_keeps_the_check_passing() {
 }
 
 #[test]
-fn ttl_expires_for_all_instances_sharing_a_check_id() {
-    let agent = Agent::start("a", &CONSUL_FLAGS);
-    for name in ["one", "two"] {
-        register_service_with_check(
-            &agent,
-            name,
-            &json!({"CheckID": "alive", "TTL": "1s", "Status": "passing"}),
-        );
-    }
-    for name in ["one", "two"] {
-        wait_for_health(&agent, name, "failing");
-    }
+fn registrations_saved_by_the_previous_release_open_unchanged() {
+    let data_dir = DataDir::new();
+    fs::write(data_dir.file("services"), include_str!("consul_services_0_1_0.json")).expect("it is written");
+    // The second start reads the files that the first one wrote.
+    drop(data_dir.start_agent(&CONSUL_FLAGS));
+    let agent = data_dir.start_agent(&CONSUL_FLAGS);
+    let get = |path: &str| consul_request(&agent, "GET", path, "").json();
+
+    let pay = get("agent/service/Pay");
+    assert_eq!(pay["Meta"], json!({"a.b": "c"}), "a new registration could not have this key");
+    assert_eq!(pay["Weights"], json!({"Passing": 7, "Warning": 1}));
+    assert_eq!(get_check(&agent, "Pay")["Status"], "warning");
+    assert_eq!(get("agent/checks")["_service_maintenance:Pay"]["Notes"], "upgrade");
+
+    // These two instances share a check ID, until one of them registers the check again.
+    let statuses = || ["one", "two"].map(|name| get(&format!("health/checks/{name}"))[0]["Status"].clone());
+    assert_eq!(statuses(), ["passing", "passing"]);
+    consul_put(&agent, "agent/check/fail/alive", "");
+    assert_eq!(statuses(), ["critical", "critical"]);
+    register_service_with_check(&agent, "one", &json!({"CheckID": "alive", "TTL": "1h"}));
+    assert_eq!(statuses(), [json!("critical"), Value::Null]);
 }
 
 #[test]

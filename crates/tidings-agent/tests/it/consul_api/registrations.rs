@@ -1,0 +1,122 @@
+//! Tests which registrations the Consul API accepts, and how they change existing instances and checks.
+
+use serde_json::{Value, json};
+
+use super::{CONSUL_FLAGS, array_len, consul_get, consul_put, consul_request, repeat_blocking_query_until};
+use crate::harness::{Agent, reserve_address};
+
+const REGISTER: &str = "agent/service/register";
+
+#[test]
+fn empty_and_default_values_are_accepted() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let body = json!({
+        "Name": "web", "Namespace": "default", "Partition": "", "Meta": {"a": null},
+        "Proxy": {"MeshGateway": {}, "Expose": {}, "LocalServicePort": 0},
+        "Check": {"HTTP": null, "TTL": "0s", "Interval": "", "UDP": "", "SuccessBeforePassing": 0},
+    });
+    consul_put(&agent, REGISTER, &body);
+    assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
+    assert_eq!(consul_get(&agent, "agent/service/web")["Meta"], json!({"a": ""}));
+}
+
+#[test]
+fn invalid_and_unsupported_options_are_refused_by_name() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    for (field, value, expected) in [
+        ("Chek", json!({"TTL": "1h"}), "Chek"),
+        ("Namespace", json!("team"), "Namespace"),
+        ("Address", json!("[::]"), "Invalid service address"),
+        ("Weights", json!({"Warning": 1}), "Invalid Weights"),
+        ("Meta", json!({"a.b": "c"}), "a.b"),
+        ("Meta", json!({"consul-a": "c"}), "reserved"),
+        ("Meta", json!({"a": "c".repeat(513)}), "512 bytes"),
+        ("Check", json!({"TTL": "soon"}), "invalid duration"),
+        ("Check", json!({"TTL": "9999999999999999999s"}), "invalid duration"),
+        ("Check", json!({"TTL": "1h", "Interval": "1h"}), "Interval and TTL"),
+        ("Check", json!({"TTL": "1h", "AliasService": "db"}), "AliasService"),
+        ("Check", json!({"TTL": "1h", "FailuresBeforeWarning": 2}), "FailuresBeforeCritical"),
+        ("Check", json!({"GRPC": "localhost", "Interval": "1h"}), "HOST:PORT/SERVICE"),
+    ] {
+        let response = consul_request(&agent, "PUT", REGISTER, &json!({"Name": "web", field: value}));
+        assert!(response.status == 400 && response.body.contains(expected), "{expected}: {}", response.body);
+    }
+    assert_eq!(consul_get(&agent, "agent/services"), json!({}));
+}
+
+#[test]
+fn check_is_numbered_before_checks_and_tcp_defaults_to_localhost() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let port = agent.consul_address.expect("it serves Consul's API").port();
+    let tcp = json!({"TCP": format!(":{port}"), "Interval": "1h"});
+    consul_put(&agent, REGISTER, &json!({"Name": "web", "Check": {"TTL": "1h"}, "Checks": [tcp]}));
+    consul_put(&agent, "agent/check/pass/service:web:1", &Value::Null);
+    repeat_blocking_query_until(&agent, "health/checks/web", |checks| checks[1]["Status"] == "passing");
+}
+
+#[test]
+fn check_id_moves_to_the_later_instance_with_its_result() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let assert_moved = |from: &str, to: &str| {
+        assert_eq!(consul_get(&agent, &format!("health/checks/{from}")), json!([]));
+        let check = &consul_get(&agent, &format!("health/checks/{to}"))[0];
+        assert_eq!([&check["Status"], &check["Output"]], ["warning", "slow"]);
+    };
+    let check = json!({"CheckID": "alive", "TTL": "1h"});
+    consul_put(&agent, REGISTER, &json!({"Name": "one", "Check": check}));
+    consul_put(&agent, "agent/check/warn/alive?note=slow", &Value::Null);
+    consul_put(&agent, REGISTER, &json!({"Name": "two", "Check": check}));
+    assert_moved("one", "two");
+    consul_put(&agent, "agent/check/register", &json!({"Name": "alive", "ServiceID": "one", "TTL": "1h"}));
+    assert_moved("two", "one");
+}
+
+#[test]
+fn maintenance_keeps_its_first_reason_until_its_check_is_deregistered() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    consul_put(&agent, REGISTER, &json!({"Name": "web"}));
+    for reason in ["first", "second"] {
+        consul_put(
+            &agent,
+            &format!("agent/service/maintenance/web?enable=true&reason={reason}"),
+            &Value::Null,
+        );
+    }
+    consul_put(&agent, &format!("{REGISTER}?replace-existing-checks"), &json!({"Name": "web"}));
+    assert_eq!(consul_get(&agent, "health/checks/web")[0]["Notes"], "first");
+    consul_put(&agent, "agent/check/deregister/_service_maintenance:web", &Value::Null);
+    assert_eq!(consul_get(&agent, "health/checks/web"), json!([]));
+}
+
+#[test]
+fn reregistration_keeps_the_options_of_other_checks() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let check = json!({"TTL": "1h", "Notes": "cron", "OutputMaxSize": 3});
+    consul_put(&agent, REGISTER, &json!({"Name": "web", "Check": check}));
+    consul_put(&agent, REGISTER, &json!({"Name": "web"}));
+    consul_put(&agent, "agent/check/pass/service:web?note=abcdef", &Value::Null);
+    let check = &consul_get(&agent, "health/checks/web")[0];
+    assert_eq!([&check["Notes"], &check["Type"]], ["cron", "ttl"]);
+    assert_eq!(check["Output"], "abc ... (captured 3 of 6 bytes)");
+}
+
+#[test]
+fn failures_before_warning_degrades_a_passing_check() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let check = json!({
+        "TCP": reserve_address().to_string(), "Interval": "1h", "Status": "passing",
+        "FailuresBeforeWarning": 1, "FailuresBeforeCritical": 10,
+    });
+    consul_put(&agent, REGISTER, &json!({"Name": "web", "Check": check}));
+    repeat_blocking_query_until(&agent, "health/checks/web", |checks| checks[0]["Status"] == "warning");
+}
+
+#[test]
+fn check_that_makes_an_instance_too_large_to_gossip_is_refused() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    consul_put(&agent, REGISTER, &json!({"Name": "web"}));
+    let check = |id: &str| json!({"ID": id, "Name": "n".repeat(40_000), "ServiceID": "web", "TTL": "1h"});
+    consul_put(&agent, "agent/check/register", &check("first"));
+    assert_eq!(consul_request(&agent, "PUT", "agent/check/register", &check("second")).status, 413);
+    assert_eq!(array_len(&consul_get(&agent, "health/checks/web")), 1);
+}

@@ -1,0 +1,118 @@
+//! Parses and validates the definition of a service instance, apart from its checks.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::{ConsulService, Locality, ServicePort, TaggedAddress, Weights};
+use crate::error::RequestError;
+use crate::json_fields::JsonFields;
+
+const MAX_META_PAIRS: usize = 64;
+const MAX_META_KEY_BYTES: usize = 128;
+const MAX_META_VALUE_BYTES: usize = 512;
+
+/// Removes the fields that describe the service from a registration, and parses them.
+pub(super) fn take_service(fields: &mut JsonFields) -> Result<ConsulService, RequestError> {
+    let name = fields.take_string("name")?;
+    if name.trim().is_empty() {
+        return Err(RequestError::bad_request("Missing service name"));
+    }
+    reject_service_mesh(fields)?;
+    let ports = take_ports(fields)?;
+    let default_port = ports.iter().find(|port| port.default).map_or(0, |port| port.port);
+    Ok(ConsulService {
+        id: fields.take_optional_string("id")?.unwrap_or_else(|| name.clone()),
+        name,
+        tags: fields.take_string_list("tags")?,
+        meta: take_meta(fields)?,
+        address: take_address(fields)?,
+        port: Some(fields.take_u16("port", 0)?).filter(|port| *port != 0).unwrap_or(default_port),
+        ports,
+        socket_path: fields.take_string("socketpath")?,
+        tagged_addresses: take_tagged_addresses(fields)?,
+        weights: take_weights(fields)?,
+        enable_tag_override: fields.take_bool("enabletagoverride")?,
+        locality: take_locality(fields)?,
+        reason: String::new(),
+    })
+}
+
+fn reject_service_mesh(fields: &mut JsonFields) -> Result<(), RequestError> {
+    let is_typical = ["", "typical"].contains(&fields.take_string("kind")?.as_str());
+    let mut connect = fields.take_object("connect")?.unwrap_or_default();
+    // Even an empty `SidecarService` asks for a proxy, with default settings.
+    let has_sidecar = connect.take_object("sidecarservice")?.is_some();
+    if !is_typical || has_sidecar || !connect.is_empty() || fields.has_non_empty_field("proxy") {
+        let reason = "Tidings has no service mesh: register the service without Kind, Connect and Proxy";
+        return Err(RequestError::permission_denied(reason));
+    }
+    Ok(())
+}
+
+fn take_address(fields: &mut JsonFields) -> Result<String, RequestError> {
+    let address = fields.take_string("address")?;
+    let ip = address.trim_matches(['[', ']']).parse::<IpAddr>();
+    if ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
+        return Err(RequestError::bad_request("Invalid service address"));
+    }
+    Ok(address)
+}
+
+fn take_tagged_addresses(fields: &mut JsonFields) -> Result<BTreeMap<String, TaggedAddress>, RequestError> {
+    let mut addresses = BTreeMap::new();
+    for (tag, mut entry) in fields.take_object_map("taggedaddresses")? {
+        let address = entry.take_string("address")?;
+        addresses.insert(tag, TaggedAddress { address, port: entry.take_u16("port", 0)? });
+    }
+    Ok(addresses)
+}
+
+fn take_ports(fields: &mut JsonFields) -> Result<Vec<ServicePort>, RequestError> {
+    let parse_port = |mut entry: JsonFields| {
+        Ok(ServicePort {
+            name: entry.take_string("name")?,
+            port: entry.take_u16("port", 0)?,
+            default: entry.take_bool("default")?,
+        })
+    };
+    fields.take_object_list("ports")?.into_iter().map(parse_port).collect()
+}
+
+fn take_locality(fields: &mut JsonFields) -> Result<Option<Locality>, RequestError> {
+    let Some(mut locality) = fields.take_object("locality")? else { return Ok(None) };
+    Ok(Some(Locality { region: locality.take_string("region")?, zone: locality.take_string("zone")? }))
+}
+
+fn take_weights(fields: &mut JsonFields) -> Result<Weights, RequestError> {
+    let Some(mut weights) = fields.take_object("weights")? else { return Ok(Weights::default()) };
+    let passing = weights.take_u16("passing", 0)?;
+    if passing == 0 {
+        return Err(RequestError::bad_request("Invalid Weights: Passing must be greater than 0"));
+    }
+    Ok(Weights { passing, warning: weights.take_u16("warning", 0)? })
+}
+
+fn take_meta(fields: &mut JsonFields) -> Result<BTreeMap<String, String>, RequestError> {
+    let meta = fields.take_string_map("meta")?;
+    validate_meta(&meta).map_err(|fix| RequestError::bad_request(format!("Invalid Service Meta: {fix}")))?;
+    Ok(meta)
+}
+
+fn validate_meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
+    if meta.len() > MAX_META_PAIRS {
+        return Err(format!("use at most {MAX_META_PAIRS} keys"));
+    }
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    for (key, value) in meta {
+        if !(1..=MAX_META_KEY_BYTES).contains(&key.len()) || !key.bytes().all(is_allowed) {
+            return Err(format!("the key {key:?} must be 1 to {MAX_META_KEY_BYTES} letters, digits, - or _"));
+        }
+        if key.starts_with("consul-") {
+            return Err(format!("rename the key {key:?}, because the prefix consul- is reserved"));
+        }
+        if value.len() > MAX_META_VALUE_BYTES {
+            return Err(format!("shorten the value of {key:?} to {MAX_META_VALUE_BYTES} bytes"));
+        }
+    }
+    Ok(())
+}

@@ -1,5 +1,5 @@
-//! Runs one HTTP or TCP health check. Follows Consul's rules for building the request, following redirects
-//! and interpreting status codes.
+//! Runs one HTTP, TCP or gRPC health check. Follows Consul's rules for building the request, following
+//! redirects and interpreting status codes.
 //!
 //! The output of a check is gossiped, so the output never includes the request's credentials, query string,
 //! headers or body.
@@ -8,10 +8,11 @@ use std::error::Error;
 use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use tidings_consul::{Check, CheckKind, HttpCheckRequest, Status};
+use tidings_consul::{Check, CheckKind, CheckOptions, GrpcTarget, HttpCheckRequest, Status};
 use url::{ParseError, Position, Url};
 
-use crate::services::{CheckError, http, tcp};
+use crate::services::tls::{self, TlsOptions};
+use crate::services::{CheckError, grpc, http, tcp};
 
 const MAX_REDIRECTS: usize = 10;
 
@@ -19,14 +20,16 @@ const MAX_REDIRECTS: usize = 10;
 ///
 /// Returns `None` for a TTL check. Also returns `None` if a fault in the agent made the check fail, because
 /// such a failure says nothing about the instance's health.
-pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
-    let result = match &check.kind {
-        CheckKind::Ttl => return None,
-        CheckKind::Tcp(address) => {
-            let connect_result = tcp::run_tcp_check(address, check.limit).await;
-            connect_result.map(|()| (Status::Passing, format!("TCP connect {address}: Success")))
-        }
-        CheckKind::Http(definition) => check_http(definition, check.limit).await,
+pub(super) async fn run_check(check: &Check, options: &CheckOptions) -> Option<(Status, String)> {
+    let tls = options.use_tls.then(|| TlsOptions {
+        skip_verify: options.tls_skip_verify,
+        server_name: options.tls_server_name.clone(),
+    });
+    let result = match (&options.grpc, &check.kind) {
+        (Some(target), _) => check_grpc(target, tls.as_ref(), check.limit).await,
+        (None, CheckKind::Tcp(address)) => check_tcp(address, tls.as_ref(), check.limit).await,
+        (None, CheckKind::Http(definition)) => check_http(definition, options, check.limit).await,
+        (None, CheckKind::Ttl) => return None,
     };
     match result {
         Ok(outcome) => Some(outcome),
@@ -38,12 +41,37 @@ pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
     }
 }
 
+async fn check_grpc(
+    target: &GrpcTarget,
+    tls: Option<&TlsOptions>,
+    timeout: Duration,
+) -> Result<(Status, String), CheckError> {
+    let GrpcTarget { address, service, .. } = target;
+    grpc::run_grpc_check(address, service, tls, timeout).await?;
+    let slash = if service.is_empty() { "" } else { "/" };
+    Ok((Status::Passing, format!("gRPC check {address}{slash}{service}: success")))
+}
+
+async fn check_tcp(
+    address: &str,
+    tls: Option<&TlsOptions>,
+    timeout: Duration,
+) -> Result<(Status, String), CheckError> {
+    match tls {
+        Some(options) => tls::run_handshake_check(address, options, timeout).await?,
+        None => tcp::run_tcp_check(address, timeout).await?,
+    }
+    let protocol = if tls.is_some() { "TCP+TLS" } else { "TCP" };
+    Ok((Status::Passing, format!("{protocol} connect {address}: Success")))
+}
+
 async fn check_http(
     definition: &HttpCheckRequest,
+    options: &CheckOptions,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
     let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
-    let request = build_request(definition, &url).map_err(http::invalid_request_error)?;
+    let request = build_request(definition, options, &url).map_err(http::invalid_request_error)?;
     let response = http::run_http_check(request, timeout).await?;
     let status = match response.status {
         status if status.is_success() => Status::Passing,
@@ -67,12 +95,19 @@ fn parse_url(text: &str) -> Result<Url, ParseError> {
     }
 }
 
-fn build_request(definition: &HttpCheckRequest, url: &Url) -> Result<http::CheckRequest, Box<dyn Error>> {
+fn build_request(
+    definition: &HttpCheckRequest,
+    options: &CheckOptions,
+    url: &Url,
+) -> Result<http::CheckRequest, Box<dyn Error>> {
     let mut request = http::CheckRequest::from_url(url)?;
     request.method = definition.method.parse()?;
     request.body = definition.body.clone().into();
-    request.max_redirects = MAX_REDIRECTS;
-    request.skip_tls_verify = definition.is_any_certificate;
+    request.max_redirects = if options.disable_redirects { 0 } else { MAX_REDIRECTS };
+    request.tls = TlsOptions {
+        skip_verify: definition.is_any_certificate,
+        server_name: options.tls_server_name.clone(),
+    };
     request.headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
     for (name, values) in &definition.headers {

@@ -46,7 +46,9 @@ pub(crate) struct ServiceDefinition {
     /// The instance's health: `passing` (the default), `failing` or `maintenance`.
     #[schemars(with = "Option<String>")]
     health: Option<Health>,
-    /// The health check, for example `http://:8080/health`, `tcp://:8080` or `ttl:15s`.
+    /// The health check, for example `http://:8080/health`, `grpc://:50051/SERVICE`, `tcp://:8080` or
+    /// `ttl:15s`. For TLS, use `https://` or `grpcs://`, and optionally add the words `skip_verify` or
+    /// `server_name=NAME` after the URL.
     check: Option<String>,
     /// The interval between health checks, for example `5s`.
     #[schemars(with = "Option<String>")]
@@ -239,7 +241,7 @@ impl ServiceDefinition {
             && source == RegistrationSource::Api
         {
             let fix = "define the instance in a [[service]] table in the agent's configuration file, or \
-                 use an http://, tcp:// or ttl: check";
+                 use an http://, grpc://, tcp:// or ttl: check";
             return Err(InstanceDefinitionError::new(
                 format!(
                     "the health check {check} runs a command, which is allowed only in the \

@@ -1,16 +1,17 @@
 //! Health checks, by which an agent finds out whether a service instance can serve clients.
 //!
-//! The [`tcp`] and [`http`] modules run the checks for both the agent's own API and its Consul-compatible
-//! API. Each API supplies only the HTTP request, the rule for following redirects, and the rule for which
-//! HTTP statuses pass.
+//! The [`tcp`], [`http`] and [`grpc`] modules run the checks for both the agent's own API and its
+//! Consul-compatible API. Each API supplies only the request, the TLS options, the rule for following
+//! redirects, and the rule for which HTTP statuses pass.
 //!
 //! A check may fail for a reason on the agent's side, such as a lack of file descriptors. Such a check is
 //! inconclusive, and leaves the instance's health unchanged.
 
+pub(crate) mod grpc;
 pub(crate) mod http;
 mod shell_command;
 pub(crate) mod tcp;
-mod tls;
+pub(crate) mod tls;
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
@@ -22,12 +23,17 @@ use tidings_api::health_check::reword_check_message;
 use tidings_api::instance_address::{InstanceDefinitionError, parse_port};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::tls::TlsOptions;
+
 /// The kind and the target of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HealthCheck {
     /// Passes if a `GET` request returns a 2xx status. If `host` is `None`, the instance's own IP address is
     /// used.
-    Http { host: Option<String>, port: u16, path: String },
+    Http { host: Option<String>, port: u16, path: String, tls: Option<TlsOptions> },
+    /// Passes if `grpc.health.v1` reports `service` as serving. An empty `service` stands for the whole
+    /// server. If `host` is `None`, the instance's own IP address is used.
+    Grpc { host: Option<String>, port: u16, service: String, tls: Option<TlsOptions> },
     /// Passes if a TCP connection is accepted. If `host` is `None`, the instance's own IP address is used.
     Tcp { host: Option<String>, port: u16 },
     /// Passes as long as the instance is registered again within this duration. Each repeated registration
@@ -70,9 +76,11 @@ pub(crate) const DEFAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_DETECTION_THRESHOLD: Duration = Duration::from_millis(500);
 /// The maximum number of bytes kept of a command's output or of an HTTP response body.
 pub(super) const MAX_OUTPUT_BYTES: usize = 2 << 10;
+const USER_AGENT: &str = concat!("tidings/", env!("CARGO_PKG_VERSION"));
 
 impl HealthCheck {
-    /// Parses `http://[HOST]:PORT/PATH`, `tcp://[HOST]:PORT`, `ttl:DURATION` or `cmd:COMMAND`.
+    /// Parses `http[s]://[HOST]:PORT/PATH`, `grpc[s]://[HOST]:PORT[/SERVICE]`, `tcp://[HOST]:PORT`,
+    /// `ttl:DURATION` or `cmd:COMMAND`. [`TlsOptions`] may follow an `https` or `grpcs` URL.
     pub(crate) fn parse(text: &str) -> Result<Self, InstanceDefinitionError> {
         let text = text.trim();
         if let Some(ttl_text) = text.strip_prefix("ttl:") {
@@ -102,9 +110,15 @@ impl HealthCheck {
                 Ok(Self::Command(command.to_owned()))
             };
         }
+        Self::parse_url(text)
+    }
+
+    fn parse_url(text: &str) -> Result<Self, InstanceDefinitionError> {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
-        match scheme.to_ascii_lowercase().as_str() {
-            "http" => {
+        let scheme = scheme.to_ascii_lowercase();
+        let (rest, tls) = split_tls_options(&scheme, rest)?;
+        match scheme.as_str() {
+            "http" | "https" => {
                 let (authority, path) =
                     rest.find(['/', '?']).map_or((rest, ""), |index| rest.split_at(index));
                 let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
@@ -114,27 +128,39 @@ impl HealthCheck {
                         "percent-encode special characters, for example a space as %20",
                     )
                 })?;
-                let (host, port) = parse_authority(authority, Some(80))?;
-                Ok(Self::Http { host, port, path })
+                let default_port = if tls.is_some() { 443 } else { 80 };
+                let (host, port) = parse_authority(authority, Some(default_port))?;
+                Ok(Self::Http { host, port, path, tls })
+            }
+            "grpc" | "grpcs" => {
+                let (authority, service) = rest.split_once('/').unwrap_or((rest, ""));
+                let (host, port) = parse_authority(authority, None)?;
+                if service.contains(|c: char| c.is_whitespace() || c.is_control() || c == '?') {
+                    return Err(InstanceDefinitionError::new(
+                        format!("invalid gRPC service name {service:?} in the health check"),
+                        "use a name such as grpc://:50051/shop.Cart, or omit it to check the whole server",
+                    ));
+                }
+                Ok(Self::Grpc { host, port, service: service.to_owned(), tls })
             }
             "tcp" => {
                 let (host, port) = parse_authority(rest.trim_end_matches('/'), None)?;
                 Ok(Self::Tcp { host, port })
             }
-            "https" => Err(InstanceDefinitionError::new(
-                "HTTPS health checks are not supported",
-                "use a tcp:// or http:// check",
-            )),
             _ => Err(InstanceDefinitionError::new(
                 format!("invalid health check {text:?}"),
-                "use http://HOST:PORT/PATH, tcp://HOST:PORT or a TTL check such as ttl:15s",
+                "use http://HOST:PORT/PATH, grpc://HOST:PORT (https:// or grpcs:// for TLS), \
+                 tcp://HOST:PORT or a TTL check such as ttl:15s",
             )),
         }
     }
 
     /// Returns whether the check connects to the instance's own IP address, because it names no host.
     pub(super) fn uses_instance_address(&self) -> bool {
-        matches!(self, Self::Http { host: None, .. } | Self::Tcp { host: None, .. })
+        matches!(
+            self,
+            Self::Http { host: None, .. } | Self::Grpc { host: None, .. } | Self::Tcp { host: None, .. }
+        )
     }
 
     /// Returns whether this check may be registered through the API. Commands are allowed only in the agent's
@@ -142,6 +168,24 @@ impl HealthCheck {
     pub(crate) fn is_allowed_via_api(&self) -> bool {
         !matches!(self, Self::Command(_))
     }
+}
+
+/// Splits the text after `SCHEME://` into the rest of the URL and, if the scheme uses TLS, the TLS options.
+fn split_tls_options<'a>(
+    scheme: &str,
+    text: &'a str,
+) -> Result<(&'a str, Option<TlsOptions>), InstanceDefinitionError> {
+    let (url, options) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+    if matches!(scheme, "https" | "grpcs") {
+        return Ok((url, Some(TlsOptions::parse(options)?)));
+    }
+    if !options.is_empty() && TlsOptions::parse(options).is_ok() {
+        return Err(InstanceDefinitionError::new(
+            "the health check has TLS options, but does not use TLS",
+            "use an https:// or grpcs:// URL, or remove the options",
+        ));
+    }
+    Ok((text, None))
 }
 
 /// Parses `[HOST]:PORT`. The host may be omitted, and so may the port if there is a `default_port`.
@@ -188,8 +232,13 @@ impl CheckSchedule {
     /// `Ok`.
     pub(crate) async fn run(&self, address: SocketAddr) -> Result<(), CheckError> {
         match &self.check {
-            HealthCheck::Http { host, port, path } => {
-                check_http_get(&target_host_port(host.as_deref(), *port, address), path, self.timeout).await
+            HealthCheck::Http { host, port, path, tls } => {
+                let host_port = target_host_port(host.as_deref(), *port, address);
+                check_http_get(&host_port, path, tls.as_ref(), self.timeout).await
+            }
+            HealthCheck::Grpc { host, port, service, tls } => {
+                let host_port = target_host_port(host.as_deref(), *port, address);
+                grpc::run_grpc_check(&host_port, service, tls.as_ref(), self.timeout).await
             }
             HealthCheck::Tcp { host, port } => {
                 tcp::run_tcp_check(&target_host_port(host.as_deref(), *port, address), self.timeout).await
@@ -362,11 +411,17 @@ fn target_host_port(host: Option<&str>, port: u16, address: SocketAddr) -> Strin
 
 /// Runs an HTTP health check that was defined in Tidings' own format rather than Consul's. Sends a `GET`, and
 /// passes on a 2xx status. Redirects are not followed.
-async fn check_http_get(host_port: &str, path: &str, timeout: Duration) -> Result<(), CheckError> {
-    let url = format!("http://{host_port}{path}");
+async fn check_http_get(
+    host_port: &str,
+    path: &str,
+    tls: Option<&TlsOptions>,
+    timeout: Duration,
+) -> Result<(), CheckError> {
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let url = format!("{scheme}://{host_port}{path}");
     let mut request = http::CheckRequest::get(url.parse().map_err(http::invalid_request_error)?);
-    let user_agent = HeaderValue::from_static(concat!("tidings/", env!("CARGO_PKG_VERSION")));
-    request.headers.insert(header::USER_AGENT, user_agent);
+    request.tls = tls.cloned().unwrap_or_default();
+    request.headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
     let http::CheckResponse { status, body } = http::run_http_check(request, timeout).await?;
     if status.is_success() {
@@ -378,8 +433,20 @@ async fn check_http_get(host_port: &str, path: &str, timeout: Duration) -> Resul
 impl fmt::Display for HealthCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Http { host, port, path } => {
-                write!(f, "http://{}:{port}{path}", host.as_deref().unwrap_or_default())
+            Self::Http { host, port, path, tls } => {
+                let host = host.as_deref().unwrap_or_default();
+                match tls {
+                    Some(options) => write!(f, "https://{host}:{port}{path}{options}"),
+                    None => write!(f, "http://{host}:{port}{path}"),
+                }
+            }
+            Self::Grpc { host, port, service, tls } => {
+                let host = host.as_deref().unwrap_or_default();
+                let slash = if service.is_empty() { "" } else { "/" };
+                match tls {
+                    Some(options) => write!(f, "grpcs://{host}:{port}{slash}{service}{options}"),
+                    None => write!(f, "grpc://{host}:{port}{slash}{service}"),
+                }
             }
             Self::Tcp { host, port } => write!(f, "tcp://{}:{port}", host.as_deref().unwrap_or_default()),
             Self::Ttl(duration) => write!(f, "ttl:{}", humantime::format_duration(*duration)),
@@ -470,6 +537,13 @@ mod tests {
             ("http://[::1]/", "http://[::1]:80/"),
             ("tcp://10.0.0.7:5432/", "tcp://10.0.0.7:5432"),
             ("tcp://:5432", "tcp://:5432"),
+            ("HTTPS://a", "https://a:443/"),
+            (
+                "https://:1/A?b  Server_Name=Web\tskip_verify\r\n",
+                "https://:1/A?b skip_verify server_name=web",
+            ),
+            ("grpc://:1/", "grpc://:1"),
+            ("grpcs://[::1]:1/shop.Cart skip_verify", "grpcs://[::1]:1/shop.Cart skip_verify"),
             ("ttl:15s", "ttl:15s"),
             ("cmd: test -f /ready", "cmd:test -f /ready"),
         ] {
@@ -478,7 +552,12 @@ mod tests {
             assert_eq!(HealthCheck::parse(expected), Ok(check));
         }
         for (text, expected_error) in [
-            ("https://a:443/", "HTTPS health checks are not supported"),
+            ("https://a/ insecure", "use only skip_verify"),
+            ("https://a/ server_name=a server_name=b", "one server_name"),
+            ("https://a/ server_name=a:1", "invalid server name"),
+            ("http://a/ skip_verify", "does not use TLS"),
+            ("grpc://a", "has no port"),
+            ("grpc://a:1/?tls", "invalid gRPC service name"),
             ("tcp://a", "has no port"),
             ("tcp://a:0", "invalid port"),
             ("http://user:word@a/", "cannot contain a user name"),

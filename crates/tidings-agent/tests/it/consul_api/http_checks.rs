@@ -16,7 +16,7 @@ use super::{CONSUL_FLAGS, consul_put, repeat_blocking_query_until};
 use crate::harness::Agent;
 use crate::resilience::agent_launch_script;
 
-const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nwell";
+pub(super) const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nwell";
 
 fn redirect_response(status: u16, location: &str) -> String {
     format!("HTTP/1.1 {status} Moved\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n")
@@ -24,8 +24,8 @@ fn redirect_response(status: u16, location: &str) -> String {
 
 /// An HTTP server that records requests. It responds to one request per connection and then leaves the
 /// connection open, so a check that reused a connection would hang.
-struct RecordingServer {
-    address: SocketAddr,
+pub(super) struct RecordingServer {
+    pub(super) address: SocketAddr,
     requests: Receiver<String>,
 }
 
@@ -36,7 +36,7 @@ impl RecordingServer {
         Self::start_with_tls(None, respond)
     }
 
-    fn start_with_tls(
+    pub(super) fn start_with_tls(
         tls: Option<Arc<ServerConfig>>,
         respond: impl Fn(&str) -> String + Send + Sync + 'static,
     ) -> Self {
@@ -92,7 +92,7 @@ fn serve_one_request(
 /// Registers a service whose `check` runs once, asserts that the check gets `expected_status`, and returns
 /// the check's output.
 #[track_caller]
-fn run_check_once(agent: &Agent, name: &str, mut check: Value, expected_status: &str) -> String {
+pub(super) fn run_check_once(agent: &Agent, name: &str, mut check: Value, expected_status: &str) -> String {
     check["Interval"] = json!("1h");
     check["Status"] = json!(if expected_status == "warning" { "critical" } else { "warning" });
     consul_put(agent, "agent/service/register", &json!({"Name": name, "Port": 1, "Check": check}));
@@ -165,6 +165,17 @@ fn only_consul_api_checks_follow_redirects() {
     run_check_once(&agent, "consul", json!({"HTTP": url, "Method": "POST", "Body": "x"}), "passing");
     let request = other_server.next_request();
     assert!(request.starts_with("get / ") && request.ends_with("\r\n\r\n"), "{request}");
+}
+
+#[test]
+fn disable_redirects_makes_a_redirect_critical() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let server = RecordingServer::start(|target| {
+        if target == "/login" { OK_RESPONSE.to_owned() } else { redirect_response(302, "/login") }
+    });
+    let check = json!({"HTTP": format!("http://{}/", server.address), "DisableRedirects": true});
+    let output = run_check_once(&agent, "web", check, "critical");
+    assert!(output.contains("302 Found"), "{output}");
 }
 
 #[test]

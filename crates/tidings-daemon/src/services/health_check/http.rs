@@ -19,7 +19,7 @@ use base64::prelude::BASE64_STANDARD;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::rt::Executor;
-use hyper_rustls::HttpsConnector;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
@@ -27,7 +27,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::{Position, Url};
 
-use super::{CheckDeadline, CheckError, tcp, tls};
+use super::tls::{HANDSHAKE_FAILED_REASON, TlsOptions};
+use super::{CheckDeadline, CheckError, tcp};
 
 /// The maximum number of bytes read from a response body.
 const MAX_BODY_BYTES: usize = 4 << 10;
@@ -47,7 +48,7 @@ pub(crate) struct CheckRequest {
     pub(crate) body: Bytes,
     /// The maximum number of redirects to follow. With 0, a redirect is returned as the check's response.
     pub(crate) max_redirects: usize,
-    pub(crate) skip_tls_verify: bool,
+    pub(crate) tls: TlsOptions,
 }
 
 /// The response to an HTTP check, after following any redirects.
@@ -117,7 +118,7 @@ impl CheckRequest {
             headers: HeaderMap::new(),
             body: Bytes::new(),
             max_redirects: 0,
-            skip_tls_verify: false,
+            tls: TlsOptions::default(),
         }
     }
 
@@ -184,8 +185,10 @@ impl CheckRequest {
         let mut client = Client::builder(tasks.clone());
         client.pool_max_idle_per_host(0);
         let response = if is_https(&self.uri) {
-            let config = tls::client_config(self.skip_tls_verify)?;
-            client.build(HttpsConnector::from((connector, config))).request(request)
+            let config = self.tls.client_config()?;
+            let server_name = self.tls.server_name_for(&host_and_port(&self.uri))?;
+            let resolver = Arc::new(FixedServerNameResolver::new(server_name));
+            client.build(HttpsConnector::new(connector, config, true, resolver)).request(request)
         } else {
             client.build(connector).request(request)
         };
@@ -197,7 +200,7 @@ impl CheckRequest {
         if let Some(check_error) = causes().find_map(|cause| cause.downcast_ref::<CheckError>()) {
             return check_error.clone();
         }
-        let reason = if error.is_connect() { "its TLS handshake fails" } else { "its answer is not HTTP" };
+        let reason = if error.is_connect() { HANDSHAKE_FAILED_REASON } else { "its answer is not HTTP" };
         let cause = causes().last().unwrap_or(error);
         CheckError::new(reason, format_args!("{}: {cause}", host_and_port(&self.uri)))
     }

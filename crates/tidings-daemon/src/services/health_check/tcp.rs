@@ -1,4 +1,4 @@
-//! TCP health checks. HTTP checks open their connections through this module too.
+//! TCP health checks. HTTP and gRPC checks open their connections through this module too.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,108 +1,135 @@
-//! The rustls client configuration for HTTPS health checks.
-//!
-//! Certificates are verified against the system's certificate authorities, unless the check turns
-//! verification off.
+//! TLS for health checks: the options of a check, the rustls configuration and the handshake.
 
-use std::sync::{Arc, OnceLock};
-use std::{fs, io};
+mod trust_store;
+mod verifier;
 
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ClientConfig;
 use rustls::client::Resumption;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tidings_api::certificates::{SYSTEM_CA_BUNDLE_PATHS, crypto_provider};
+use rustls_pki_types::ServerName;
+use tidings_api::certificates::crypto_provider;
+use tidings_api::instance_address::InstanceDefinitionError;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
-use super::CheckError;
+use self::trust_store::TrustStore;
+use self::verifier::CertificateVerifier;
+use super::{CheckDeadline, CheckError, tcp};
 
-/// Builds the TLS configuration for one connection. With `skip_verify`, any server certificate is accepted.
-pub(super) fn client_config(skip_verify: bool) -> Result<ClientConfig, CheckError> {
-    let builder = ClientConfig::builder_with_provider(crypto_provider())
-        .with_safe_default_protocol_versions()
-        .expect("the provider has the usual versions");
-    let builder = if skip_verify {
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(crypto_provider())))
-    } else {
-        builder.with_root_certificates(system_roots()?)
-    };
-    let mut config = builder.with_no_client_auth();
-    // A resumed session would skip the certificate, which may have expired since.
-    config.resumption = Resumption::disabled();
-    Ok(config)
+pub(super) const HANDSHAKE_FAILED_REASON: &str = "its TLS handshake fails";
+
+/// How a check verifies the server's certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct TlsOptions {
+    /// Whether any certificate is accepted.
+    pub(crate) skip_verify: bool,
+    /// The name that is sent as SNI and expected in the certificate. Defaults to the check's host.
+    pub(crate) server_name: Option<String>,
 }
 
-/// Returns the certificate authorities that this system trusts.
-///
-/// The result is cached after the first successful read. A failure is not cached, because it may be due to a
-/// temporary lack of file descriptors.
-fn system_roots() -> Result<Arc<RootCertStore>, CheckError> {
-    const UNVERIFIABLE_CERTIFICATE_REASON: &str = "its certificate can't be verified";
-    static CACHED_ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    if let Some(roots) = CACHED_ROOTS.get() {
-        return Ok(Arc::clone(roots));
-    }
-    for path in SYSTEM_CA_BUNDLE_PATHS {
-        let pem = match fs::read(path) {
-            Ok(pem) => pem,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => {
-                return Err(CheckError::from_io_error(
-                    UNVERIFIABLE_CERTIFICATE_REASON,
-                    format_args!("{path}: "),
-                    &error,
-                ));
+impl TlsOptions {
+    /// Parses the words that may follow the URL of a check: `skip_verify` and `server_name=NAME`.
+    pub(super) fn parse(text: &str) -> Result<Self, InstanceDefinitionError> {
+        let mut options = Self::default();
+        for word in text.to_ascii_lowercase().split_whitespace() {
+            match word.split_once('=') {
+                None if word == "skip_verify" => options.skip_verify = true,
+                Some(("server_name", name)) if options.server_name.is_none() => {
+                    parse_server_name(name).map_err(|_| {
+                        InstanceDefinitionError::new(
+                            format!("invalid server name {name:?} in the health check"),
+                            "use a host name without a port, for example server_name=web.example.com",
+                        )
+                    })?;
+                    options.server_name = Some(name.to_owned());
+                }
+                _ => {
+                    return Err(InstanceDefinitionError::new(
+                        format!("unexpected {word:?} after the health check URL"),
+                        "use only skip_verify and one server_name=NAME, and write a space in a path as %20",
+                    ));
+                }
             }
-        };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
-        if !roots.is_empty() {
-            return Ok(Arc::clone(CACHED_ROOTS.get_or_init(|| Arc::new(roots))));
         }
+        Ok(options)
     }
-    Err(CheckError::new(
-        UNVERIFIABLE_CERTIFICATE_REASON,
-        "this system has no trusted certificate authorities",
-    ))
+
+    /// Returns the server name for a connection to `host_port`.
+    pub(super) fn server_name_for(&self, host_port: &str) -> Result<ServerName<'static>, CheckError> {
+        let host = host_port.rsplit_once(':').map_or(host_port, |(host, _)| host);
+        parse_server_name(self.server_name.as_deref().unwrap_or(host))
+    }
+
+    /// Builds the TLS configuration for one connection.
+    pub(super) fn client_config(&self) -> Result<ClientConfig, CheckError> {
+        let provider = crypto_provider();
+        let verifier = CertificateVerifier {
+            trust_store: if self.skip_verify { None } else { Some(TrustStore::shared()?) },
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let mut config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("the provider has the usual versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_no_client_auth();
+        // A resumed session would skip the certificate, which may have expired since.
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
 }
 
-/// A verifier that accepts any certificate, but still checks that the server holds its private key.
-#[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
+/// Formats the options as they follow a check's URL, each with a leading space.
+impl fmt::Display for TlsOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.skip_verify {
+            f.write_str(" skip_verify")?;
+        }
+        if let Some(name) = &self.server_name {
+            write!(f, " server_name={name}")?;
+        }
+        Ok(())
     }
+}
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
+fn parse_server_name(name: &str) -> Result<ServerName<'static>, CheckError> {
+    ServerName::try_from(name.trim_matches(['[', ']']).to_owned())
+        .map_err(|_| CheckError::new(HANDSHAKE_FAILED_REASON, format_args!("invalid server name {name:?}")))
+}
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
+/// Passes if `host_port` completes a TLS handshake within `timeout`.
+#[cfg_attr(not(feature = "consul"), allow(dead_code))]
+pub(crate) async fn run_handshake_check(
+    host_port: &str,
+    options: &TlsOptions,
+    timeout: Duration,
+) -> Result<(), CheckError> {
+    let handshake = async {
+        let mut stream = connect(host_port, options, None).await?;
+        // Servers log an error if `close_notify` is missing. Failing to send it does not fail the check.
+        let _ = stream.shutdown().await;
+        Ok(())
+    };
+    CheckDeadline::after(timeout).run(Box::pin(handshake)).await
+}
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+/// Connects to `host_port` and performs a TLS handshake, in which it offers `alpn_protocol`.
+pub(super) async fn connect(
+    host_port: &str,
+    options: &TlsOptions,
+    alpn_protocol: Option<&str>,
+) -> Result<TlsStream<TcpStream>, CheckError> {
+    let server_name = options.server_name_for(host_port)?;
+    let mut config = options.client_config()?;
+    config.alpn_protocols.extend(alpn_protocol.map(Vec::from));
+    let stream = tcp::connect(host_port).await?;
+    TlsConnector::from(Arc::new(config))
+        .connect(server_name, stream)
+        .await
+        .map_err(|error| CheckError::new(HANDSHAKE_FAILED_REASON, format_args!("{host_port}: {error}")))
 }

@@ -1,0 +1,87 @@
+//! Loads the certificates that health checks trust: the system's bundle, and the file in `SSL_CERT_FILE`.
+
+use std::path::Path;
+use std::sync::OnceLock;
+use std::{env, fs, io};
+
+use rustls::RootCertStore;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
+
+use crate::services::health_check::CheckError;
+
+const UNVERIFIABLE_REASON: &str = "its certificate can't be verified";
+
+#[derive(Debug)]
+pub(super) struct TrustStore {
+    pub(super) roots: RootCertStore,
+    /// The complete certificates of `roots`, to recognise a server that presents one of them as its own.
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+}
+
+impl TrustStore {
+    /// Returns the trust store of this process, and loads it on first use.
+    ///
+    /// A failure is not cached, because it may be due to a temporary lack of file descriptors.
+    pub(super) fn shared() -> Result<&'static Self, CheckError> {
+        static CACHED: OnceLock<TrustStore> = OnceLock::new();
+        if let Some(store) = CACHED.get() {
+            return Ok(store);
+        }
+        let store = Self::load()?;
+        Ok(CACHED.get_or_init(|| store))
+    }
+
+    fn load() -> Result<Self, CheckError> {
+        let mut certificates = system_certificates()?;
+        certificates.extend(extra_certificates()?);
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates.iter().cloned());
+        if roots.is_empty() {
+            let detail =
+                "this system has no trusted certificate authorities: set SSL_CERT_FILE to a PEM file";
+            return Err(CheckError::new(UNVERIFIABLE_REASON, detail));
+        }
+        Ok(Self { roots, certificates })
+    }
+}
+
+fn system_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
+    for path in SYSTEM_CA_BUNDLE_PATHS {
+        let certificates = read_bundle(Path::new(path))?;
+        if !certificates.is_empty() {
+            return Ok(certificates);
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Reads `SSL_CERT_FILE`. An unusable file is only logged, so that checks which don't need it still pass.
+fn extra_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
+    let Some(path) = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    match read_bundle(Path::new(&path)) {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Err(error) if error.is_caused_by_agent => Err(error),
+        _ => {
+            tracing::warn!(?path, "ignoring SSL_CERT_FILE: set it to a readable file of PEM certificates");
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// Reads the certificates of a PEM file. A missing file counts as empty.
+fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> {
+    match fs::read(path) {
+        Ok(bytes) => {
+            let pem = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+            Ok(CertificateDer::pem_slice_iter(pem).flatten().collect())
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => {
+            Err(CheckError::from_io_error(UNVERIFIABLE_REASON, format_args!("{}: ", path.display()), &error))
+        }
+    }
+}

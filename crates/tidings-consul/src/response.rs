@@ -29,12 +29,6 @@ enum ResponseBody<'a> {
     Other(Value),
 }
 
-impl ResponseBody<'_> {
-    fn to_text(&self) -> String {
-        serde_json::to_string(self).expect("text and numbers are JSON")
-    }
-}
-
 impl Directory {
     /// Returns the JSON response to a read request, or `None` if the requested instance or key does not
     /// exist.
@@ -47,7 +41,7 @@ impl Directory {
     /// serialising the result of `answer`.
     #[must_use]
     pub fn answer_text(&self, request: &ReadRequest) -> Option<String> {
-        self.response_body(request, &LatestCheckOutputs::default()).map(|body| body.to_text())
+        self.response_text(request, &LatestCheckOutputs::default())
     }
 
     /// Returns the whole response to a read request, including its HTTP status. `outputs` matters only if the
@@ -60,8 +54,8 @@ impl Directory {
         if let ReadEndpoint::AgentService(id) = &request.endpoint {
             return self.local_service_response(id);
         }
-        match self.response_body(request, outputs) {
-            Some(body) => ReadResponse::json(200, body.to_text()),
+        match self.response_text(request, outputs) {
+            Some(body) => ReadResponse::json(200, body),
             None => ReadResponse::text(404, String::new()),
         }
     }
@@ -92,6 +86,14 @@ impl Directory {
                 .is_some_and(|(_, hash)| Some(hash) == request.content_hash);
         }
         request.subject.is_some() && self.request_index(request) <= request.index
+    }
+
+    fn response_text(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Option<String> {
+        if let ReadEndpoint::HealthService(name) = &request.endpoint {
+            return Some(self.health_entries_text(request, name));
+        }
+        let body = self.response_body(request, outputs)?;
+        Some(serde_json::to_string(&body).expect("text and numbers are JSON"))
     }
 
     fn response_body(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Option<ResponseBody<'_>> {
@@ -213,15 +215,38 @@ impl Directory {
         json!(tags_by_service)
     }
 
+    /// Returns the instances that a request for `health/service/NAME` selects.
+    fn health_instances(&self, request: &ReadRequest, service: &str) -> Vec<InstanceRef<'_>> {
+        let mut instances = self.matching_instances(request, self.instances_on_known_hosts(Some(service)));
+        if request.passing_only {
+            instances.retain(|(_, host, instance)| host.is_passing() && instance.status() == Status::Passing);
+        }
+        if request.has_filter() {
+            instances.retain(|instance_ref| {
+                request.matches_filter(&HealthEntry::new(*instance_ref, &self.datacenter))
+            });
+        }
+        instances
+    }
+
     fn health_entries(&self, request: &ReadRequest, service: &str) -> Vec<HealthEntry<'_>> {
-        let is_passing =
-            |(_, host, instance): &InstanceRef<'_>| host.is_passing() && instance.status() == Status::Passing;
-        self.matching_instances(request, self.instances_on_known_hosts(Some(service)))
-            .into_iter()
-            .filter(|instance_ref| !request.passing_only || is_passing(instance_ref))
-            .map(|instance_ref| HealthEntry::new(instance_ref, &self.datacenter))
-            .filter(|entry| request.matches_filter(entry))
-            .collect()
+        let instances = self.health_instances(request, service).into_iter();
+        instances.map(|instance_ref| HealthEntry::new(instance_ref, &self.datacenter)).collect()
+    }
+
+    /// Returns the JSON text of [`Self::health_entries`], joined from the cached text of each entry.
+    fn health_entries_text(&self, request: &ReadRequest, service: &str) -> String {
+        let mut text = String::from("[");
+        for instance_ref @ (_, _, instance) in self.health_instances(request, service) {
+            if text.len() > 1 {
+                text.push(',');
+            }
+            instance
+                .health_entry_json
+                .append_to(&mut text, || HealthEntry::new(instance_ref, &self.datacenter));
+        }
+        text.push(']');
+        text
     }
 
     fn catalog_entries(&self, request: &ReadRequest, service: &str) -> Vec<CatalogEntry<'_>> {

@@ -7,6 +7,7 @@
 
 mod endpoints;
 mod instance;
+mod json_cache;
 mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,8 +224,12 @@ impl Directory {
     }
 
     fn mark_services_on_node_changed(&mut self, node: &str) {
-        let names: Vec<_> =
-            self.instances_owned_by(node).map(|instance| instance.service.name.clone()).collect();
+        let mut names = Vec::new();
+        let instances = self.instances.range_mut((node.to_owned(), String::new())..);
+        for (_, (_, instance)) in instances.take_while(|((owner, _), _)| owner == node) {
+            instance.health_entry_json.clear();
+            names.push(instance.service.name.clone());
+        }
         for name in names {
             self.mark_service_changed(&name);
         }
@@ -467,6 +472,7 @@ mod tests {
         let mut directory = directory_with_two_hosts();
         directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
         directory.take_changes();
+        assert_eq!(response_json(&directory, "health/service/web")[0]["Checks"][0]["Status"], "passing");
         let mut hosts: BTreeMap<_, _> =
             directory.hosts.iter().map(|(name, node)| (name.clone(), node.to_host())).collect();
         hosts.entry("b".to_owned()).and_modify(|host| host.is_up = false);

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidings_services::{Health, Registration};
 
+use super::json_cache::JsonCache;
 use crate::health_check::Status;
 use crate::name_conversion;
 use crate::service_instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
@@ -39,6 +40,8 @@ pub(crate) struct CatalogInstance {
     pub(crate) checks: Vec<GossipedHealthCheckResult>,
     /// The indexes of the service definition. Each check has its own.
     pub(crate) indexes: ItemIndexes,
+    /// The instance's item in `health/service/NAME`. It must be cleared when the instance's node changes.
+    pub(crate) health_entry_json: JsonCache,
 }
 
 /// The gossiped result of one health check of an instance.
@@ -151,7 +154,13 @@ impl CatalogInstance {
         for (position, check) in checks.iter_mut().enumerate() {
             check.kind = consul_field["CheckTypes"][position].as_str().unwrap_or_default().to_owned();
         }
-        Some(Self { service, uses_node_address: false, checks, indexes: ItemIndexes::default() })
+        Some(Self {
+            service,
+            uses_node_address: false,
+            checks,
+            health_entry_json: JsonCache::default(),
+            indexes: ItemIndexes::default(),
+        })
     }
 
     fn from_native_registration(key: &str, registration: &Registration) -> Option<Self> {
@@ -189,6 +198,7 @@ impl CatalogInstance {
             service,
             uses_node_address: address.is_none(),
             checks: vec![check],
+            health_entry_json: JsonCache::default(),
             indexes: ItemIndexes::default(),
         })
     }

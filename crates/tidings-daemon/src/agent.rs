@@ -14,10 +14,12 @@ use tidings::{Builder, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::ReadyBody;
 use tidings_api::listen_address::ApiAddress;
-use tokio::sync::oneshot;
+use tidings_consul::Instance;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
@@ -49,8 +51,10 @@ pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
     settings.print_warnings();
     limits::raise_open_file_limit();
     let builder = node_builder(&settings.config)?;
+    let consul_definitions = settings.config.load_consul_definitions()?;
     let runtime = build_runtime(WORKER_THREADS)?;
-    let result = runtime.block_on(run_node_and_servers(builder, settings, flags, log_handle));
+    let result =
+        runtime.block_on(run_node_and_servers(builder, settings, &consul_definitions, flags, log_handle));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
     result
@@ -93,6 +97,7 @@ pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
 async fn start_node(
     builder: Builder,
     config: &AgentConfig,
+    consul_definitions: &[Instance],
     deadline: Instant,
 ) -> Result<(Node, StartupInstances), CliError> {
     if let Some(dir) = &config.data_dir {
@@ -112,6 +117,7 @@ async fn start_node(
         // Read the saved instances again for each attempt: their heartbeats expire while the agent waits, and
         // an agent of an earlier release may have changed the files.
         let mut startup_instances = StartupInstances::new(&config.services, config.data_dir.as_deref());
+        startup_instances.remove_undefined_consul_instances(consul_definitions);
         if !config.serves_consul() {
             startup_instances.suspend_consul_checks();
         }
@@ -169,20 +175,26 @@ async fn run_unless_shutdown<T>(startup: impl Future<Output = T>, signals: &mut 
     }
 }
 
-/// Handles reload signals until a shutdown signal arrives or the node stops.
+/// Handles reload signals and requests until a shutdown signal arrives or the node stops.
 ///
 /// Returns `true` after a shutdown signal, in which case the node still has to leave the cluster.
-async fn handle_signals(signals: &mut Signals, reloader: &mut ConfigReloader<'_>) -> bool {
+async fn handle_signals(
+    signals: &mut Signals,
+    mut reload_requests: mpsc::Receiver<ReloadRequest>,
+    reloader: &mut ConfigReloader<'_>,
+) -> bool {
     loop {
-        tokio::select! {
+        let request = tokio::select! {
             action = signals.next_action() => match action {
                 SignalAction::Shutdown => return true,
-                SignalAction::Reload => tokio::select! {
-                    () = reloader.reload() => {}
-                    () = signals.wait_for_shutdown() => return true,
-                },
+                SignalAction::Reload => None,
             },
+            Some(request) = reload_requests.recv() => Some(request),
             () = reloader.node.stopped() => return false,
+        };
+        tokio::select! {
+            () = reloader.reload(request) => {}
+            () = signals.wait_for_shutdown() => return true,
         }
     }
 }
@@ -191,6 +203,7 @@ async fn handle_signals(signals: &mut Signals, reloader: &mut ConfigReloader<'_>
 async fn run_node_and_servers(
     builder: Builder,
     settings: ResolvedConfig,
+    consul_definitions: &[Instance],
     flags: &AgentFlags,
     log_handle: LogHandle,
 ) -> Result<(), CliError> {
@@ -207,11 +220,8 @@ async fn run_node_and_servers(
     let connections = ConnectionTracker::new();
     #[cfg(feature = "consul")]
     let consul_listener = consul::ConsulListener::bind(config, &connections).await?;
-    let node_startup = start_node(
-        http_listener_setup::advertise_api_address(builder, &api_address),
-        config,
-        name_conflict_deadline,
-    );
+    let builder = http_listener_setup::advertise_api_address(builder, &api_address);
+    let node_startup = start_node(builder, config, consul_definitions, name_conflict_deadline);
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
         never = startup_gate.serve(&listeners, &connections, &access) => match never {},
@@ -239,14 +249,22 @@ async fn run_node_and_servers(
     let consul_address = consul_listener.address();
     #[cfg(not(feature = "consul"))]
     let consul_address = None;
+    #[cfg_attr(not(feature = "consul"), allow(unused_variables))]
+    let (reload_sender, reload_requests) = mpsc::channel(1);
+    #[cfg(feature = "consul")]
+    let consul_api = consul_listener.serve(&state, consul_definitions, reload_sender).await;
     announce_ready(&node, &state, dns_sockets.as_ref().map(|dns| dns.address), consul_address);
     if let Some(sockets) = dns_sockets {
-        tokio::spawn(DnsServer { node: node.clone(), catalog }.serve(sockets));
+        let dns_server = DnsServer {
+            node: node.clone(),
+            catalog,
+            #[cfg(feature = "consul")]
+            consul: consul_api.as_ref().map(consul::ConsulApi::dns_catalog),
+        };
+        tokio::spawn(dns_server.serve(sockets));
     }
     // Sending fails if there is no supervisor, because the notifier task has then already ended.
     let _ = supervisor_notifier.send(Arc::clone(&state));
-    #[cfg(feature = "consul")]
-    consul_listener.serve(&state).await;
 
     let mut reloader = ConfigReloader {
         node: &node,
@@ -255,16 +273,30 @@ async fn run_node_and_servers(
         flags,
         log_handle,
         running_config: settings.config,
+        #[cfg(feature = "consul")]
+        consul_api,
     };
-    let should_leave = handle_signals(&mut signals, &mut reloader).await;
+    let should_leave = handle_signals(&mut signals, reload_requests, &mut reloader).await;
+    shut_down(&node, &state, should_leave, http_server, &registry, &event_log).await
+}
+
+/// Leaves the cluster if `should_leave` is set, stops the background tasks, and returns the exit result.
+async fn shut_down(
+    node: &Node,
+    state: &AppState,
+    should_leave: bool,
+    http_server: HttpServerTask,
+    registry: &ServiceRegistry,
+    event_log: &EventLog,
+) -> Result<(), CliError> {
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     // Further signals are ignored from here on, because terminals and supervisors often send two.
     if should_leave {
-        leave_cluster(&state, deadline).await?;
+        leave_cluster(state, deadline).await?;
     }
     let has_left = state.is_leaving();
-    stop_background_tasks(http_server, &registry, &event_log, deadline).await;
-    agent_exit_result(&node, has_left)
+    stop_background_tasks(http_server, registry, event_log, deadline).await;
+    agent_exit_result(node, has_left)
 }
 
 /// Collects the settings and shared handles that the HTTP handlers need.

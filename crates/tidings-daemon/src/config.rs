@@ -24,10 +24,12 @@ pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
+mod consul_definitions;
 mod gossip_address;
 mod help_groups;
 mod misplaced_setting;
 pub mod precedence;
+pub(crate) mod reload_request;
 pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
@@ -77,6 +79,8 @@ pub struct AgentConfig {
     /// The datacentre name that the Consul-compatible API reports.
     #[cfg(feature = "consul")]
     pub consul_datacenter: String,
+    /// The directory with Consul's service definition files. Always `None` without the `consul` feature.
+    pub consul_config_dir: Option<PathBuf>,
     pub previous_node_name: Option<String>,
     /// How long the agent waits at startup for another process to release the node's name or data directory.
     pub name_conflict_timeout: Duration,
@@ -150,6 +154,7 @@ impl Default for AgentConfig {
             consul_address: None,
             #[cfg(feature = "consul")]
             consul_datacenter: "dc1".to_owned(),
+            consul_config_dir: None,
             previous_node_name: None,
             name_conflict_timeout: Duration::ZERO,
             gossip_interval: core_defaults.interval,
@@ -251,6 +256,12 @@ impl AgentConfig {
             return Err(usage_error(
                 "api_token_for is set to \"all\", but api_token_file is not set".to_owned(),
                 fix,
+            ));
+        }
+        if self.consul_config_dir.is_some() && !self.serves_consul() {
+            return Err(usage_error(
+                "consul_config_dir is set, but the Consul API is off".to_owned(),
+                "set consul to an address such as 127.0.0.1:8500, or remove consul_config_dir",
             ));
         }
         Ok(name)

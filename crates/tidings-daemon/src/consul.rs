@@ -10,16 +10,21 @@ use std::sync::Arc;
 
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
-use tokio::sync::oneshot;
+use tidings_consul::{Instance, RequestError};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::config::AgentConfig;
+use crate::config::reload_request::ReloadRequest;
 use crate::http::app_state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
+pub(crate) use dns_catalog::DnsCatalog;
 use health_check_runner::RunningChecks;
 use watchable_catalog::CatalogView;
 
 mod check_execution;
+mod definition_sync;
+mod dns_catalog;
 mod health_check_runner;
 mod request_handlers;
 mod watchable_catalog;
@@ -38,7 +43,7 @@ struct BoundConsulListener {
 }
 
 /// The state shared by all Consul API request handlers and health check tasks.
-struct ConsulApi {
+pub(crate) struct ConsulApi {
     app_state: Arc<AppState>,
     registry: Arc<ServiceRegistry>,
     catalog: Arc<ServiceCatalog>,
@@ -47,6 +52,30 @@ struct ConsulApi {
     running_checks: RunningChecks,
     /// The lock that serialises changes to instances, such as registration and deregistration.
     instance_change_lock: tokio::sync::Mutex<()>,
+    reload_sender: mpsc::Sender<ReloadRequest>,
+}
+
+impl ConsulApi {
+    /// Returns the handle through which the DNS server answers for the domain `consul`.
+    pub(crate) fn dns_catalog(self: &Arc<Self>) -> DnsCatalog {
+        DnsCatalog(Arc::clone(self))
+    }
+
+    /// Reloads the agent's configuration, as SIGHUP does, and waits for the result.
+    async fn reload_config(&self) -> Result<(), RequestError> {
+        let (request, result) = oneshot::channel();
+        // If sending fails, the request is dropped, which `result` reports.
+        let _ = self.reload_sender.send(request).await;
+        match result.await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(CliError::Message { message, fix, .. })) => {
+                Err(RequestError::new(500, format!("cannot reload the configuration: {message}: {fix}")))
+            }
+            Ok(Err(CliError::BrokenPipe)) | Err(_) => {
+                Err(RequestError::new(503, "the agent is shutting down"))
+            }
+        }
+    }
 }
 
 impl ConsulListener {
@@ -88,14 +117,17 @@ impl ConsulListener {
         self.0.as_ref()?.api_address.tcp_address
     }
 
-    /// Spawns a task that serves the Consul API until the node stops. First loads the [`CatalogView`], and
-    /// starts the health checks of the instances that were restored from disk.
-    pub(crate) async fn serve(self, state: &Arc<AppState>) {
-        let Some(BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir }) =
-            self.0
-        else {
-            return;
-        };
+    /// Spawns a task that serves the Consul API until the node stops. First loads the [`CatalogView`], starts
+    /// the health checks of the instances that were restored from disk, and registers `definitions`.
+    ///
+    /// Returns `None` if the Consul API is disabled or the node has stopped.
+    pub(crate) async fn serve(
+        self,
+        state: &Arc<AppState>,
+        definitions: &[Instance],
+        reload_sender: mpsc::Sender<ReloadRequest>,
+    ) -> Option<Arc<ConsulApi>> {
+        let BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir } = self.0?;
         if !has_data_dir {
             tracing::warn!(
                 "this agent has no data directory, so services registered through the Consul API \
@@ -119,17 +151,20 @@ impl ConsulListener {
             running_checks: RunningChecks::default(),
             instance_change_lock: tokio::sync::Mutex::default(),
             app_state: Arc::clone(state),
+            reload_sender,
         });
         let (ready_sender, ready_receiver) = oneshot::channel();
         tokio::spawn(watchable_catalog::run_sync_loop(Arc::clone(&consul), ready_sender));
-        if ready_receiver.await.is_err() {
-            // The node has stopped, so the agent is shutting down.
-            return;
-        }
+        ready_receiver.await.ok()?;
         consul.start_restored_checks().await;
+        // Other nodes already rely on this one, so an oversized instance must not stop the agent.
+        if let Err(CliError::Message { message, fix, .. }) = consul.apply_definitions(definitions).await {
+            tracing::error!(%fix, "{message}");
+        }
         let node = node.clone();
-        let routes = request_handlers::router(consul);
+        let routes = request_handlers::router(Arc::clone(&consul));
         let shutdown = async move { node.stopped().await };
         tokio::spawn(consul_server::serve(routes, listeners, connections, Arc::clone(state), shutdown));
+        Some(consul)
     }
 }

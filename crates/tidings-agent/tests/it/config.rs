@@ -99,6 +99,7 @@ fn precedence_is_flags_then_environment_then_file_then_defaults() {
 
 #[test]
 fn flags_environment_and_file_each_support_every_setting() {
+    let empty_dir = tempfile::tempdir().expect("a directory");
     let settings = [
         ("name", "api-1"),
         ("listen", "127.0.0.1:1"),
@@ -126,6 +127,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("cassandra_advertise", "127.0.0.1:8"),
         ("consul", "127.0.0.1:7"),
         ("consul_datacenter", "south"),
+        ("consul_config_dir", empty_dir.path().to_str().expect("UTF-8")),
         ("renamed_from", "api-0"),
         ("wait_for_name", "1m"),
         ("interval", "250ms"),
@@ -233,6 +235,7 @@ fn config_table_shows_the_origin_of_each_value() {
         cassandra_advertise    -                   default
         consul                 off                 default
         consul_datacenter      dc1                 default
+        consul_config_dir      -                   default
         renamed_from           -                   default
         wait_for_name          0s                  default
         interval               1s                  default

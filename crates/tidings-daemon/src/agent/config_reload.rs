@@ -1,4 +1,4 @@
-//! Reloads the configuration on SIGHUP.
+//! Reloads the configuration on SIGHUP, or when a Consul client asks for it.
 //!
 //! The settings that can change at run time are applied to the running agent. Changes to other settings only
 //! cause a warning that a restart is needed.
@@ -10,9 +10,11 @@ use std::time::Duration;
 use tidings::Node;
 use tidings::diagnostics::Encryption;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_consul::Instance;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
 use crate::http::access_control::AccessControl;
 use crate::http::app_state::AppState;
@@ -29,6 +31,15 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) log_handle: LogHandle,
     /// The configuration that is currently in effect.
     pub(super) running_config: AgentConfig,
+    #[cfg(feature = "consul")]
+    pub(super) consul_api: Option<Arc<crate::consul::ConsulApi>>,
+}
+
+/// Everything that a reload reads and validates before it changes the running agent.
+struct ConfigFiles {
+    settings: ResolvedConfig,
+    access: AccessControl,
+    consul_definitions: Vec<Instance>,
 }
 
 /// The names of the settings that can change without a restart. Service definitions can also change without a
@@ -50,16 +61,17 @@ const RELOADABLE_SETTINGS: [&str; 10] = [
 /// SIGHUP can try again.
 const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reads the configuration, the tokens and the certificate, and looks up host names.
+/// Reads the configuration, the tokens, the certificate and Consul's definitions, and looks up host names.
 ///
 /// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's
 /// blocking pool.
-async fn read_config_files(flags: AgentFlags) -> Result<(ResolvedConfig, AccessControl), CliError> {
+async fn read_config_files(flags: AgentFlags) -> Result<ConfigFiles, CliError> {
     let read_files = move || {
         let settings = ResolvedConfig::resolve(&flags)?;
         settings.config.validate()?;
         let access = AccessControl::load(&settings.config)?;
-        Ok((settings, access))
+        let consul_definitions = settings.config.load_consul_definitions()?;
+        Ok(ConfigFiles { settings, access, consul_definitions })
     };
     let (sender, receiver) = oneshot::channel();
     let spawn_result = thread::Builder::new().spawn(move || drop(sender.send(read_files())));
@@ -76,15 +88,15 @@ async fn read_config_files(flags: AgentFlags) -> Result<(ResolvedConfig, AccessC
 
 impl ConfigReloader<'_> {
     /// Reloads the configuration. If the new configuration is invalid, logs the error and keeps the current
-    /// one.
-    pub(super) async fn reload(&mut self) {
+    /// one. Sends the result to `request`, if there is one.
+    pub(super) async fn reload(&mut self, request: Option<ReloadRequest>) {
         let node = self.node;
         let result = tokio::select! {
             result = self.try_reload() => result,
             // The agent has to exit after `tidings leave`, even if a file hangs.
             () = node.stopped() => return,
         };
-        match result {
+        match &result {
             Ok(()) => {}
             Err(CliError::Message { message, fix, .. }) => {
                 tracing::error!(
@@ -94,14 +106,24 @@ impl ConfigReloader<'_> {
             }
             Err(CliError::BrokenPipe) => {}
         }
+        if let Some(request) = request {
+            // The client may have disconnected.
+            let _ = request.send(result);
+        }
     }
 
     async fn try_reload(&mut self) -> Result<(), CliError> {
-        let (settings, access) = read_config_files(self.flags.clone()).await?;
+        let ConfigFiles { settings, access, consul_definitions } =
+            read_config_files(self.flags.clone()).await?;
+        // This comes first, so that the settings stay as they are if the node refuses a definition.
+        let has_new_definitions = self.apply_consul_definitions(&consul_definitions).await?;
         let seeds_source = settings.describe_seeds_origin();
         let mut new_config = settings.config;
-        let changed_keys =
-            self.running_config.changed_settings(&new_config).into_iter().filter(|key| *key != "service");
+        let changed_keys = self
+            .running_config
+            .changed_settings(&new_config)
+            .into_iter()
+            .filter(|key| !["service", "consul_config_dir"].contains(key));
         let (mut applied, mut needs_restart): (Vec<_>, Vec<_>) =
             changed_keys.partition(|key| RELOADABLE_SETTINGS.contains(key));
         let to_cli_error = |error: tidings::Error| super::node_error_to_cli_error(&error);
@@ -149,6 +171,7 @@ impl ConfigReloader<'_> {
         if self.registry.apply_configured_instances(&new_config.services).await.map_err(to_cli_error)? {
             applied.push("service");
         }
+        applied.extend(has_new_definitions.then_some("consul_config_dir"));
         let applied_list = if applied.is_empty() { "nothing".to_owned() } else { applied.join(", ") };
         tracing::info!("reloaded the configuration: {applied_list} changed");
         if switches_topology {
@@ -158,7 +181,23 @@ impl ConfigReloader<'_> {
             let settings = needs_restart.join(", ");
             tracing::warn!("some changed settings take effect only when you restart the agent: {settings}");
         }
-        // Settings that need a restart keep their old values, so that the next reload warns about them again.
+        self.update_running_config(new_config, switches_topology);
+        Ok(())
+    }
+
+    /// Applies Consul's service definitions if the Consul API is running. Returns whether any changed.
+    #[cfg_attr(not(feature = "consul"), allow(unused_variables, clippy::unused_async))]
+    async fn apply_consul_definitions(&self, definitions: &[Instance]) -> Result<bool, CliError> {
+        #[cfg(feature = "consul")]
+        if let Some(consul_api) = &self.consul_api {
+            return consul_api.apply_definitions(definitions).await;
+        }
+        Ok(false)
+    }
+
+    /// Records the settings that a reload has applied. Settings that need a restart keep their old values, so
+    /// that the next reload warns about them again.
+    fn update_running_config(&mut self, new_config: AgentConfig, switches_topology: bool) {
         let (seeds, neighbours) = if switches_topology {
             (self.running_config.seeds.clone(), self.running_config.neighbours.clone())
         } else {
@@ -176,9 +215,9 @@ impl ConfigReloader<'_> {
             api_token_scope: new_config.api_token_scope,
             api_tls_cert_file: new_config.api_tls_cert_file,
             api_tls_key_file: new_config.api_tls_key_file,
+            consul_config_dir: new_config.consul_config_dir,
             ..self.running_config.clone()
         };
-        Ok(())
     }
 
     /// Makes the node require encryption from other nodes, or stop requiring it, according to `new_config`.

@@ -24,7 +24,10 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
             "allow_requests",
         ],
     ),
-    (Some("Service discovery"), &["zone", "weight", "dns", "consul", "consul_datacenter"]),
+    (
+        Some("Service discovery"),
+        &["zone", "weight", "dns", "consul", "consul_datacenter", "consul_config_dir"],
+    ),
     (Some("Logging"), &["log_level", "log_format"]),
     (Some("Failure detection"), &["interval", "patience", "crash_watch", "forget_after"]),
     (Some("Storage limits"), &["max_keys", "max_bytes", "grace", "retention"]),

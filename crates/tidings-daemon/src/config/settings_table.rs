@@ -322,7 +322,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "dns",
         value_name: "IP:PORT",
         help: "The address on which to answer DNS queries for services and nodes, for example \
-               127.0.0.1:8600, or off",
+               127.0.0.1:8600, or off. With --consul, the agent also answers for the domain consul",
         valid_values_hint: "an address such as 127.0.0.1:8600, or off; port 0 picks a free port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
@@ -461,6 +461,19 @@ pub const SETTINGS: &[SettingSpec] = &[
             )
         },
         to_json: |config| json!(config.consul_datacenter),
+    },
+    #[cfg(feature = "consul")]
+    SettingSpec {
+        key: "consul_config_dir",
+        value_name: "DIR",
+        help: "A directory of Consul's JSON service definitions, such as /etc/consul.d. The agent registers \
+               these services at startup and on each reload",
+        valid_values_hint: "the path of a directory",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.consul_config_dir, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.consul_config_dir),
     },
     SettingSpec {
         key: "renamed_from",

@@ -60,6 +60,18 @@ pub(super) fn check_host_and_origin<B>(
     allowed_hosts: &[String],
     is_safe_method: bool,
 ) -> Result<(), Problem> {
+    check_host_and_origin_with_aliases(request, connection_kind, allowed_hosts, is_safe_method, |_| false)
+}
+
+/// Like [`check_host_and_origin`], but also accepts a `Host` for which `is_alias` returns true. The operator
+/// has not vouched for such a name, so a web page that was loaded from it may not write.
+pub(super) fn check_host_and_origin_with_aliases<B>(
+    request: &axum::http::Request<B>,
+    connection_kind: ConnectionKind,
+    allowed_hosts: &[String],
+    is_safe_method: bool,
+    is_alias: fn(&str) -> bool,
+) -> Result<(), Problem> {
     if connection_kind == ConnectionKind::UnixSocket {
         return Ok(());
     }
@@ -67,9 +79,8 @@ pub(super) fn check_host_and_origin<B>(
     let headers = request.headers();
     let host = request_host(uri, headers, request.version())?;
     let allows_any_host = connection_kind == ConnectionKind::Tls || is_monitoring_path(uri.path());
-    if let Some(host) =
-        host.as_ref().filter(|host| !allows_any_host && !is_allowed_host(host.host(), allowed_hosts))
-    {
+    let is_trusted_host = |host: &Authority| allows_any_host || is_allowed_host(host.host(), allowed_hosts);
+    if let Some(host) = host.as_ref().filter(|host| !is_trusted_host(host) && !is_alias(host.host())) {
         return Err(Problem::new(
             ProblemKind::HostNotAllowed,
             format!("this agent does not accept requests addressed to the host name {host}"),
@@ -84,7 +95,7 @@ pub(super) fn check_host_and_origin<B>(
     let is_trusted_origin = origin.is_some_and(|origin| {
         let is_listed =
             || origin.host().is_some_and(|origin_host| matches_host_name(origin_host, allowed_hosts));
-        host.is_some_and(|host| is_same_origin(&origin, &host)) || is_listed()
+        host.is_some_and(|host| is_trusted_host(&host) && is_same_origin(&origin, &host)) || is_listed()
     });
     if is_trusted_origin {
         return Ok(());

@@ -1,7 +1,8 @@
 //! Serves a second HTTP API, the Consul API, on its own port.
 //!
 //! This port uses the same tokens, limits and allowed hosts as the agent's own API. A client may also pass
-//! its token in the ways that Consul supports. Errors are returned as plain text.
+//! its token in the ways that Consul supports, and address the agent by Consul's customary hostnames. Errors
+//! are returned as plain text.
 
 use std::sync::Arc;
 
@@ -70,11 +71,12 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         let message = "this agent accepts plain HTTP only from its own machine: use an https:// URL";
         return (StatusCode::BAD_REQUEST, message).into_response();
     }
-    let authorization = auth_middleware::check_host_and_origin(
+    let authorization = auth_middleware::check_host_and_origin_with_aliases(
         &request,
         connection_kind,
         &state.allowed_hosts,
         method.is_safe(),
+        is_consul_hostname,
     )
     .and_then(|()| state.access_control().authorize(connection_kind, method, path, request.headers()));
     let mut response = match authorization {
@@ -83,6 +85,13 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
     };
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+/// Returns whether `host` is `consul` or ends in `.consul`. No website can register such a name in the public
+/// DNS, and so use it for DNS rebinding.
+fn is_consul_hostname(host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    host.rsplit('.').next().is_some_and(|last_label| last_label.eq_ignore_ascii_case("consul"))
 }
 
 impl Problem {

@@ -1,0 +1,184 @@
+//! Tests an agent that takes the place of a Consul agent: its definition files, reloading, and its hostnames.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{CONSUL_FLAGS, array_len, consul_get, consul_put, consul_request, repeat_blocking_query_until};
+use crate::harness::{Agent, CommandOutput, http_request, run_failing_agent, run_tidings, wait_for_log};
+
+const WEB: &str = r#"{"service": {"name": "web", "port": 80, "check": {"ttl": "1h"}}}"#;
+const DB: &str = r#"{"services": [{"name": "db", "port": 5432}]}"#;
+
+/// A Consul configuration directory, which also holds the agent's log and data directory.
+struct ConfigDir(TempDir);
+
+impl ConfigDir {
+    fn new(files: &[(&str, &str)]) -> Self {
+        let dir = Self(TempDir::new().expect("a directory"));
+        for (name, text) in files {
+            dir.write(name, text);
+        }
+        dir
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).expect("the file is written");
+    }
+
+    fn remove(&self, name: &str) {
+        fs::remove_file(self.0.path().join(name)).expect("the file exists");
+    }
+
+    fn flags(&self) -> Vec<&str> {
+        [CONSUL_FLAGS, ["--consul-config-dir", self.0.path().to_str().expect("UTF-8")]].concat()
+    }
+
+    fn start_agent(&self) -> Agent {
+        let data_flag = format!("--data-dir={}/data", self.0.path().display());
+        Agent::start_with_log_file(
+            "a",
+            &[self.flags(), vec![&data_flag]].concat(),
+            &self.0.path().join("log"),
+        )
+    }
+
+    fn show_config(&self) -> CommandOutput {
+        run_tidings(&[vec!["config", "show", "--name", "a"], self.flags()].concat())
+    }
+}
+
+fn ids(agent: &Agent, path: &str) -> Vec<String> {
+    let mut ids: Vec<_> = consul_get(agent, path).as_object().expect("a map").keys().cloned().collect();
+    ids.sort();
+    ids
+}
+
+#[test]
+fn registers_definitions_as_consul_reads_them() {
+    let api = json!({"Service": [{
+        "name": "api", "port": 81, "address": "::1", "weights": {"passing": 7}, "meta": [{"Git_Sha": "1"}],
+        "check": {"name": "single", "ttl": "1h"}, "checks": [{"name": "listed", "ttl": "1h"}],
+    }]});
+    let dir = ConfigDir::new(&[
+        ("0.json", r#"{"check": {"id": "disk", "service_id": "db", "ttl": "1h"}}"#),
+        ("agent.json", r#"{"server": true, "watches": [{"type": "event", "name": "deploy"}]}"#),
+        ("api.json", &format!("\u{feff}{api:#}").replace('\n', "\r\n")),
+        ("db.json", DB),
+        ("override.json", &DB.replace("5432", "5433")),
+        ("web.json.bak", WEB),
+        ("web.hcl", r#"service { name = "web" }"#),
+    ]);
+    let agent = dir.start_agent();
+    assert_eq!(ids(&agent, "agent/services"), ["api", "db"]);
+    let services = consul_get(&agent, "agent/services");
+    assert_eq!(services["api"]["Weights"], json!({"Passing": 7, "Warning": 1}));
+    assert_eq!(services["api"]["Meta"], json!({"Git_Sha": "1"}));
+    assert_eq!(services["db"]["Port"], 5433);
+    let checks = consul_get(&agent, "agent/checks");
+    assert_eq!(checks["service:api:2"]["Name"], "single");
+    assert_eq!(checks["disk"]["ServiceID"], "db");
+
+    let advice = format!("consul services register {}/web.hcl", dir.0.path().display());
+    wait_for_log(&dir.0.path().join("log"), &[&advice]);
+    let output = dir.show_config();
+    assert!(output.exit_code == Some(0) && output.stderr.contains(&advice), "{}", output.stderr);
+}
+
+#[test]
+fn reload_and_restart_remove_only_what_left_the_files() {
+    for restarts in [false, true] {
+        let old_check = r#"{"checks": [{"name": "old", "service_id": "web", "ttl": "1h"}]}"#;
+        let dir = ConfigDir::new(&[("web.json", WEB), ("db.json", DB), ("old.json", old_check)]);
+        let mut agent = dir.start_agent();
+        consul_put(&agent, "agent/service/register", &json!({"Name": "own", "Port": 1}));
+        consul_put(
+            &agent,
+            "agent/check/register",
+            &json!({"Name": "added", "ServiceID": "web", "TTL": "1h"}),
+        );
+        consul_put(&agent, "agent/check/pass/service:web", &Value::Null);
+        consul_put(&agent, "agent/service/maintenance/web?enable=true&reason=disk", &Value::Null);
+        dir.remove("db.json");
+        dir.remove("old.json");
+        if restarts {
+            drop(agent);
+            agent = dir.start_agent();
+        } else {
+            consul_put(&agent, "agent/reload", &Value::Null);
+        }
+        assert_eq!(ids(&agent, "agent/services"), ["own", "web"]);
+        assert_eq!(ids(&agent, "agent/checks"), ["_service_maintenance:web", "added", "service:web"]);
+        let checks = consul_get(&agent, "agent/checks");
+        assert_eq!(checks["service:web"]["Status"], "passing");
+        assert_eq!(checks["_service_maintenance:web"]["Notes"], "disk");
+
+        agent.signal("HUP");
+        wait_for_log(&dir.0.path().join("log"), &["nothing changed"]);
+        dir.write("db.json", DB);
+        agent.signal("HUP");
+        repeat_blocking_query_until(&agent, "health/service/db", |instances| array_len(instances) == 1);
+    }
+}
+
+#[test]
+fn invalid_file_is_named_and_changes_nothing() {
+    let dir = ConfigDir::new(&[("web.json", WEB)]);
+    let agent = dir.start_agent();
+    dir.write("db.json", DB);
+    for (text, reason) in [
+        ("", "invalid JSON"),
+        ("[]", "the file is not a JSON object"),
+        (r#"{"Name": "web"}"#, r#"unknown top-level key "Name""#),
+        (&WEB.replace("service", "servce"), r#"unknown top-level key "servce""#),
+        (&WEB.replace("check", "chek"), r#"unknown key "chek""#),
+        (&WEB.replace(r#""1h""#, "10"), "ttl is 10, which has no unit"),
+        (&WEB.replace("80", "80000"), r#"service "web": port"#),
+        (r#"{"check": {"name": "c", "ttl": "1h"}}"#, r#"check "c" has no service_id"#),
+        (r#"{"check": {"name": "c", "service_id": "x"}}"#, r#"check "c" belongs to the unknown service"#),
+        (
+            r#"{"service": {"name": "web", "check": {"id": "c", "ttl": "1h"}},
+                "check": {"id": "c", "service_id": "db", "ttl": "1h"}}"#,
+            r#"check "c" already belongs to service "web""#,
+        ),
+    ] {
+        dir.write("web.json", text);
+        let message = format!("web.json: {reason}");
+        let response = consul_request(&agent, "PUT", "agent/reload", &Value::Null);
+        assert!(response.status == 500 && response.body.contains(&message), "{text}: {}", response.body);
+        assert_eq!(ids(&agent, "agent/services"), ["web"]);
+        dir.show_config().assert_failed(2, &message);
+    }
+    run_failing_agent(&[vec!["--name", "b"], dir.flags()].concat()).assert_failed(2, "web.json");
+}
+
+#[test]
+fn directory_must_exist_and_needs_the_consul_api() {
+    let dir = ConfigDir::new(&[]);
+    run_failing_agent(&[&["--name", "a"], &dir.flags()[2..]].concat())
+        .assert_failed(2, "the Consul API is off");
+    fs::remove_dir(dir.0.path()).expect("the directory is empty");
+    dir.show_config().assert_failed(2, "cannot read the directory");
+}
+
+#[test]
+fn consul_hostnames_are_hosts_of_the_consul_port_but_not_origins() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let address = agent.consul_address.expect("it serves Consul's API");
+    let register = |headers: &[&str]| {
+        http_request(address, "PUT /v1/agent/service/register HTTP/1.1", headers, br#"{"Name": "web"}"#)
+            .status
+    };
+    for name in ["consul", "consul:8500", "Consul.Service.CONSUL.:8500"] {
+        let host = format!("Host: {name}");
+        let origin = format!("Origin: http://{name}");
+        assert_eq!(register(&[&host]), 200, "{name}");
+        assert_eq!(register(&[&host, &origin]), 403, "{name}");
+        assert_eq!(register(&["Host: localhost", &origin]), 403, "{name}");
+        assert_eq!(http_request(agent.api_address, "GET /v1/status HTTP/1.1", &[&host], b"").status, 421);
+    }
+    for host in ["Host: myconsul", "Host: consul.example"] {
+        assert_eq!(register(&[host]), 421, "{host}");
+    }
+}

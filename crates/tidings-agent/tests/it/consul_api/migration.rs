@@ -1,0 +1,180 @@
+//! Runs the script in `docs/consul-migration.md` against a real Consul agent.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Child, Command};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{CONSUL_FLAGS, consul_get, consul_put, repeat_blocking_query_until};
+use crate::doc_example_parser::read_page;
+use crate::harness::{Agent, CommandOutput, http_request, reserve_address, wait_for_log};
+
+/// A Consul server on loopback, which is killed when this handle is dropped.
+struct RealConsul {
+    process: Child,
+    address: SocketAddr,
+    dir: TempDir,
+}
+
+impl RealConsul {
+    fn start() -> Self {
+        let dir = TempDir::new().expect("a directory");
+        let address = reserve_address();
+        let config = json!({
+            "server": true, "bootstrap": true, "bind_addr": "127.0.0.1", "disable_update_check": true,
+            "data_dir": dir.path().join("data"),
+            "ports": {
+                "http": address.port(), "server": reserve_address().port(),
+                "serf_lan": reserve_address().port(), "serf_wan": -1, "dns": -1,
+            },
+            "service": {"name": "web", "id": "file", "port": 80, "check": {"ttl": "1h", "status": "passing"}},
+        });
+        fs::write(dir.path().join("consul.json"), config.to_string()).expect("the file is written");
+        let log_path = dir.path().join("log");
+        let log = fs::File::create(&log_path).expect("the file is created");
+        let process =
+            Command::new("consul").args(["agent", "-config-dir"]).arg(dir.path()).stdout(log).spawn();
+        let consul = Self { process: process.expect("consul is on the PATH"), address, dir };
+        wait_for_log(&log_path, &["Consul agent running"]);
+        consul
+    }
+
+    fn put(&self, path: &str, body: &Value) {
+        let request_line = format!("PUT /v1/agent/{path} HTTP/1.1");
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let response = http_request(self.address, &request_line, &["Host: localhost"], body.as_bytes());
+        assert_eq!(response.status, 200, "{path}: {}", response.body);
+    }
+
+    fn register(&self, id: &str, port: u16, check: &Value) {
+        let weights = json!({"Passing": 7, "Warning": 2});
+        self.put(
+            "service/register",
+            &json!({"Name": "web", "ID": id, "Port": port, "Weights": weights, "Check": check}),
+        );
+    }
+
+    fn run_script(&self, agent: &Agent, args: &[&str]) -> CommandOutput {
+        let page = read_page("docs/consul-migration.md");
+        let script: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("    ")).collect();
+        Command::new("bash")
+            .args(["-c", &script.join("\n"), "migrate.sh"])
+            .args(args)
+            .env("CONSUL", format!("http://{}", self.address))
+            .env("TIDINGS", format!("http://{}", agent.consul_address.expect("it serves Consul's API")))
+            .env("CONSUL_DATA", self.dir.path().join("data"))
+            .output()
+            .expect("bash runs")
+            .into()
+    }
+
+    #[track_caller]
+    fn run_script_ok(&self, agent: &Agent, args: &[&str]) {
+        let output = self.run_script(agent, args);
+        assert_eq!(output.exit_code, Some(0), "{args:?}: {}{}", output.stdout, output.stderr);
+    }
+}
+
+impl Drop for RealConsul {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Returns the overall state of each instance in a response of `health/service`, by ID.
+fn states(instances: &Value) -> BTreeMap<&str, &str> {
+    let mut states = BTreeMap::new();
+    for instance in instances.as_array().expect("a list") {
+        let checks = instance["Checks"].as_array().expect("a list");
+        let state = ["maintenance", "critical", "warning"]
+            .into_iter()
+            .find(|state| checks.iter().any(|check| check["Type"] == *state || check["Status"] == *state));
+        states.insert(instance["Service"]["ID"].as_str().expect("an ID"), state.unwrap_or("passing"));
+    }
+    states
+}
+
+#[test]
+#[ignore = "needs consul, curl and jq"]
+fn real_consul_instances_keep_their_states_checks_and_weights() {
+    let consul = RealConsul::start();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let tcp_check = json!({"TCP": listener.local_addr().expect("an address"), "Interval": "1s"});
+    let ttl_check = json!({"TTL": "1h", "Status": "passing"});
+    let missing_page = format!("http://{}/v1/missing", consul.address);
+    consul.register("good/1 &", 81, &tcp_check);
+    consul.register("sick", 82, &json!({"HTTP": missing_page, "Interval": "1s"}));
+    consul.register("drained", 83, &tcp_check);
+    consul.register("portless", 0, &ttl_check);
+    consul.register("udp", 53, &Value::Null);
+    consul.register("failed", 84, &ttl_check);
+    consul.register("slow", 85, &ttl_check);
+    consul.put("check/fail/service:failed", &Value::Null);
+    consul.put("check/fail/service:file", &Value::Null);
+    consul.put("check/warn/service:slow", &Value::Null);
+    consul.put("service/maintenance/drained?enable=true&reason=disk+%26+fan", &Value::Null);
+    let expected = BTreeMap::from([
+        ("good/1 &", "passing"),
+        ("sick", "critical"),
+        ("drained", "maintenance"),
+        ("portless", "passing"),
+        ("udp", "passing"),
+        ("failed", "critical"),
+        ("slow", "warning"),
+        ("file", "critical"),
+    ]);
+    let dir = TempDir::new().expect("a directory");
+    let dir_flags = ["--consul-config-dir", dir.path().to_str().expect("UTF-8")];
+    let agent = Agent::start("a", &[CONSUL_FLAGS, dir_flags].concat());
+
+    std::thread::scope(|scope| {
+        // A client watches from the first copy until the last mirror check is gone.
+        scope.spawn(|| {
+            repeat_blocking_query_until(&agent, "health/service/web", |instances| {
+                for (id, state) in states(instances) {
+                    assert!(state == "critical" || state == expected[id], "{id} is {state}");
+                }
+                states(instances) == expected && !instances.to_string().contains("consul:")
+            })
+        });
+        consul.run_script_ok(&agent, &["copy"]);
+        repeat_blocking_query_until(&agent, "health/service/web", |instances| states(instances) == expected);
+        assert!(consul.run_script(&agent, &["finish", "file"]).stderr.contains("at Tidings: service:file"));
+        fs::copy(consul.dir.path().join("consul.json"), dir.path().join("consul.json"))
+            .expect("it is copied");
+        consul_put(&agent, "agent/reload", &Value::Null);
+        // The file's initial status must not revive the instance.
+        assert_eq!(consul.run_script(&agent, &["finish", "file"]).exit_code, Some(1));
+        consul_put(&agent, "agent/check/fail/service:file", &Value::Null);
+        for id in expected.keys() {
+            consul.run_script_ok(&agent, &["finish", id]);
+        }
+    });
+    drop(consul);
+
+    assert_eq!(states(&consul_get(&agent, "health/service/web")), expected);
+    assert_eq!(consul_get(&agent, "agent/service/sick")["Weights"], json!({"Passing": 7, "Warning": 2}));
+    assert_eq!(consul_get(&agent, "agent/checks")["_service_maintenance:drained"]["Notes"], "disk & fan");
+    drop(listener);
+    repeat_blocking_query_until(&agent, "health/service/web", |instances| {
+        states(instances)["good/1 &"] == "critical"
+    });
+}
+
+#[test]
+#[ignore = "needs consul, curl and jq"]
+fn real_consul_node_maintenance_is_copied_and_a_departed_instance_keeps_its_mirror() {
+    let consul = RealConsul::start();
+    consul.put("maintenance?enable=true&reason=new+kernel", &Value::Null);
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    consul.run_script_ok(&agent, &["copy"]);
+    consul.put("service/deregister/file", &Value::Null);
+    assert!(consul.run_script(&agent, &["finish", "file"]).stderr.contains("is not in Consul"));
+    let checks = consul_get(&agent, "agent/checks");
+    assert_eq!(checks["_node_maintenance"]["Notes"], "new kernel");
+    assert_eq!(checks["consul:file"]["Status"], "critical");
+}

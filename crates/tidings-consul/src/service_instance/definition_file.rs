@@ -1,0 +1,303 @@
+//! Parses the service and check definitions in the JSON files of a Consul configuration directory.
+//!
+//! Each definition is translated to the body of a registration request, so files and the HTTP API support the
+//! same features. As in Consul, an unknown key in a definition is an error, because a misspelt `check`
+//! would leave the instance passing for ever.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::{Map, Value};
+
+use crate::error::RequestError;
+use crate::service_instance::Instance;
+
+type JsonObject = Map<String, Value>;
+
+const SERVICE_KEYS: &str = "id name tags address port ports socket_path meta tagged_addresses weights check \
+    checks enable_tag_override locality token kind connect proxy namespace partition";
+const CHECK_KEYS: &str = "id check_id name notes service_id token status interval timeout ttl http header \
+    method body disable_redirects tcp tcp_use_tls udp grpc grpc_use_tls h2ping h2ping_use_tls \
+    tls_server_name tls_skip_verify args script script_args shell docker_container_id os_service alias_node \
+    alias_service output_max_size success_before_passing failures_before_warning failures_before_critical \
+    deregister_critical_service_after namespace partition";
+const DURATION_KEYS: &str = "interval timeout ttl deregister_critical_service_after";
+/// The keys that hold one object. Converters from HCL wrap such an object in a list, which Consul accepts.
+const OBJECT_KEYS: &str = "meta tagged_addresses weights locality header";
+/// The top-level keys whose objects may have a `name`.
+const NAMED_OBJECT_KEYS: &str = "service services check checks watches segments";
+
+/// The reason why a definition file is invalid.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DefinitionError {
+    /// The name of the file.
+    pub file: String,
+    /// What is wrong with the file.
+    pub message: String,
+    /// What to change in the file.
+    pub fix: String,
+}
+
+impl fmt::Display for DefinitionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.file, self.message)
+    }
+}
+
+impl std::error::Error for DefinitionError {}
+
+/// Returns the instances that `files`, a map from file name to JSON text, define. Consul's agent settings in
+/// these files are ignored. If several definitions have the same ID, the last one wins.
+///
+/// # Errors
+/// Fails if a file is not valid JSON, or has an invalid or unsupported definition.
+pub fn parse_definition_files(files: &BTreeMap<String, String>) -> Result<Vec<Instance>, DefinitionError> {
+    let mut instances = BTreeMap::new();
+    let mut standalone_checks = Vec::new();
+    for (file, text) in files {
+        let parser = FileParser { file };
+        let mut document = parser.parse_document(text)?;
+        for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
+            let instance = parser.parse_service(definition)?;
+            parser.reject_shared_check_ids(&instance, &instances)?;
+            instances.insert(instance.id().to_owned(), instance);
+        }
+        for definition in parser.take_definitions(&mut document, "check", CHECK_KEYS)? {
+            standalone_checks.push((parser, definition));
+        }
+    }
+    // A check may refer to a service in a later file.
+    for (parser, definition) in standalone_checks {
+        parser.add_standalone_check(&definition, &mut instances)?;
+    }
+    for instance in instances.values_mut() {
+        instance.file_check_ids = Some(instance.checks.iter().map(|check| check.id.clone()).collect());
+    }
+    Ok(instances.into_values().collect())
+}
+
+/// Parses one file, and names that file in its errors.
+#[derive(Clone, Copy)]
+struct FileParser<'a> {
+    file: &'a str,
+}
+
+impl FileParser<'_> {
+    fn parse_document(self, text: &str) -> Result<JsonObject, DefinitionError> {
+        let layout_fix = r#"write definitions as {"service": {...}} or {"services": [...]}"#;
+        let document = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+            let fix =
+                "correct the syntax: the file must be one JSON object, without comments or trailing commas";
+            self.error(format!("invalid JSON: {error}"), fix)
+        })?;
+        let Value::Object(document) = document else {
+            return Err(self.error("the file is not a JSON object", layout_fix));
+        };
+        // Agent settings vary between Consul's releases, so only keys that look like definitions are refused.
+        for (key, value) in &document {
+            let first_object = value.get(0).unwrap_or(value).as_object();
+            let has_name = first_object.is_some_and(|object| object.keys().any(|key| is_one_of(key, "name")));
+            if is_one_of(key, "name") || (has_name && !is_one_of(key, NAMED_OBJECT_KEYS)) {
+                return Err(self.error(format!("unknown top-level key {key:?}"), layout_fix));
+            }
+        }
+        Ok(document.into_iter().map(|(key, value)| (normalize_key(&key), value)).collect())
+    }
+
+    /// Removes the definitions under the plural and the singular of `kind`, and returns them in that order.
+    /// The order determines the default check IDs, and is the reverse of the order in Consul's HTTP API.
+    fn take_definitions(
+        self,
+        parent: &mut JsonObject,
+        kind: &str,
+        known_keys: &str,
+    ) -> Result<Vec<JsonObject>, DefinitionError> {
+        let mut definitions = Vec::new();
+        for key in [&format!("{kind}s"), kind] {
+            match parent.remove(key) {
+                None | Some(Value::Null) => {}
+                Some(Value::Array(items)) => definitions.extend(items),
+                Some(item) => definitions.push(item),
+            }
+        }
+        definitions.into_iter().map(|item| self.normalize_definition(item, kind, known_keys)).collect()
+    }
+
+    fn normalize_definition(
+        self,
+        definition: Value,
+        kind: &str,
+        known_keys: &str,
+    ) -> Result<JsonObject, DefinitionError> {
+        let Value::Object(definition) = definition else {
+            let message = format!("a {kind} must be an object, not {definition}");
+            return Err(self.error(message, r#"write the definition as {"name": "web", ...}"#));
+        };
+        let mut normalized = JsonObject::new();
+        for (key, mut value) in definition {
+            if !is_one_of(&key, known_keys) {
+                let message = format!("unknown key {key:?} in a {kind}");
+                return Err(self.error(message, "correct the key's spelling, or remove the key"));
+            }
+            // The HTTP API would read the number as nanoseconds.
+            if is_one_of(&key, DURATION_KEYS) && value.is_number() && value != 0 {
+                let message = format!("{key} is {value}, which has no unit");
+                return Err(self.error(message, r#"write a duration such as "10s""#));
+            }
+            if is_one_of(&key, OBJECT_KEYS) && value.as_array().is_some_and(|items| items.len() == 1) {
+                value = value[0].take();
+            }
+            normalized.insert(normalize_key(&key), value);
+        }
+        Ok(normalized)
+    }
+
+    fn parse_service(self, mut definition: JsonObject) -> Result<Instance, DefinitionError> {
+        let subject = describe("service", &definition);
+        let mut checks = self.take_definitions(&mut definition, "check", CHECK_KEYS)?;
+        checks.retain(|check| !check.is_empty());
+        definition.insert("checks".to_owned(), checks.into());
+        // Unlike a request, a file may leave out either weight.
+        if let Some(Value::Object(weights)) = definition.get_mut("weights") {
+            for status in ["passing", "warning"] {
+                if !weights.keys().any(|key| is_one_of(key, status)) {
+                    weights.insert(status.to_owned(), 1.into());
+                }
+            }
+        }
+        let instance = Instance::from_register_body(Value::from(definition).to_string().as_bytes())
+            .map_err(|error| self.refusal(&subject, &error))?;
+        let registration = instance.clone().build_registration(Ok(instance.host().parse().ok()));
+        registration
+            .check()
+            .map_err(|error| self.refusal(&subject, &RequestError::bad_request(error.to_string())))?;
+        Ok(instance)
+    }
+
+    fn add_standalone_check(
+        self,
+        definition: &JsonObject,
+        instances: &mut BTreeMap<String, Instance>,
+    ) -> Result<(), DefinitionError> {
+        let subject = describe("check", definition);
+        let fix =
+            "set service_id to the ID of a service in one of the directory's JSON files, or remove the check";
+        let Some(service_id) = non_empty_string(definition, "serviceid") else {
+            return Err(
+                self.error(format!("{subject} has no service_id, and node checks are not supported"), fix)
+            );
+        };
+        let Some(instance) = instances.get_mut(service_id) else {
+            return Err(self.error(format!("{subject} belongs to the unknown service {service_id:?}"), fix));
+        };
+        let body = Value::from(definition.clone()).to_string();
+        instance.add_check(body.as_bytes()).map_err(|error| self.refusal(&subject, &error))?;
+        if ["id", "checkid", "name"].iter().all(|key| non_empty_string(definition, key).is_none()) {
+            return Err(self.error("a check has neither an id nor a name", "give the check an id"));
+        }
+        self.reject_shared_check_ids(&instances[service_id], instances)
+    }
+
+    /// Fails if another instance uses one of the check IDs of `instance`. Registering both would move the
+    /// check, and leave one of them passing without it.
+    fn reject_shared_check_ids(
+        self,
+        instance: &Instance,
+        instances: &BTreeMap<String, Instance>,
+    ) -> Result<(), DefinitionError> {
+        for other in instances.values().filter(|other| other.id() != instance.id()) {
+            if let Some(check) = instance.checks.iter().find_map(|check| other.find_check(&check.id)) {
+                let message = format!("check {:?} already belongs to service {:?}", check.id, other.id());
+                return Err(self.error(message, "give each check an id of its own"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts the HTTP API's reason for refusing a definition, without the words that only suit a request.
+    fn refusal(self, subject: &str, error: &RequestError) -> DefinitionError {
+        let reason = error
+            .text
+            .trim_start_matches("Request decode failed: ")
+            .trim_start_matches("Permission denied: ");
+        self.error(format!("{subject}: {reason}"), "correct that definition, or remove it from the file")
+    }
+
+    fn error(self, message: impl Into<String>, fix: &str) -> DefinitionError {
+        DefinitionError { file: self.file.to_owned(), message: message.into(), fix: fix.to_owned() }
+    }
+}
+
+fn normalize_key(key: &str) -> String {
+    key.replace('_', "").to_lowercase()
+}
+
+/// Returns whether `key` is a spelling of one of the space-separated `known_keys`.
+fn is_one_of(key: &str, known_keys: &str) -> bool {
+    let key = normalize_key(key);
+    normalize_key(known_keys).split(' ').any(|known_key| known_key == key)
+}
+
+fn non_empty_string<'a>(definition: &'a JsonObject, key: &str) -> Option<&'a str> {
+    definition.get(key)?.as_str().filter(|text| !text.is_empty())
+}
+
+/// Names a definition for an error message, for example `service "web"`.
+fn describe(kind: &str, definition: &JsonObject) -> String {
+    let id = non_empty_string(definition, "id").or_else(|| non_empty_string(definition, "name"));
+    id.map_or_else(|| format!("a {kind}"), |id| format!("{kind} {id:?}"))
+}
+
+impl Instance {
+    /// Returns whether this instance came from a definition file, and is not among the `defined` instances.
+    #[must_use]
+    pub fn is_removed_from_files(&self, defined: &[Self]) -> bool {
+        self.file_check_ids.is_some() && defined.iter().all(|instance| instance.id() != self.id())
+    }
+
+    /// Returns whether registering `definition`, which comes from a file, would leave this instance as it is,
+    /// provided that its host still resolves in the same way.
+    #[must_use]
+    pub fn matches_file_definition(&self, definition: &Self) -> bool {
+        let mut updated = definition.clone();
+        updated.inherit_state_from(self, false);
+        updated.unfit.clone_from(&self.unfit);
+        updated == *self
+    }
+
+    /// Corrects the checks that an instance from a file has inherited from `previous`. Checks that were
+    /// removed from the files are dropped, whereas those that were added over HTTP stay.
+    pub(super) fn reconcile_file_checks(&mut self, previous: &Self) {
+        let Some(defined_ids) = self.file_check_ids.clone() else { return };
+        for id in previous.file_check_ids.iter().flatten().filter(|id| !defined_ids.contains(id)) {
+            self.remove_check(id);
+        }
+        // Reading a file is no sign of life from the instance, so it must not restart a TTL.
+        for check in &mut self.checks {
+            if let Some(previous_check) = previous.checks.iter().find(|existing| existing.id == check.id) {
+                check.heard = previous_check.heard;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn rereading_a_definition_does_not_restart_its_ttl() {
+        let text = r#"{"service": {"name": "web", "check": {"ttl": "10s", "status": "passing"}}}"#;
+        let files = [("web.json".to_owned(), text.to_owned())].into();
+        let mut definition = parse_definition_files(&files).expect("the file is valid").remove(0);
+        let mut running = definition.clone();
+        running.start_ttls(1_000);
+        assert!(running.matches_file_definition(&definition));
+        definition.inherit_state_from(&running, false);
+        definition.start_ttls(8_000);
+        assert_eq!(definition.checks()[0].remaining_ttl(8_000), Duration::from_secs(3));
+    }
+}

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use super::Gossiper;
 use crate::programs::topic::state::TopicsState;
-use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox;
+use crate::state::suspicion::MAX_REPORTED_FAILURES;
 use crate::types::config::Config;
 use crate::types::counter_plausibility;
 use crate::types::death_certificate::DeathCertificate;

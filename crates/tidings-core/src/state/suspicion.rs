@@ -72,6 +72,11 @@ pub(crate) enum BroadcastStage {
 /// probe proves little, because packet loss can start suddenly.
 pub(crate) const MIN_FAILURES_FOR_MAX_PHI: u32 = 4;
 
+/// The number of failed probes that this node reports for a node that it has already marked as unreachable. A
+/// death certificate counts as this many failed probes too. A higher count from a single node would not raise
+/// the phi.
+pub(crate) const MAX_REPORTED_FAILURES: u32 = 16;
+
 /// The maximum number of nodes whose failed probes one suspicion stores. Half of the slots are reserved for
 /// the suspect's helpers (the nodes that probe it indirectly), because usually only their failures count.
 pub(crate) const MAX_REPORTERS: usize = 64;
@@ -131,7 +136,8 @@ impl Suspicion {
     /// accepts.
     ///
     /// Each failure adds `phi_per_failure`. No node contributes more than `max_phi_per_node`, and a node
-    /// needs at least four failures to contribute that much.
+    /// needs at least four failures to contribute that much. A report of [`MAX_REPORTED_FAILURES`] always
+    /// contributes that much, because it may stand for a verdict, and the count then never grows.
     pub(crate) fn total_phi(
         &self,
         phi_per_failure: f64,
@@ -139,15 +145,14 @@ impl Suspicion {
         should_count: impl Fn(NodeId) -> bool,
     ) -> f64 {
         let phi_per_failure = phi_per_failure.min(max_phi_per_node / f64::from(MIN_FAILURES_FOR_MAX_PHI));
-        let reported_failures = self
+        let phi_of = |failed_probes: u32| (f64::from(failed_probes) * phi_per_failure).min(max_phi_per_node);
+        let reported_phi: f64 = self
             .failures_by_reporter
             .iter()
             .filter(|(reporter, _)| should_count(**reporter))
-            .map(|(_, failed_probes)| failed_probes);
-        reported_failures
-            .chain([&self.own_failed_probes])
-            .map(|&failed_probes| (f64::from(failed_probes) * phi_per_failure).min(max_phi_per_node))
-            .sum()
+            .map(|(_, &count)| if count >= MAX_REPORTED_FAILURES { max_phi_per_node } else { phi_of(count) })
+            .sum();
+        reported_phi + phi_of(self.own_failed_probes)
     }
 
     /// Returns each reporting node with its number of failed probes. The list includes this node, as

@@ -5,9 +5,9 @@
 
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
-use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
+use crate::state::suspicion::MAX_REPORTED_FAILURES;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;

@@ -18,7 +18,7 @@ use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
 use crate::state::outbox::AliveReport;
-use crate::state::suspicion::{MAX_REPORTERS, Suspicion};
+use crate::state::suspicion::{MAX_REPORTED_FAILURES, MAX_REPORTERS, Suspicion};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -40,11 +40,6 @@ const MAX_SUSPECTS_EXAMINED: usize = 32;
 const MAX_UNREACHABLE_REPORTS_PER_ACK: usize = 8;
 /// The number of rounds after which a suspicion is dropped if no further failed probe has been reported.
 const EVIDENCE_RETENTION_ROUNDS: u32 = 10;
-
-/// The number of failed probes that this node reports for a node that it has already marked as unreachable. A
-/// death certificate counts as this many failed probes too. A higher count from a single node would not raise
-/// the phi.
-pub(crate) const MAX_REPORTED_FAILURES: u32 = 16;
 
 impl FailureDetection<'_> {
     /// Asks helpers to probe the node `id`, once the phi from this node's own failed probes reaches

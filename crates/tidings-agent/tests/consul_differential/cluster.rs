@@ -1,0 +1,183 @@
+//! Starts a cluster of Consul agents or of Tidings agents on loopback, and sends requests to it.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::request::{NODES, Request, Response};
+
+/// The service whose registrations show that earlier writes have reached all nodes.
+const BARRIER_SERVICE: &str = "barrier";
+
+/// A running cluster, whose processes are killed when it is dropped.
+pub(crate) struct Cluster {
+    processes: Vec<Child>,
+    /// The address of each node's Consul API.
+    addresses: Vec<SocketAddr>,
+    client: ureq::Agent,
+    /// Whether there has been a write that may not have reached all nodes yet.
+    has_pending_writes: bool,
+    barrier_count: u64,
+    directory: TempDir,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let config = ureq::Agent::config_builder()
+            .http_status_as_error(false)
+            .proxy(None)
+            .timeout_recv_response(Some(Duration::from_secs(30)));
+        Self {
+            processes: Vec::new(),
+            addresses: Vec::new(),
+            client: config.build().into(),
+            has_pending_writes: false,
+            barrier_count: 0,
+            directory: TempDir::new().expect("a temporary directory"),
+        }
+    }
+
+    /// Starts a Consul server and a Consul client.
+    pub(crate) fn start_consul() -> Self {
+        let mut cluster = Self::new();
+        let mut seeds = Vec::new();
+        for name in NODES {
+            let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
+            let [http, rpc, gossip] = listeners.map(|listener| listener.local_addr().expect("an address"));
+            let config = json!({
+                "node_name": name,
+                "server": seeds.is_empty(),
+                "data_dir": cluster.directory.path().join(name),
+                "bind_addr": "127.0.0.1",
+                "client_addr": "127.0.0.1",
+                "ports": {
+                    "http": http.port(), "server": rpc.port(), "serf_lan": gossip.port(),
+                    "serf_wan": -1, "dns": -1, "grpc": -1,
+                },
+                "retry_join": seeds,
+                "retry_interval": "100ms",
+                // `-dev` shortens these times so much that a busy machine causes false failures.
+                "gossip_lan": { "probe_interval": "10s", "probe_timeout": "5s" },
+                "connect": { "enabled": false },
+                "disable_update_check": true,
+                "log_level": "err",
+            });
+            let path = cluster.directory.path().join(format!("{name}.json"));
+            std::fs::write(&path, config.to_string()).expect("the directory is writable");
+            let mut command = Command::new("consul");
+            command.args(["agent", "-dev", "-config-file"]).arg(path).stdout(Stdio::null());
+            cluster.processes.push(command.spawn().expect("`consul` is in PATH"));
+            cluster.addresses.push(http);
+            seeds.push(gossip);
+        }
+        cluster.wait_until_formed();
+        // A node's addresses reach the catalogue with its first full synchronisation.
+        cluster.wait_for_all_nodes("catalog/nodes", "", |node| node["TaggedAddresses"].is_object());
+        cluster
+    }
+
+    /// Starts agents from the executable `program`.
+    pub(crate) fn start_tidings(program: &str) -> Self {
+        let mut cluster = Self::new();
+        let mut seed_flags = Vec::new();
+        for name in NODES {
+            let mut command = Command::new(program);
+            command.env_clear().env("TIDINGS_LOG", "error").stdout(Stdio::piped());
+            command.args(["agent", "--name", name, "--hold=0s", "--patience=30"]).args(&seed_flags);
+            command.args(["--listen=127.0.0.1:0", "--api=127.0.0.1:0", "--consul=127.0.0.1:0"]);
+            cluster.processes.push(command.spawn().expect("the agent runs"));
+            let stdout = cluster.processes.last_mut().and_then(|process| process.stdout.as_mut());
+            let mut line = String::new();
+            BufReader::new(stdout.expect("stdout is piped")).read_line(&mut line).expect("a ready line");
+            let ready: Value = serde_json::from_str(&line).expect("the ready line is JSON");
+            let address = |field: &str| ready[field].as_str().expect(field);
+            cluster.addresses.push(address("consul").parse().expect("an address"));
+            seed_flags.push(format!("--seed={}", address("gossip")));
+        }
+        cluster.wait_until_formed();
+        cluster
+    }
+
+    fn wait_until_formed(&self) {
+        self.wait_for_all_nodes("health/state/", "passing", |check| check["CheckID"] == "serfHealth");
+    }
+
+    /// Waits until a query at each node lists as many items that satisfy `condition` as there are nodes.
+    fn wait_for_all_nodes(&self, route: &'static str, subject: &str, condition: impl Fn(&Value) -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        for node in 0..NODES.len() {
+            let request = Request::get(node, route, subject);
+            loop {
+                let response = self.try_send(&request);
+                let items = response.iter().filter_map(|response| response.body.as_array()).flatten();
+                if items.filter(|item| condition(item)).count() == NODES.len() {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "{request} still returns {response:?}");
+                std::thread::sleep(Duration::from_millis(2));
+            }
+        }
+    }
+
+    /// Waits until all earlier writes are visible at all nodes. Neither system lets a write overtake an
+    /// earlier one of the same node, so it is enough to write once more at each node and to wait for that.
+    fn wait_for_replication(&mut self) {
+        self.barrier_count += 1;
+        let meta = json!({ "count": self.barrier_count.to_string() });
+        for node in 0..NODES.len() {
+            let service = json!({ "Name": BARRIER_SERVICE, "Port": 1, "Meta": meta });
+            self.send(&Request::put(node, "agent/service/register", "").with_body(service));
+        }
+        self.wait_for_all_nodes("catalog/service/", BARRIER_SERVICE, |entry| entry["ServiceMeta"] == meta);
+        self.has_pending_writes = false;
+    }
+
+    /// Removes all services with their checks, and ends node maintenance.
+    pub(crate) fn reset(&mut self) {
+        for node in 0..NODES.len() {
+            self.send(&Request::put(node, "agent/maintenance", "").with_param("enable", "false"));
+            let services = self.try_send(&Request::get(node, "agent/services", "")).expect("a response").body;
+            for id in services.as_object().expect("services by ID").keys() {
+                self.send(&Request::put(node, "agent/service/deregister/", id));
+            }
+        }
+    }
+
+    /// Sends `request`. A read first waits for all earlier writes, so that its response is deterministic.
+    pub(crate) fn send(&mut self, request: &Request) -> Response {
+        if request.is_write {
+            self.has_pending_writes = true;
+        } else if self.has_pending_writes {
+            self.wait_for_replication();
+        }
+        self.try_send(request).unwrap_or_else(|error| panic!("{request}: {error}"))
+    }
+
+    fn try_send(&self, request: &Request) -> Result<Response, ureq::Error> {
+        let url = format!("http://{}{}", self.addresses[request.node], request.path());
+        let params = request.params.iter().cloned();
+        let mut response = if request.is_write {
+            let body = request.body.as_ref().map(Value::to_string).unwrap_or_default();
+            self.client.put(url).query_pairs(params).send(body)?
+        } else {
+            self.client.get(url).query_pairs(params).call()?
+        };
+        let text = response.body_mut().read_to_string()?;
+        let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
+        Ok(Response { status: response.status().as_u16(), body })
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // The process may have exited already.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}

@@ -18,7 +18,7 @@ const IDENTITY_POINTERS: &[&str] = &["/Node", "/Node/Node", "/CheckID", "/Servic
 /// One way in which the two systems responded differently to a request.
 #[derive(Debug)]
 pub(crate) struct Difference {
-    /// The endpoint and the field that differ. Only one example of each kind is reported.
+    /// The endpoint or the field that differs. Only one example of each kind is reported.
     pub(crate) kind: String,
     pub(crate) consul: String,
     pub(crate) tidings: String,
@@ -36,18 +36,15 @@ pub(crate) fn compare(request: &Request, consul: &Response, tidings: &Response) 
     }
     if consul.status != tidings.status {
         differences.push(Difference {
-            kind: format!("status {} instead of {}", tidings.status, consul.status),
+            kind: format!("status {} instead of {} from {}", tidings.status, consul.status, request.route),
             consul: consul.body.to_string(),
             tidings: tidings.body.to_string(),
         });
     } else if !matches!(consul.status, 400 | 404 | 500) {
         let [consul, tidings] = [consul, tidings].map(|response| normalise(request, "", &response.body));
-        compare_values("the body", &consul, &tidings, &mut differences);
-    }
-    let has_filter = request.params.iter().any(|(name, _)| *name == "filter");
-    for difference in &mut differences {
-        let variant = if has_filter { " with a filter" } else { "" };
-        difference.kind = format!("{}{variant}: {}", request.route, difference.kind);
+        let has_filter = request.params.iter().any(|(name, _)| *name == "filter");
+        let endpoint = format!("{}{}", request.route, if has_filter { " with a filter" } else { "" });
+        compare_values(&endpoint, &consul, &tidings, &mut differences);
     }
     differences
 }

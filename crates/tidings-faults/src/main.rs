@@ -88,6 +88,7 @@ fn main() -> ExitCode {
 ///
 /// The test's traffic then cannot leave the machine, and the kernel removes every process and link when the test ends.
 fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
+    ensure!(cfg!(target_os = "linux"), "the fault test needs network namespaces; run it on Linux");
     ensure!(
         rustix::process::geteuid().is_root(),
         "creating network namespaces requires root; run this command with sudo"

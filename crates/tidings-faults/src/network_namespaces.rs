@@ -2,13 +2,11 @@
 //!
 //! The router is the test's own network namespace, which has no link to the outside.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd as _;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::run_history::Node;
 
@@ -32,9 +30,19 @@ impl Machine {
 
     /// Moves the calling thread into this machine's network namespace. Sockets, threads and processes that
     /// the thread creates afterwards inherit the namespace.
+    #[cfg(target_os = "linux")]
     pub(crate) fn enter_namespace(self) -> Result<()> {
-        let namespace = File::open(format!("/run/netns/m{}", self.0))?;
+        use std::os::fd::AsFd as _;
+
+        use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+        let namespace = fs::File::open(format!("/run/netns/m{}", self.0))?;
         Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn enter_namespace(self) -> Result<()> {
+        anyhow::bail!("machine {} needs a network namespace, which only Linux has", self.0)
     }
 
     /// Resets the TCP connections between this machine's agent and other nodes, and returns their number. The

@@ -48,7 +48,7 @@ fn bash_completion_offers_node_key_and_service_names() {
     ann.run_cli_ok(&["service", "register", "web", "--address", "127.0.0.1:80"]);
     let script = r#"
         tidings() { "$TIDINGS" "$@"; }
-        source <(tidings completions bash)
+        eval "$(tidings completions bash)"
         COMP_LINE=$1 COMP_POINT=${#1} COMP_WORDS=($1) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
         _tidings tidings "$2" ""
         printf '%s|' "${COMPREPLY[@]}"

@@ -359,6 +359,7 @@ fn consul_writes_require_the_api_token() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn blocking_queries_cannot_exhaust_file_descriptors() {
     let agent = Agent::start_via_shell(&agent_launch_script("ulimit -n 96"), "a", &CONSUL_FLAGS);
     let consul_address = agent.consul_address.expect("it serves Consul's API");

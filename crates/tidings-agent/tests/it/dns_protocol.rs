@@ -108,6 +108,7 @@ fn soa_record_has_a_mailbox() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2 on loopback")]
 fn reply_source_address_matches_the_query_destination() {
     let agent = Agent::start("a", &["--dns", "0.0.0.0:0"]);
     let port = agent.dns_address.expect("the agent serves DNS").port();
@@ -252,6 +253,7 @@ fn lower_open_file_limit(pid_file: &Path) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs prlimit")]
 fn failing_tcp_accepts_do_not_delay_udp_queries() {
     let dir = TempDir::new().expect("a directory");
     let pid_file = dir.path().join("process");

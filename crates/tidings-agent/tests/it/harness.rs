@@ -11,6 +11,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 
 /// A running `tidings agent` process, which is killed when this handle is dropped.
@@ -76,6 +77,17 @@ fn apply_test_defaults(command: &mut Command) {
     // gone before the next test starts.
     let cluster = format!("test {} {:?}", std::process::id(), std::thread::current().id());
     command.env("TIDINGS_CLUSTER", cluster).env("TIDINGS_LOG", "warn").stdin(Stdio::null());
+}
+
+/// Raises the test process's limit on open files to the default of Linux. macOS allows only 256 by default,
+/// and some tests open more connections than that.
+fn ensure_enough_file_descriptors() {
+    const MIN_OPEN_FILES: u64 = 1_024;
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current.is_some_and(|current| current < MIN_OPEN_FILES) {
+        // If the hard limit is too low, most tests can still pass.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(MIN_OPEN_FILES), ..limit });
+    }
 }
 
 /// Returns a signal mask, such as `SigIgn`, from `/proc/PID/status`. Returns 0 on systems without that file.
@@ -161,6 +173,7 @@ impl Agent {
 
     /// Spawns `command` and reads the agent's addresses from the JSON ready line on its stdout.
     fn spawn(name: &str, mut command: Command) -> Self {
+        ensure_enough_file_descriptors();
         command.stdout(Stdio::piped());
         let mut child = command.spawn().expect("the binary runs");
         let mut ready_line = String::new();
@@ -243,7 +256,7 @@ impl Agent {
     /// Sets the running agent's soft limit on file descriptors, and returns the previous limit.
     #[cfg(target_os = "linux")]
     pub(crate) fn set_open_file_limit(&self, max_files: u64) -> u64 {
-        use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+        use rustix::process::{Pid, prlimit};
         let limit = Rlimit { current: Some(max_files), ..getrlimit(Resource::Nofile) };
         let previous_limit = prlimit(Some(Pid::from_child(&self.child)), Resource::Nofile, limit);
         previous_limit.expect("the agent runs").current.expect("there is a limit")

@@ -71,6 +71,7 @@ fn serves_metrics_in_prometheus_and_openmetrics_formats() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn dashboard_and_alerts_use_only_exported_metrics() {
     let agent = Agent::start("api-1", &[]);
     agent.run_cli_ok(&["service", "register", "web", "--address", ":8080"]);

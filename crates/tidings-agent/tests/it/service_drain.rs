@@ -43,6 +43,7 @@ const DRAINED_HEALTH: (&str, Option<&str>) = ("maintenance", Some("it was draine
 const IN_SERVICE_HEALTH: (&str, Option<&str>) = ("passing", None);
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn lookups_omit_a_drained_instance_until_process_replacement() {
     let owner = Agent::start("one", &[]);
     let peers = ["two", "three"].map(|name| Agent::start_with_seed(name, &owner, &[]));
@@ -106,6 +107,7 @@ fn drain_ends_when_ttl_heartbeats_stop_and_then_resume() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn agent_restart_preserves_drained_and_undrained_states() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--data-dir", dir.path().to_str().expect("UTF-8")];

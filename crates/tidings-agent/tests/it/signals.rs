@@ -62,6 +62,7 @@ fn sigusr1_sigusr2_and_sigpipe_do_not_stop_the_agent() {
 /// A shell makes background jobs ignore SIGINT, and `nohup` makes them ignore SIGHUP, because those signals
 /// are meant for other processes.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn signals_ignored_at_startup_stay_ignored() {
     let sighup_bit = 1;
     let sigint_bit = 1 << 1;

@@ -231,6 +231,7 @@ async fn nodes_join_over_ipv6_with_an_advertised_address() {
 /// Peers learn the address that a running node starts to advertise. An address that peers could not use is
 /// rejected.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2 on loopback")]
 async fn peers_learn_a_newly_advertised_address() {
     let ann = node_builder("ann", &[])
         .listen((Ipv4Addr::UNSPECIFIED, 0))

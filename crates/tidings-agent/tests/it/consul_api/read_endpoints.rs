@@ -56,7 +56,8 @@ fn agent_describes_itself() {
     assert_eq!(description["Member"], consul_get(&agent, "agent/members")[0]);
     assert_eq!(description["Member"]["Tags"]["build"], "1.15.0:tidings");
     assert_eq!(description["Stats"]["consul"]["leader_addr"], consul_get(&agent, "status/leader"));
-    assert!(consul_get(&agent, "agent/host")["Memory"]["total"].is_u64());
+    // The agent reads the amount of memory from `/proc`.
+    assert_eq!(consul_get(&agent, "agent/host")["Memory"]["total"].is_u64(), cfg!(target_os = "linux"));
     assert_eq!(get_with_header(&agent, "/", "Accept: */*").status, 200);
 }
 

@@ -12,6 +12,7 @@ use crate::harness::Agent;
 mod memory_bounds;
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn clients_cannot_exhaust_file_descriptors() {
     let agent = Agent::start_via_shell(&agent_launch_script("ulimit -n 96"), "a", &[]);
     for path in [Some("/v1/events"), None, Some("/livez"), Some("/v1/kv/@self/none?wait=1m")] {

@@ -93,10 +93,8 @@ fn checks_flag_covers_all_services_if_no_name_is_given() {
 fn commands_of_consul_point_to_their_equivalents() {
     for (command, expected_fix) in [
         (&["version"][..], "`tidings --version`"),
-        (&["join", "10.0.0.7"], "--seed 10.0.0.7"),
         (&["kv", "get", "color"], "`tidings get`"),
         (&["info"], "`tidings status --verbose`"),
-        (&["reload"], "SIGHUP"),
     ] {
         run_tidings(command).assert_failed(2, expected_fix);
     }

@@ -233,6 +233,8 @@ fn commands_for_example(
         "json" => ("example.json", "python3 -m json.tool example.json", ""),
         // JavaScript examples need a browser, so only their syntax is checked.
         "js" => ("page.js", "node --check page.js", ""),
+        // `exec_handlers.rs` runs the shell scripts against nginx.
+        "sh" => ("script.sh", "sh -n script.sh", ""),
         "haproxy" => ("haproxy.cfg", "haproxy -c -f haproxy.cfg", ""),
         "python" => {
             let program = PYTHON_PROGRAMS.iter().find(|(marker, ..)| text.contains(marker));

@@ -55,8 +55,6 @@ fn doctor_suggests_the_seeds_of_the_running_agent() {
 
 #[test]
 fn errors_for_serf_syntax_suggest_the_tidings_equivalent() {
-    run_tidings(&["join", "127.0.0.1:1"]).assert_failed(2, "fix: run `tidings agent --seed 127.0.0.1:1`");
-    run_tidings(&["join"]).assert_failed(2, "fix: run `tidings agent --seed ADDRESS`");
     for (serf_flag, tidings_flag) in [
         ("-join", "--seed"),
         ("--retry-join=127.0.0.1:1", "--seed"),

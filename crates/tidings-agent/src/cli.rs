@@ -8,9 +8,12 @@ use clap::{Parser, Subcommand, value_parser};
 use clap_complete::Shell;
 use tidings::services::BalancingStrategy;
 use tidings_cli::client::ClientArgs;
-use tidings_cli::key_and_status_commands::{KeyLifetimeArgs, WriteArgs};
+use tidings_cli::exec_handler;
+use tidings_cli::join_command::JoinArgs;
+use tidings_cli::key_and_status_commands::{KeyLifetimeArgs, StateArgs, WriteArgs};
 use tidings_cli::keyring_command::KeyringCommand;
 use tidings_cli::maintenance_command::MaintenanceArgs;
+use tidings_cli::member_filter::MemberFilter;
 use tidings_cli::output::OutputArgs;
 use tidings_cli::pubsub_commands::{PublishArgs, QueryArgs, SubscribeArgs};
 use tidings_cli::service_commands::{ServiceCommand, ServicesArgs, parse_service_label};
@@ -29,6 +32,7 @@ use crate::sim::SimCommand;
 
 #[cfg(not(all(feature = "cassandra", feature = "sim")))]
 pub(crate) mod disabled_feature_command;
+pub(crate) mod lookalike_tip;
 pub(crate) mod serf_hints;
 
 /// Cluster membership, failure detection, shared keys and service discovery over gossip.
@@ -68,15 +72,16 @@ pub(crate) enum Command {
     Doctor {
         #[command(flatten)]
         flags: AgentFlags,
+        /// Verify the running agent's HTTPS certificate against the CA certificates in this PEM file
+        #[arg(long, value_name = "FILE", env = "TIDINGS_API_CA", value_hint = clap::ValueHint::FilePath)]
+        api_ca: Option<String>,
         #[command(flatten)]
         output_args: OutputArgs,
     },
     /// List the nodes in the cluster and their states
     Members {
-        /// Also list forgotten nodes, which were dropped from the member list by `tidings remove` or after a
-        /// long absence
-        #[arg(long)]
-        all: bool,
+        #[command(flatten)]
+        filter: MemberFilter,
         #[command(flatten)]
         client_args: ClientArgs,
     },
@@ -100,15 +105,7 @@ pub(crate) enum Command {
     /// Write a key and measure how long it takes to reach each node
     Trace(TraceArgs),
     /// List the keys and values of all nodes
-    State {
-        /// List only the keys written by the named node
-        node: Option<String>,
-        /// List only the keys of live nodes, leaving out suspected, unreachable and departed nodes
-        #[arg(long)]
-        live: bool,
-        #[command(flatten)]
-        client_args: ClientArgs,
-    },
+    State(StateArgs),
     /// Print the value of a key
     #[command(allow_missing_positional = true)]
     Get {
@@ -151,6 +148,11 @@ pub(crate) enum Command {
         /// Skip writes that set a key to the value it already had
         #[arg(long)]
         changes: bool,
+        /// Run this shell command at the start and after each change, instead of printing. The command gets
+        /// all nodes and their matching keys on stdin, in the format of `tidings state -o json`. Changes
+        /// during a run are combined into one further run
+        #[arg(long, value_name = "COMMAND", value_parser = exec_handler::parse_command)]
+        exec: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
     },
@@ -243,6 +245,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
+    /// Make the running agent join the cluster of other nodes
+    ///
+    /// Prints the result for each address, and succeeds if the agent joined through at least one. The
+    /// addresses do not become seeds, so after a restart the agent finds the cluster again only if it has a
+    /// data directory or seeds.
+    Join(JoinArgs),
+    /// Make the running agent reread its configuration
+    ///
+    /// Prints which settings changed, and which need a restart. Fails if a file is invalid.
+    Reload(ClientArgs),
     /// Leave the cluster gracefully and stop the agent
     Leave {
         #[command(flatten)]

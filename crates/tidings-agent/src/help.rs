@@ -16,7 +16,10 @@ use crate::shell_completion;
 
 /// The headings of `tidings --help`, each with the commands listed under it.
 const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
-    ("Cluster", &["agent", "members", "status", "wait", "leave", "remove", "keyring", "config"]),
+    (
+        "Cluster",
+        &["agent", "members", "status", "wait", "join", "leave", "remove", "keyring", "config", "reload"],
+    ),
     ("Keys", &["get", "set", "delete", "state", "watch"]),
     ("Services", &["service", "services", "maintenance", "pick", "route"]),
     ("Messages", &["topics", "publish", "subscribe", "query"]),
@@ -31,12 +34,14 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
         "agent",
         ["tidings agent --seed 10.0.0.7 --data-dir /var/lib/tidings", "tidings agent --config tidings.toml"],
     ),
-    ("members", ["tidings members", "tidings members --all -o wide"]),
+    ("members", ["tidings members --all -o wide", "tidings members --state unreachable --zone eu-1"]),
     ("status", ["tidings status", "tidings status --check --api 10.0.0.7"]),
     (
         "wait",
         ["tidings wait --at-least 3 --timeout 10s", "tidings wait --service web --key api-1/color=green"],
     ),
+    ("join", ["tidings join 10.0.0.7", "tidings join 10.0.0.7 api-2.example.org:8434"]),
+    ("reload", ["tidings reload", "tidings reload -o json"]),
     ("leave", ["tidings leave", "tidings leave --api 127.0.0.1:8445"]),
     ("remove", ["tidings remove api-3", "tidings remove api-3.eu.example.org -o json"]),
     ("keyring generate", ["tidings keyring generate > keys", "tidings keyring generate >> keys"]),
@@ -51,7 +56,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("get", ["tidings get color", "tidings get api-2 color"]),
     ("set", ["tidings set color green", "tidings set lease/job api-1 --if-absent --ttl 30s"]),
     ("delete", ["tidings delete color", "tidings delete color --owner api-2"]),
-    ("state", ["tidings state", "tidings state api-2"]),
+    ("state", ["tidings state api-2", "tidings state --prefix config/"]),
     ("watch", ["tidings watch", "tidings watch config/ --changes -o jsonl"]),
     ("service list", ["tidings service list", "tidings service list web --live"]),
     (
@@ -96,7 +101,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("sim fuzz", ["tidings sim fuzz --seeds 0..1000", "tidings sim fuzz --seeds 0..1000 --threads 4"]),
     ("sim compare", ["tidings sim compare", "tidings sim compare scenarios --tolerance 10"]),
     ("sim lab", ["tidings sim lab spread --nodes 100,1000", "tidings sim lab all --no-report"]),
-    ("completions", ["source <(tidings completions bash)", "tidings completions fish | source"]),
+    ("completions", ["eval \"$(tidings completions bash)\"", "tidings completions fish | source"]),
     ("man", ["tidings man | man -l -", "tidings man config show | man -l -"]),
 ];
 

@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
 use tidings_cli::{
-    key_and_status_commands, keyring_command, maintenance_command, member_commands, pubsub_commands,
-    service_commands, timeline_command, trace_write_command, wait_command, watch_command,
-    why_and_views_commands,
+    exec_handler, join_command, key_and_status_commands, keyring_command, maintenance_command,
+    member_commands, pubsub_commands, reload_command, service_commands, timeline_command,
+    trace_write_command, wait_command, watch_command, why_and_views_commands,
 };
 use tidings_daemon::process;
 
@@ -41,24 +41,28 @@ fn main() -> ExitCode {
             let args: Vec<_> =
                 std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
             return cli::serf_hints::error_with_serf_hint(&error, &args)
-                .unwrap_or_else(|| error.exit())
+                .unwrap_or_else(|| cli::lookalike_tip::add_lookalike_tip(error).exit())
                 .report();
         }
     };
-    let result = match parsed.command {
+    run_command(parsed.command)
+}
+
+fn run_command(command: Command) -> ExitCode {
+    let result = match command {
         Command::Agent(flags) => return process::run(&flags),
         Command::Demo(args) => demo::run(&args),
-        Command::Doctor { flags, output_args } => doctor::run(&flags, &output_args),
-        Command::Members { all, client_args } => member_commands::run_members(all, &client_args),
+        Command::Doctor { flags, api_ca, output_args } => {
+            doctor::run(&flags, api_ca.as_deref(), &output_args)
+        }
+        Command::Members { filter, client_args } => member_commands::run_members(&filter, &client_args),
         Command::Why { node, client_args } => why_and_views_commands::run_why(&node, &client_args),
         Command::Timeline(args) => timeline_command::run(&args),
         Command::Views { node, client_args } => {
             why_and_views_commands::run_views(node.as_deref(), &client_args)
         }
         Command::Trace(args) => trace_write_command::run(args),
-        Command::State { node, live, client_args } => {
-            key_and_status_commands::run_state(node.as_deref(), live, &client_args)
-        }
+        Command::State(args) => key_and_status_commands::run_state(&args),
         Command::Get { owner, key, client_args } => {
             key_and_status_commands::run_get(owner.as_deref(), &key, &client_args)
         }
@@ -68,7 +72,10 @@ fn main() -> ExitCode {
         Command::Delete { key, write_args, client_args } => {
             key_and_status_commands::run_delete(&key, &write_args, &client_args)
         }
-        Command::Watch { prefix, changes, client_args } => watch_command::run(&prefix, changes, &client_args),
+        Command::Watch { prefix, changes, exec, client_args } => match exec {
+            Some(command) => exec_handler::watch_keys(&command, &prefix, changes, &client_args),
+            None => watch_command::run(&prefix, changes, &client_args),
+        },
         Command::Topics { client_args } => pubsub_commands::run_topics(&client_args),
         Command::Publish(args) => pubsub_commands::run_publish(args),
         Command::Subscribe(args) => pubsub_commands::run_subscribe(&args),
@@ -87,6 +94,8 @@ fn main() -> ExitCode {
             service_commands::run_route(&key, owner_count, service.as_deref(), &client_args)
         }
         Command::Remove { node, client_args } => member_commands::run_remove(&node, &client_args),
+        Command::Join(args) => join_command::run(&args),
+        Command::Reload(client_args) => reload_command::run(&client_args),
         Command::Leave { client_args } => key_and_status_commands::run_leave(&client_args),
         Command::Wait(args) => wait_command::run(&args),
         #[cfg(feature = "cassandra")]

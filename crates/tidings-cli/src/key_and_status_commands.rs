@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use tidings::Value;
 use tidings::requests::ABSENT_REVISION;
 use tidings_api::error::{CliError, ExitKind};
@@ -16,6 +17,7 @@ use tidings_api::json_bodies::{
     KeyEntryBody, LeaveResponseBody, MemberStateBody, NodeStateBody, SeedBody, StatusBody, TrafficBody,
     ValueBody, WriteReceiptBody, unhealthy_reasons,
 };
+use tidings_api::likely_mistakes::{describe_ignored_service_key, parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::timestamps::elapsed_since;
@@ -24,7 +26,25 @@ use crate::client::{AgentClient, ClientArgs, key_url_path, percent_encode};
 use crate::loopback_warning;
 use crate::member_commands::MemberCounts;
 use crate::output::{self, Column, OutputFormat};
-use crate::{service_health, suspicion_table};
+use crate::{key_search, service_health, suspicion_table};
+
+/// The arguments of `tidings state`.
+#[derive(Debug, Args)]
+pub struct StateArgs {
+    /// List only the keys written by the named node
+    node: Option<String>,
+    /// List only the keys that start with this text
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// List only this key, on every node that has it
+    #[arg(long, conflicts_with = "prefix", value_parser = NonEmptyStringValueParser::new())]
+    key: Option<String>,
+    /// List only the keys of live nodes, leaving out suspected, unreachable and departed nodes
+    #[arg(long)]
+    live: bool,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
 
 /// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
 #[derive(Debug, Args)]
@@ -49,7 +69,7 @@ pub struct WriteArgs {
 #[derive(Debug, Default, Args)]
 pub struct KeyLifetimeArgs {
     /// Delete the key from all nodes after this time, for example 30s (from 1ms to ten years)
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
     pub(crate) ttl: Option<Duration>,
     /// Delete the key when the agent restarts or leaves the cluster
     #[arg(long)]
@@ -68,20 +88,32 @@ pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs `tidings state`, which lists the keys of one node or of all nodes.
-pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) -> Result<(), CliError> {
-    let client = new_client(client_args)?;
-    let format = client_args.output_args.output;
-    let path = format!("/v1/kv?live={live_only}");
-    let body = match node {
+pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
+    let client = new_client(&args.client_args)?;
+    let format = args.client_args.output_args.output;
+    let prefix = args.key.as_deref().or(args.prefix.as_deref());
+    if prefix.is_some() && args.node.is_none() {
+        key_search::warn_if_not_joined(&client);
+    }
+    let path = format!("/v1/kv?live={}&prefix={}", args.live, percent_encode(prefix.unwrap_or_default()));
+    let mut body = match &args.node {
         Some(node) => {
-            let (_, body) = client.request_resolving_short_name(node, |node| {
+            let response = client.request_resolving_short_name(node, |node| {
                 client.get(&format!("{path}&owner={}", percent_encode(node)))
-            })?;
+            });
+            let (_, body) =
+                response.map_err(|error| key_search::explain_unknown_node(&client, node, error))?;
             body
         }
         None => client.get(&path)?,
     };
-    output::print_list(format, &body, |nodes| {
+    if let Some(key) = &args.key {
+        body = key_search::retain_key(&body, key)?;
+    }
+    output::print_list(format, &body, |mut nodes: Vec<NodeStateBody>| {
+        if prefix.is_some() {
+            nodes.retain(|node| !node.entries.is_empty());
+        }
         let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
         Ok(format_state_table(&nodes, &status.name, format == OutputFormat::Wide))
     })
@@ -92,9 +124,10 @@ pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) 
 /// A terminal gets the value as an escaped line. A pipe or a file gets the raw bytes and nothing else.
 pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
-    let (_, body) = client.request_resolving_short_name(owner.unwrap_or("@self"), |owner| {
+    let response = client.request_resolving_short_name(owner.unwrap_or("@self"), |owner| {
         client.get(&key_url_path(owner, key))
-    })?;
+    });
+    let (_, body) = response.map_err(|error| key_search::explain_missing_key(&client, key, error))?;
     if !client_args.output_args.output.is_human_readable() {
         return output::print_line(&body);
     }
@@ -124,6 +157,9 @@ pub fn run_set(
     let path = write_request_path(write_args, key, lifetime);
     let expected_etag = if lifetime.if_absent { Some(ETag(ABSENT_REVISION)) } else { write_args.if_version };
     let body = new_client_for_write(write_args, client_args)?.put(&path, &value, expected_etag)?;
+    if let Some(warning) = describe_ignored_service_key(key, &value) {
+        print_warning(&warning);
+    }
     output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
         Ok(format_write_receipt(&receipt, "set"))
     })

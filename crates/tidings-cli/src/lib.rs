@@ -7,13 +7,18 @@
 
 pub mod client;
 mod drain_command;
+pub mod exec_handler;
+pub mod join_command;
 pub mod key_and_status_commands;
+mod key_search;
 pub mod keyring_command;
 pub mod loopback_warning;
 pub mod maintenance_command;
 pub mod member_commands;
+pub mod member_filter;
 pub mod output;
 pub mod pubsub_commands;
+pub mod reload_command;
 pub mod service_commands;
 mod service_health;
 mod suspicion_table;

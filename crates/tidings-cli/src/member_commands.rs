@@ -5,29 +5,38 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde_json::value::RawValue;
 use tidings_api::error::CliError;
 use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
+use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{ClientArgs, percent_encode};
 use crate::key_and_status_commands::new_client;
+use crate::member_filter::MemberFilter;
 use crate::output::{self, Column, OutputFormat, colourise_member_state};
 
 /// Runs `tidings members`, which lists the nodes of the cluster.
-pub fn run_members(include_forgotten: bool, client_args: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(client_args)?.get(if include_forgotten {
-        "/v1/members?all=true"
-    } else {
-        "/v1/members"
-    })?;
-    output::print_list(client_args.output_args.output, &body, |members| {
-        Ok(format_member_table(
-            &members,
-            include_forgotten,
-            client_args.output_args.output == OutputFormat::Wide,
-            output::should_use_colour(),
-        ))
+pub fn run_members(filter: &MemberFilter, client_args: &ClientArgs) -> Result<(), CliError> {
+    let format = client_args.output_args.output;
+    let path = if filter.includes_forgotten() { "/v1/members?all=true" } else { "/v1/members" };
+    let mut body = new_client(client_args)?.get(path)?;
+    if filter.is_restrictive() {
+        let members: Vec<KnownOrForgottenMember> = output::parse_response(&body)?;
+        if let Some(warning) = filter.unknown_zone_warning(&members) {
+            print_warning(&warning);
+        }
+        // The table filters its own rows, because its summary line counts all nodes.
+        if !format.is_human_readable() {
+            let elements: Vec<&RawValue> = output::parse_response(&body)?;
+            let matching = elements.iter().zip(&members).filter(|(_, member)| filter.matches(member));
+            let matching: Vec<_> = matching.map(|(element, _)| element.get()).collect();
+            body = format!("[{}]", matching.join(","));
+        }
+    }
+    output::print_list(format, &body, |members| {
+        Ok(format_member_table(&members, filter, format == OutputFormat::Wide, output::should_use_colour()))
     })
 }
 
@@ -41,10 +50,11 @@ pub fn run_remove(node: &str, client_args: &ClientArgs) -> Result<(), CliError> 
 /// and phi.
 fn format_member_table(
     members: &[KnownOrForgottenMember],
-    include_forgotten: bool,
+    filter: &MemberFilter,
     wide: bool,
     use_colour: bool,
 ) -> String {
+    let include_forgotten = filter.includes_forgotten();
     let mut columns =
         ["NAME", "STATE", "SINCE", "ADDRESS", "ZONE", "RELEASE"].map(Column::LeftAligned).to_vec();
     if wide {
@@ -56,7 +66,8 @@ fn format_member_table(
     }
     // The last column has no title, and marks the agent's own node.
     columns.push(Column::LeftAligned(""));
-    let rows = members.iter().map(|member| member_row(member, include_forgotten, wide));
+    let listed: Vec<_> = members.iter().filter(|member| filter.matches(member)).collect();
+    let rows = listed.iter().map(|member| member_row(member, include_forgotten, wide));
     let table = output::format_table(&columns, rows);
     let known_members: Vec<_> = members.iter().filter_map(KnownOrForgottenMember::as_known).collect();
     let count_in_state = |state| known_members.iter().filter(|member| member.state == state).count();
@@ -77,7 +88,12 @@ fn format_member_table(
         unreachable: count_in_state(MemberStateBody::Unreachable),
         departed: count_in_state(MemberStateBody::Departed),
     };
-    format!("{}\n{member_counts}{forgotten_count}, as seen by {local_name}", lines.join("\n"))
+    let listed_count = if filter.is_restrictive() {
+        format!("{} listed, out of ", format_count(listed.len(), "node"))
+    } else {
+        String::new()
+    };
+    format!("{}\n{listed_count}{member_counts}{forgotten_count}, as seen by {local_name}", lines.join("\n"))
 }
 
 /// The number of nodes in each state. The `Display` output counts each node once, so it subtracts suspected
@@ -210,6 +226,7 @@ mod tests {
     use tidings_api::json_bodies::ForgottenMemberBody;
 
     use super::*;
+    use crate::member_filter::DisplayedState;
 
     fn known_member(name: &str, state: MemberStateBody, phi: f64, is_self: bool) -> KnownOrForgottenMember {
         KnownOrForgottenMember::Known(MemberBody {
@@ -247,7 +264,15 @@ mod tests {
             api-2  suspected    -      127.0.0.1:8434  -     0.1.0
             db     unreachable  -      127.0.0.1:8434  -     0.1.0
             1 live · 1 suspected · 1 unreachable · 0 departed, as seen by api-1"#]]
-        .assert_eq(&format_member_table(&members, false, false, false));
+        .assert_eq(&format_member_table(&members, &MemberFilter::default(), false, false));
+    }
+
+    #[test]
+    fn state_filter_distinguishes_suspected_from_live_nodes() {
+        let suspected = known_member("api-2", MemberStateBody::Live, 7.5, false);
+        let filter_for = |state| MemberFilter { state: vec![state], ..MemberFilter::default() };
+        assert!(filter_for(DisplayedState::Suspected).matches(&suspected));
+        assert!(!filter_for(DisplayedState::Live).matches(&suspected));
     }
 
     #[test]
@@ -281,12 +306,13 @@ mod tests {
             known_member("db", MemberStateBody::Unreachable, 8.25, false),
             KnownOrForgottenMember::Forgotten(forgotten),
         ];
+        let filter = MemberFilter { all: true, ..MemberFilter::default() };
         expect![[r#"
             NAME   STATE        SINCE      ADDRESS         ZONE  RELEASE  LAST CONTACT  API            KEYS  VERSION  HEARTBEAT     GENERATION  PHI  FORGOTTEN
             api-1  live         -          127.0.0.1:8434  eu-1  0.1.0    -             10.0.0.7:8435     3       12         42  1763950000000  0.3  -                       this node
             db     unreachable  -          127.0.0.1:8434  -     0.1.0    1.2s ago      -                 3       12         42  1763950000000  8.2  in 23h 58m
             old    forgotten    1m 1s ago  -               -     -        -             -                 -        -          7  1763950000000    -  listed for 1d 23h more
-            1 live · 1 unreachable · 0 departed · 1 forgotten, as seen by api-1"#]].assert_eq(&format_member_table(&members, true, true, false));
+            1 live · 1 unreachable · 0 departed · 1 forgotten, as seen by api-1"#]].assert_eq(&format_member_table(&members, &filter, true, false));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::ValueBody;
+use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timestamps::elapsed_since;
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};
@@ -45,7 +46,7 @@ pub struct SubscribeArgs {
     /// The topic name
     topic: String,
     /// First print the messages published within this period, for example 5m, if they are still stored
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
     since: Option<Duration>,
     /// Exit after receiving this many messages
     #[arg(short = 'n', long, value_name = "NUMBER", value_parser = value_parser!(u64).range(1..))]

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::thread::sleep;
-use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::value::RawValue;
@@ -23,10 +22,11 @@ use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::drain_command::{self, DrainArgs};
+use crate::exec_handler;
 use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
 use crate::output::{self, Column, OutputFormat};
 use crate::service_health::{health_label, reason_suffix};
-use crate::watch_command;
+use crate::watch_command::{self, BLOCKING_QUERY_WAIT};
 
 /// The subcommands of `tidings service`, which manage the service instances of the agent's node.
 #[derive(Debug, Subcommand)]
@@ -148,12 +148,13 @@ pub struct ServicesArgs {
     /// Keep running, and print the list again whenever it changes
     #[arg(long)]
     watch: bool,
+    /// With --watch, run this shell command at the start and after each change, instead of printing. The
+    /// command gets the whole list as JSON on stdin. Changes during a run are combined into one further run
+    #[arg(long, value_name = "COMMAND", requires = "watch", conflicts_with = "checks", value_parser = exec_handler::parse_command)]
+    exec: Option<String>,
     #[command(flatten)]
     client_args: ClientArgs,
 }
-
-/// How long each blocking query of `services --watch` waits for a change.
-const BLOCKING_QUERY_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs a subcommand of `tidings service`.
 pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
@@ -352,6 +353,9 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
     let path = format!("/v1/services{name}?{query}");
     let format = args.client_args.output_args.output;
     let client = new_client(&args.client_args)?;
+    if let Some(command) = &args.exec {
+        return exec_handler::watch_instances(command, path, &client);
+    }
     if !args.watch {
         let body = if args.checks {
             fetch_instances_with_checks(&client, args.name.as_deref(), &query)?

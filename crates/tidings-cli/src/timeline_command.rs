@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
 use tidings_api::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
 use tidings_api::timestamps::elapsed_since;
@@ -19,7 +20,7 @@ use crate::service_health::{health_label, reason_suffix};
 #[derive(Debug, Args)]
 pub struct TimelineArgs {
     /// How far back to look, for example 10m (at most 24h)
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration_arg)]
     since: Duration,
     #[command(flatten)]
     client_args: ClientArgs,

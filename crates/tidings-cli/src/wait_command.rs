@@ -11,6 +11,7 @@ use clap::Args;
 use serde::Serialize;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
+use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_count};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
@@ -43,7 +44,7 @@ pub struct WaitArgs {
     pub(crate) keys: Vec<KeyCondition>,
     /// How long to wait before giving up with exit code 4. The command always allows at least one second for
     /// the agent's reply, so 0s checks the conditions once
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration_arg)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) client_args: ClientArgs,

@@ -175,6 +175,8 @@ fn format_event(event: &EventBody) -> String {
 /// The maximum number of retries when the agent is unreachable. With [`RECONNECT_DELAY`] between them, the
 /// retries take ten seconds, which is enough for the agent to restart.
 pub(crate) const MAX_RECONNECT_ATTEMPTS: u32 = 40;
+/// How long each blocking query of `services --watch` waits for a change.
+pub(crate) const BLOCKING_QUERY_WAIT: Duration = Duration::from_secs(60);
 /// The delay before each attempt to reconnect.
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 

@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use tidings_api::listen_address::{format_unix_socket_url, is_loopback, parse_unix_socket_url};
+use tidings_api::listen_address::{
+    format_unix_socket_url, is_loopback, parse_server_address, parse_unix_socket_url,
+};
 use tidings_api::user_input::trim_and_unquote;
 use ureq::http::Uri;
 use ureq::http::uri::Authority;
@@ -122,7 +124,7 @@ impl FromStr for ApiEndpoint {
 /// Returns `text` as `HOST:PORT`, adding [`DEFAULT_API_PORT`] if it has no port. Returns `None` if `text` is
 /// not a valid host.
 fn with_default_port(text: &str) -> Option<String> {
-    if let Some(address) = tidings::config::parse_address(text, DEFAULT_API_PORT) {
+    if let Some(address) = parse_server_address(text, DEFAULT_API_PORT) {
         return Some(address.to_string());
     }
     if text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {

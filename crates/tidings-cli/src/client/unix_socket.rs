@@ -51,7 +51,12 @@ impl Transport for UnixSocketTransport {
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         let timeout = timeout.for_read();
-        self.stream.set_read_timeout(timeout.not_zero().map(|duration| *duration))?;
+        match self.stream.set_read_timeout(timeout.not_zero().map(|duration| *duration)) {
+            // macOS refuses socket options once the peer has closed. The rest of the response can still be
+            // read, and reading no longer blocks.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            result => result?,
+        }
         let read_result = loop {
             match self.stream.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

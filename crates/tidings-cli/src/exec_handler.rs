@@ -1,0 +1,162 @@
+//! Implements `--exec`, which runs a command (the handler) whenever a watched list changes.
+//!
+//! As with `consul watch`, the handler gets the whole list rather than the change. The list is fetched only
+//! between runs, so runs cannot overlap, and nothing queues up behind a slow handler.
+
+use std::thread::sleep;
+
+use tidings_api::error::CliError;
+use tidings_api::json_bodies::StatusBody;
+use tidings_api::likely_mistakes::print_warning;
+
+use crate::client::{AgentClient, ClientArgs, RequestError};
+use crate::key_and_status_commands::new_client;
+use crate::output;
+use crate::watch_command::RECONNECT_DELAY;
+
+mod join_tracker;
+mod process;
+mod sources;
+
+use join_tracker::JoinTracker;
+use sources::{InstanceSource, KeySource};
+
+/// A list that a handler can watch.
+trait WatchSource {
+    /// Fetches the current list.
+    fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError>;
+
+    /// Blocks until the list may no longer have this `fingerprint`. Spurious wakeups are allowed.
+    fn wait_for_change(&self, client: &AgentClient, fingerprint: &str);
+}
+
+/// A watched list at one moment.
+struct Snapshot {
+    /// The handler's input.
+    json: String,
+    /// Identifies the list's contents, ignoring fields that change by themselves, such as a remaining TTL.
+    fingerprint: String,
+}
+
+/// The reason why there is no list to give to the handler.
+enum FetchError {
+    /// A request to the agent failed.
+    Request(RequestError),
+    /// The agent responds, but its list may be incomplete for this reason.
+    Incomplete(&'static str),
+    /// The agent's response cannot be parsed.
+    InvalidResponse(CliError),
+}
+
+impl From<RequestError> for FetchError {
+    fn from(error: RequestError) -> Self {
+        Self::Request(error)
+    }
+}
+
+/// Parses the argument of `--exec`. A blank command usually comes from an unset shell variable.
+pub fn parse_command(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() {
+        return Err("give a shell command, for example --exec ./on-change.sh".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// Runs `tidings watch --exec`.
+pub fn watch_keys(
+    command: &str,
+    prefix: &str,
+    only_changes: bool,
+    client_args: &ClientArgs,
+) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
+    run(command, &client, &KeySource::start(client.clone(), prefix, only_changes))
+}
+
+/// Runs `tidings services --watch --exec` for the list at the URL `path`.
+pub(crate) fn watch_instances(command: &str, path: String, client: &AgentClient) -> Result<(), CliError> {
+    run(command, client, &InstanceSource { path })
+}
+
+/// Runs `command` with the current list of `source`, and again after each change.
+///
+/// Returns only with an error: if the agent is unreachable at the start, or rejects a request for good.
+fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result<(), CliError> {
+    // Later outages are waited out, but this one probably means that `--api` is wrong.
+    match client.get("/v1/status") {
+        Ok(_) | Err(RequestError::ErrorResponse(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let mut join_tracker = JoinTracker::default();
+    let mut last_fingerprint = None;
+    loop {
+        let Snapshot { json, fingerprint } = wait_for_complete_list(client, source, &mut join_tracker)?;
+        if last_fingerprint.as_ref() != Some(&fingerprint) {
+            process::run_handler(command, &json)?;
+        }
+        source.wait_for_change(client, &fingerprint);
+        last_fingerprint = Some(fingerprint);
+    }
+}
+
+/// Fetches the list, retrying while the agent is down or does not know the cluster's state.
+fn wait_for_complete_list(
+    client: &AgentClient,
+    source: &impl WatchSource,
+    join_tracker: &mut JoinTracker,
+) -> Result<Snapshot, CliError> {
+    let mut last_reason = String::new();
+    loop {
+        let reason = match fetch_complete_list(client, source, join_tracker) {
+            Ok(snapshot) => return Ok(snapshot),
+            Err(FetchError::Incomplete(reason)) => reason.to_owned(),
+            Err(FetchError::Request(error)) => describe_transient_error(&error).ok_or(error)?,
+            Err(FetchError::InvalidResponse(error)) => return Err(error),
+        };
+        if reason != last_reason {
+            print_warning(&format!("waiting to run the --exec command: {reason}"));
+            last_reason = reason;
+        }
+        sleep(RECONNECT_DELAY);
+    }
+}
+
+fn fetch_complete_list(
+    client: &AgentClient,
+    source: &impl WatchSource,
+    join_tracker: &mut JoinTracker,
+) -> Result<Snapshot, FetchError> {
+    let status = fetch_status_if_ready(client)?;
+    join_tracker.check(&status).map_err(FetchError::Incomplete)?;
+    let snapshot = source.fetch(client)?;
+    // The agent may have restarted, or begun to leave, between the two requests.
+    if fetch_status_if_ready(client)?.generation != status.generation {
+        return Err(FetchError::Incomplete("the agent has restarted"));
+    }
+    Ok(snapshot)
+}
+
+fn fetch_status_if_ready(client: &AgentClient) -> Result<StatusBody, FetchError> {
+    let body = client.get("/v1/status")?;
+    client.get("/readyz")?;
+    output::parse_response(&body).map_err(FetchError::InvalidResponse)
+}
+
+/// Describes `error`, or returns `None` if retrying cannot help, as with a rejected token.
+fn describe_transient_error(error: &RequestError) -> Option<String> {
+    let is_transient = |status: u16| matches!(status, 408 | 429 | 500..);
+    match error {
+        RequestError::Unreachable { endpoint, .. }
+        | RequestError::ClosedWithoutResponse { endpoint }
+        | RequestError::DnsTimeout { endpoint }
+        | RequestError::ResponseTimeout { endpoint, .. } => {
+            Some(format!("cannot reach the agent at {endpoint}"))
+        }
+        RequestError::ErrorResponse(problem) => is_transient(problem.status).then(|| problem.detail.clone()),
+        // A proxy in front of a restarting agent responds in its own format.
+        RequestError::NotAnAgent { endpoint, status } => {
+            is_transient(*status).then(|| format!("{endpoint} returned HTTP status {status}"))
+        }
+        RequestError::Tls { .. } => None,
+    }
+}

@@ -1,0 +1,111 @@
+//! Finds a key on all nodes, for `state --key` and for the fix that is suggested after a failed read.
+//!
+//! Agents filter keys only by prefix, so exact matches are selected here.
+
+use serde_json::Value;
+use tidings_api::error::CliError;
+use tidings_api::json_bodies::{MemberStateBody, NodeStateBody};
+use tidings_api::likely_mistakes::print_warning;
+use tidings_api::text_format::{format_truncated_list, is_short_hostname_of};
+
+use crate::client::{AgentClient, RequestError, percent_encode};
+use crate::output;
+
+/// The number of nodes that a suggested fix names before it truncates the list.
+const MAX_LISTED_OWNERS: usize = 5;
+
+/// Removes all entries except `key` from a response of `GET /v1/kv`. Unknown fields are preserved.
+pub(crate) fn retain_key(body: &str, key: &str) -> Result<String, CliError> {
+    let mut nodes: Vec<Value> = output::parse_response(body)?;
+    for entries in nodes.iter_mut().filter_map(|node| node.get_mut("entries")?.as_array_mut()) {
+        entries.retain(|entry| entry["key"] == key);
+    }
+    Ok(Value::Array(nodes).to_string())
+}
+
+/// Warns if the agent is not ready, because a search would then miss the keys of other nodes.
+pub(crate) fn warn_if_not_joined(client: &AgentClient) {
+    if let Err(RequestError::ErrorResponse(problem)) = client.get("/readyz") {
+        print_warning(&format!("the keys of other nodes may be missing: {}", problem.detail));
+    }
+}
+
+/// Improves the error of `tidings get` by naming the nodes that do have `key`.
+pub(crate) fn explain_missing_key(client: &AgentClient, key: &str, mut error: RequestError) -> RequestError {
+    if let RequestError::ErrorResponse(problem) = &mut error
+        && problem.kind.ends_with(":no-such-key")
+        && let Some(fix) = suggest_owners(client, key).or_else(|| suggest_separate_owner(client, key))
+    {
+        problem.fix = fix;
+    }
+    error
+}
+
+/// Improves the error of `tidings state NODE` if the unknown node `name` is really a key.
+pub(crate) fn explain_unknown_node(
+    client: &AgentClient,
+    name: &str,
+    mut error: RequestError,
+) -> RequestError {
+    if let RequestError::ErrorResponse(problem) = &mut error
+        && problem.kind.ends_with(":no-such-node")
+        && !find_owners(client, name).is_empty()
+    {
+        problem.fix = format!("to read the key of that name on all nodes, run `{}`", state_command(name));
+    }
+    error
+}
+
+fn suggest_owners(client: &AgentClient, key: &str) -> Option<String> {
+    let owners = find_owners(client, key);
+    let get_command = get_command(&owners.first()?.name, key);
+    let labels: Vec<_> = owners.iter().map(owner_label).collect();
+    let names = format_truncated_list(&labels, MAX_LISTED_OWNERS);
+    Some(if owners.len() == 1 {
+        format!("{names} has this key: run `{get_command}`")
+    } else {
+        format!("{names} have this key: run `{get_command}`, or `{}` for all values", state_command(key))
+    })
+}
+
+/// Recognises `OWNER/KEY`, the form that `tidings wait --key` takes.
+fn suggest_separate_owner(client: &AgentClient, text: &str) -> Option<String> {
+    let (name, key) = text.split_once('/').filter(|(_, key)| !key.is_empty())?;
+    let owners = find_owners(client, key);
+    let owner = owners.iter().find(|node| node.name == name || is_short_hostname_of(&node.name, name))?;
+    Some(format!("give the node and the key as separate arguments: `{}`", get_command(&owner.name, key)))
+}
+
+/// Returns the nodes that have `key`, live ones first. Errors are ignored, because this is only for a hint.
+fn find_owners(client: &AgentClient, key: &str) -> Vec<NodeStateBody> {
+    let body = client.get(&format!("/v1/kv?prefix={}", percent_encode(key))).unwrap_or_default();
+    let mut nodes: Vec<NodeStateBody> = serde_json::from_str(&body).unwrap_or_default();
+    nodes.retain(|node| node.entries.iter().any(|entry| entry.key == key));
+    nodes.sort_by_key(|node| node.state != Some(MemberStateBody::Live));
+    nodes
+}
+
+fn owner_label(node: &NodeStateBody) -> String {
+    match node.state.filter(|state| *state != MemberStateBody::Live) {
+        Some(state) => format!("{} ({})", node.name, state.as_str()),
+        None => node.name.clone(),
+    }
+}
+
+fn get_command(owner: &str, key: &str) -> String {
+    let end_of_flags = if owner.starts_with('-') || key.starts_with('-') { "-- " } else { "" };
+    format!("tidings get {end_of_flags}{} {}", shell_quote(owner), shell_quote(key))
+}
+
+fn state_command(key: &str) -> String {
+    let separator = if key.starts_with('-') { '=' } else { ' ' };
+    format!("tidings state --key{separator}{}", shell_quote(key))
+}
+
+/// Quotes `word` if necessary, so that a suggested command can be pasted into a shell.
+fn shell_quote(word: &str) -> String {
+    if word.chars().all(|c| c.is_alphanumeric() || "-_./:@".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}

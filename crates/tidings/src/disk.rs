@@ -136,14 +136,16 @@ impl Disk {
     ) -> Result<(Self, RecoveredState), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
         file_system::create_dir_durably(dir, fsync::sync_dir).map_err(data_dir_error)?;
-        let lock_file = File::create(dir.join(LOCK_FILE)).map_err(data_dir_error)?;
+        let files = OsDirectory(dir.to_owned());
+        // The file is not truncated, because another node may hold its lock, which is mandatory on Windows.
+        let lock_file = files.open_for_writing(LOCK_FILE).map_err(data_dir_error)?;
         match lock_file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
             Err(fs::TryLockError::Error(source)) => return Err(data_dir_error(source)),
         }
         let lock = (lock_file, ExclusiveResource::directory(dir).reserve());
-        Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former_name, Some(lock))
+        Self::from_files(Box::new(files), dir, name, former_name, Some(lock))
     }
 
     /// Recovers the saved data from `files`, which gives access to the files in the directory `dir`.

@@ -19,7 +19,14 @@ const MAX_ATTEMPTS: u32 = 5;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether the machine at `address` refuses both UDP and TCP on that port.
+///
+/// Always returns false on Windows, which leaves crashes to the phi detector.
 pub(crate) async fn are_ports_closed(address: SocketAddr) -> bool {
+    // Windows retries a refused TCP connection for about two seconds, which exceeds `CHECK_TIMEOUT`. Under
+    // Wine, tokio's read from a refused UDP socket also spins without yielding, which would hang the node.
+    if cfg!(windows) {
+        return false;
+    }
     matches!(timeout(CHECK_TIMEOUT, test_ports(address)).await, Ok(Ok(true)))
 }
 
@@ -47,7 +54,6 @@ async fn is_udp_refused(socket: &UdpSocket) -> bool {
         socket.send(&[]).await?;
         socket.recv(&mut [0]).await
     };
-    // Windows reports a closed UDP port as a reset.
     exchange
         .await
         .is_err_and(|error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset))

@@ -2,6 +2,8 @@
 //!
 //! The enums in this module hide that choice from the driver.
 
+pub(crate) mod icmp_errors;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +34,8 @@ pub(crate) struct Udp {
 }
 
 #[cfg(not(unix))]
-pub(crate) type Udp = UdpSocket;
+#[derive(Debug)]
+pub(crate) struct Udp(UdpSocket);
 
 /// A listener that accepts streams from other nodes, over TCP or a custom transport.
 #[derive(Debug)]
@@ -100,6 +103,29 @@ impl Udp {
     }
 }
 
+#[cfg(not(unix))]
+impl Udp {
+    pub(crate) async fn bind(bind_address: impl Into<SocketAddr>) -> io::Result<Self> {
+        crate::net::bind_udp(bind_address.into()).and_then(UdpSocket::from_std).map(Self)
+    }
+
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
+    async fn readable(&self) -> io::Result<()> {
+        self.0.readable().await
+    }
+
+    fn try_recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        self.0.try_recv_from(buffer)
+    }
+
+    async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<usize> {
+        self.0.send_to(bytes, to).await
+    }
+}
+
 impl DatagramSocket {
     /// Binds another UDP socket on the same IP address and an ephemeral port. Fails for a custom transport.
     pub(crate) async fn bind_ephemeral_port(&self) -> io::Result<Self> {
@@ -129,7 +155,7 @@ impl DatagramSocket {
 
     pub(crate) fn try_recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         match self {
-            Self::Udp(socket) => socket.try_recv_from(buffer),
+            Self::Udp(socket) => icmp_errors::skip(|| socket.try_recv_from(buffer)),
             Self::Custom(_, datagrams) => {
                 let (bytes, from) = datagrams.try_next().ok_or(io::ErrorKind::WouldBlock)??;
                 let len = bytes.len().min(buffer.len());

@@ -67,7 +67,13 @@ use crate::reader_as_stream::ReaderAsStream;
 ///
 ///     async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
 ///         let mut buffer = vec![0; 1_200];
-///         let (len, from) = self.socket.recv_from(&mut buffer).await?;
+///         let (len, from) = loop {
+///             match self.socket.recv_from(&mut buffer).await {
+///                 // On Windows, this only means that an earlier datagram was sent to a closed port.
+///                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
+///                 result => break result?,
+///             }
+///         };
 ///         buffer.truncate(len);
 ///         Ok((buffer, from))
 ///     }

@@ -63,8 +63,9 @@ impl Gossiper {
     /// Merges short (compactly encoded) heartbeats. They identify nodes by position in the sorted list of
     /// node ids, so they must come from a peer with the same digest as this node.
     pub(super) fn merge_short_heartbeats(&mut self, now: Time, short_heartbeats: &ShortHeartbeats) {
-        for (node_index, short_heartbeat) in (short_heartbeats.first as usize..).zip(&short_heartbeats.beats)
-        {
+        // The peer chooses `first`, so an open range could overflow on 32-bit targets.
+        let node_indices = short_heartbeats.first as usize..usize::MAX;
+        for (node_index, short_heartbeat) in node_indices.zip(&short_heartbeats.beats) {
             if let Some(heartbeat_entry) =
                 self.heartbeat_relay().expand_short_heartbeat(node_index, short_heartbeat)
             {

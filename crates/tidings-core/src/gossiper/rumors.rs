@@ -412,10 +412,11 @@ impl RumorHandler<'_> {
     /// Returns the nodes to which this node sends rumors. These are its targets on the ring of node ids,
     /// nearest first, or its configured neighbours in random order.
     pub(super) fn rumor_targets(&mut self) -> Vec<NodeId> {
+        const MAX_NEIGHBOUR_TARGETS: usize = 32;
         if self.address_book.has_neighbours() {
             let mut neighbours = self.routes.gossip_partners().into_owned();
             self.rng.shuffle(&mut neighbours);
-            neighbours.truncate(usize::BITS as usize / 2);
+            neighbours.truncate(MAX_NEIGHBOUR_TARGETS);
             return neighbours;
         }
         // A suspected node would probably not pass the rumor on. If it is running, the probes bring it up to

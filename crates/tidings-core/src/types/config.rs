@@ -271,8 +271,9 @@ impl Config {
     pub const PATIENCE_RANGE: RangeInclusive<u32> = 0..=1_000;
     /// The allowed range of [`max_keys`](Self::max_keys).
     pub const MAX_KEYS_RANGE: RangeInclusive<usize> = 1..=1 << 24;
-    /// The allowed range of [`max_bytes`](Self::max_bytes).
-    pub const MAX_BYTES_RANGE: RangeInclusive<usize> = 1..=1 << 32;
+    /// The allowed range of [`max_bytes`](Self::max_bytes): up to 4 GiB, or 256 MiB on 32-bit targets, where
+    /// the limits that are derived from it must also fit in a `usize`.
+    pub const MAX_BYTES_RANGE: RangeInclusive<usize> = 1..=1 << if usize::BITS < 64 { 28 } else { 32 };
     /// The allowed range of the [`retention`](Self::retention) of published messages.
     pub const RETENTION_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=HOUR;
     /// The allowed range of [`rumor_datagrams`](Self::rumor_datagrams) and

@@ -20,6 +20,9 @@ impl Builder {
     ///
     /// The file has one key per line, each 32 random bytes in base64. The first key encrypts, and every key
     /// can decrypt. All nodes of a cluster need the same keys.
+    ///
+    /// The node replaces the file when the keys change. On Unix, only its owner can read the new file. On
+    /// Windows, the new file inherits the permissions of its directory, so restrict access to the directory.
     #[cfg(feature = "encryption")]
     #[must_use]
     pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {

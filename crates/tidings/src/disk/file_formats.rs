@@ -53,7 +53,7 @@ pub(crate) fn decode_journal_record(bytes: &[u8], sequence: u64, index: u32) -> 
     let (_, _, len) =
         decode_record_header(bytes).filter(|header| (header.0, header.1) == (sequence, index))?;
     let (checksummed, rest) =
-        bytes.split_at_checked(RECORD_OVERHEAD_BYTES - 4 + usize::try_from(len).ok()?)?;
+        bytes.split_at_checked(usize::try_from(len).ok()?.checked_add(RECORD_OVERHEAD_BYTES - 4)?)?;
     let (checksum, _) = rest.split_first_chunk::<4>()?;
     (crc32fast::hash(checksummed) == u32::from_be_bytes(*checksum))
         .then(|| &checksummed[RECORD_OVERHEAD_BYTES - 4..])

@@ -40,7 +40,7 @@ pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
 pub(crate) struct OsDirectory(pub(crate) PathBuf);
 
 impl OsDirectory {
-    fn open_for_writing(&self, file: &str) -> io::Result<File> {
+    pub(super) fn open_for_writing(&self, file: &str) -> io::Result<File> {
         OpenOptions::new().write(true).create(true).truncate(false).open(self.0.join(file))
     }
 }
@@ -105,7 +105,13 @@ pub(super) fn indicates_damaged_file(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
     let lacks_descriptors = cfg!(unix) && matches!(error.raw_os_error(), Some(ENFILE | EMFILE));
+    // On Windows, a virus scanner or a backup program can keep others from reading an intact file.
+    const ERROR_SHARING_VIOLATION: i32 = 32;
+    const ERROR_LOCK_VIOLATION: i32 = 33;
+    let is_in_use =
+        cfg!(windows) && matches!(error.raw_os_error(), Some(ERROR_SHARING_VIOLATION | ERROR_LOCK_VIOLATION));
     !lacks_descriptors
+        && !is_in_use
         && !matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::OutOfMemory)
 }
 

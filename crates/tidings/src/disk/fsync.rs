@@ -20,6 +20,10 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
 /// directory, and a process may be allowed to write to a directory but not to open it. PostgreSQL ignores the
 /// same errors.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    // `File::open` cannot open a directory on Windows.
+    if cfg!(windows) {
+        return Ok(());
+    }
     let dir = match File::open(dir) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
         open_result => open_result?,

@@ -72,6 +72,8 @@ fn check_writable(path: &Path) -> io::Result<()> {
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
 fn check_writable(path: &Path) -> io::Result<()> {
-    let is_read_only = path.metadata()?.permissions().readonly();
+    let metadata = path.metadata()?;
+    // Windows ignores the read-only attribute of a directory.
+    let is_read_only = metadata.permissions().readonly() && !(cfg!(windows) && metadata.is_dir());
     if is_read_only { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(()) }
 }

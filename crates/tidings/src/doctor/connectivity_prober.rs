@@ -23,7 +23,7 @@ use crate::encryption::Encryptor;
 use crate::error::Error;
 use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::seeds::{canonical_address, map_to_socket_family};
-use crate::socket::StreamConnector;
+use crate::socket::{StreamConnector, icmp_errors};
 
 /// The interval at which unanswered diagnostic probes are sent again. Each such retry is called a tick.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -143,7 +143,7 @@ impl Prober {
                     }
                     self.elapsed_retry_ticks += 1;
                 }
-                Ok((len, from)) = socket.recv_from(&mut buffer) => {
+                Ok((len, from)) = icmp_errors::recv_from(socket, &mut buffer) => {
                     if let Some(target_index) = self.receive_datagram(buffer.get(..len).unwrap_or_default(), canonical_address(from), own_address) {
                         self.probe_target(socket, target_index).await;
                     }

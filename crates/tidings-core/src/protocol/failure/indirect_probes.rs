@@ -479,8 +479,10 @@ impl DetectionRules<'_> {
             peer_sums,
         );
         let round = usize::try_from(self.cluster.round()).unwrap_or_default();
-        let start_index =
-            (round * MAX_UNREACHABLE_REPORTS_PER_ACK).checked_rem(missed_ids.len()).unwrap_or_default();
+        let start_index = round
+            .wrapping_mul(MAX_UNREACHABLE_REPORTS_PER_ACK)
+            .checked_rem(missed_ids.len())
+            .unwrap_or_default();
         let selected_ids = missed_ids
             .iter()
             .cycle()

@@ -12,6 +12,7 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{LoopbackNotice, StatusBody};
 use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_api::timestamps::saturating_millis;
+use tidings_api::user_input::{parse_path, trim_and_unquote};
 use tidings_cli::loopback_warning;
 use tidings_cli::output::{self, OutputArgs};
 use tidings_daemon::config::{AgentFlags, ResolvedConfig};
@@ -109,7 +110,8 @@ struct AddressReport {
 }
 
 /// Runs `tidings doctor`. Prints the findings, and returns an error if there is any problem.
-pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), CliError> {
+pub(crate) fn run(flags: &AgentFlags, api_ca: Option<&str>, output_args: &OutputArgs) -> Result<(), CliError> {
+    let api_ca = api_ca.map(trim_and_unquote).and_then(parse_path);
     let resolved = ResolvedConfig::resolve(flags)?;
     resolved.print_warnings();
     limits::raise_open_file_limit();
@@ -117,7 +119,7 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     let builder = agent::node_builder(config)?;
     let runtime = runtime::build_runtime(1)?;
     let (diagnosis, host_checks) =
-        runtime.block_on(async { tokio::join!(builder.diagnose(), HostCheckResults::run(config)) });
+        runtime.block_on(async { tokio::join!(builder.diagnose(), HostCheckResults::run(config, api_ca)) });
     // A DNS lookup may still be blocking a thread, and must not delay the exit.
     runtime.shutdown_background();
     let diagnosis = diagnosis.map_err(|error| agent::node_error_to_cli_error(&error))?;

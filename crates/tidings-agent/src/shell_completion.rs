@@ -252,7 +252,7 @@ impl CompletionContext {
                 CompletionKind::Nodes
             }
             ("get" | "set" | "delete" | "trace", "key") => CompletionKind::KeysOfOneOwner,
-            ("watch", "prefix") => CompletionKind::AllKeys,
+            ("watch", "prefix") | ("state", "prefix" | "key") => CompletionKind::AllKeys,
             ("pick" | "route" | "wait", "service") | ("service" | "services", "name") => {
                 CompletionKind::Services
             }

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
 
 use tidings::services::{InvalidRegistration, LabelError};
 
+use crate::likely_mistakes::describe_lookalike;
 use crate::listen_address::add_missing_ipv6_brackets;
 
 /// An error in a user's definition of a service instance, with a suggested fix.
@@ -19,6 +20,12 @@ pub struct InstanceDefinitionError {
 impl InstanceDefinitionError {
     pub fn new(message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { message: message.into(), suggested_fix: fix.into() }
+    }
+
+    /// Replaces the suggested fix if the refused `text` has a character that only looks like ASCII.
+    #[must_use]
+    pub fn with_lookalike_fix(self, text: &str) -> Self {
+        Self { suggested_fix: describe_lookalike(text).unwrap_or(self.suggested_fix), ..self }
     }
 }
 
@@ -117,7 +124,8 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), In
         Err(_) => Err(InstanceDefinitionError::new(
             format!("{host:?} is not a valid host name or IP address"),
             format!("use {ADDRESS_EXAMPLES}"),
-        )),
+        )
+        .with_lookalike_fix(host)),
     }
 }
 
@@ -154,6 +162,7 @@ pub fn parse_port(text: &str) -> Result<u16, InstanceDefinitionError> {
     let port = text.parse().ok().filter(|port| *port != 0);
     port.ok_or_else(|| {
         InstanceDefinitionError::new(format!("invalid port {text:?}"), "use a port from 1 to 65535")
+            .with_lookalike_fix(text)
     })
 }
 

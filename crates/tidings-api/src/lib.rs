@@ -6,6 +6,7 @@
 
 #![allow(missing_docs, reason = "doc comments on fields become part of `/openapi.json`")]
 
+pub mod agent_control;
 pub mod bearer_tokens;
 pub mod certificates;
 pub mod cluster_views;
@@ -16,6 +17,7 @@ pub mod health_check;
 pub mod instance_address;
 pub mod instance_drain;
 pub mod json_bodies;
+pub mod likely_mistakes;
 pub mod listen_address;
 pub mod node_maintenance;
 pub mod text_format;

@@ -4,7 +4,7 @@
 //! helpers for IP addresses in general.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -90,7 +90,25 @@ fn parse_http_address(text: &str, has_certificate: bool) -> Option<SocketAddr> {
         text.strip_prefix("http://").or_else(|| text.strip_prefix("https://").filter(|_| has_certificate));
     let authority =
         without_scheme.map(|without_scheme| without_scheme.strip_suffix('/').unwrap_or(without_scheme));
-    tidings::config::parse_address(authority.unwrap_or(text), 8435)
+    match authority {
+        Some(authority) => tidings::config::parse_address(authority, 8435),
+        None => parse_server_address(text, 8435),
+    }
+}
+
+/// Parses the address of the HTTP, DNS or Consul server: `IP`, `IP:PORT` or `:PORT`.
+///
+/// `:PORT` means loopback rather than all interfaces, because these servers need no credentials by default.
+pub fn parse_server_address(text: &str, default_port: u16) -> Option<SocketAddr> {
+    match parse_port_only(text) {
+        Some(port) => Some((Ipv4Addr::LOCALHOST, port).into()),
+        None => tidings::config::parse_address(text, default_port),
+    }
+}
+
+/// Returns the port if `text` has the form `:PORT`.
+pub fn parse_port_only(text: &str) -> Option<u16> {
+    text.strip_prefix(':')?.parse().ok()
 }
 
 /// Rewrites an IPv6 address with a port but without brackets, so that `::1:80` becomes `[::1]:80`. Returns

@@ -33,6 +33,7 @@ pub(crate) mod reload_request;
 pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
+mod value_diagnostics;
 mod value_trimming_and_name_checks;
 
 /// The values of all settings of an agent. [`SETTINGS`](settings_table::SETTINGS) has the help text of each.

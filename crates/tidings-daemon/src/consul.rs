@@ -67,7 +67,7 @@ impl ConsulApi {
         // If sending fails, the request is dropped, which `result` reports.
         let _ = self.reload_sender.send(request).await;
         match result.await {
-            Ok(Ok(())) => Ok(()),
+            Ok(Ok(_)) => Ok(()),
             Ok(Err(CliError::Message { message, fix, .. })) => {
                 Err(RequestError::new(500, format!("cannot reload the configuration: {message}: {fix}")))
             }

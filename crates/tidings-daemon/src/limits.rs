@@ -4,10 +4,16 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit on open files to the hard limit.
+/// `OPEN_MAX` of macOS. The hard limit there is usually infinite, but the kernel may refuse a soft limit above
+/// this number, or accept it without granting that many files.
+const MACOS_OPEN_MAX: u64 = 10_240;
+
+/// Raises the soft limit on open files to the hard limit, or to 10,240 if there is no hard limit.
 pub fn raise_open_file_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
+    let target = maximum.unwrap_or(MACOS_OPEN_MAX);
+    let is_below_target = current.is_some_and(|current| current < target);
+    if is_below_target && setrlimit(Resource::Nofile, Rlimit { current: Some(target), maximum }).is_err() {
         tracing::debug!("cannot raise the limit on open files");
     }
 }

@@ -31,7 +31,7 @@ pub enum LogFormat {
 impl LogFormat {
     /// Parses the value of the `log_format` setting: `text` or `json`.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        [Self::Text, Self::Json].into_iter().find(|format| format.as_str() == name)
+        [Self::Text, Self::Json].into_iter().find(|format| format.as_str().eq_ignore_ascii_case(name))
     }
 
     /// Returns the format's name as it is written in the configuration.

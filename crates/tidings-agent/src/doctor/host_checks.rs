@@ -3,6 +3,8 @@
 //! They verify that the agent's ports are free, that its files are readable, and that its open file limit is
 //! high enough. If the agent is already running, the problems in its status are reported too.
 
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings::diagnostics::Diagnosis;
@@ -42,12 +44,17 @@ const NO_CONTACT_GRACE_ROUNDS: u64 = 5;
 const MIN_OPEN_FILE_LIMIT: usize = 1_024;
 
 impl HostCheckResults {
-    pub(super) async fn run(config: &AgentConfig) -> Self {
-        let client = local_agent_client(config, AGENT_REQUEST_TIMEOUT);
+    pub(super) async fn run(config: &AgentConfig, api_ca: Option<PathBuf>) -> Self {
+        let agent_config = config.clone();
         let request_task = tokio::task::spawn_blocking(move || {
-            let client = client?;
-            let status = output::parse_response(&client.get("/v1/status")?)?;
-            Ok((status, client.get("/metrics").unwrap_or_default()))
+            // A self-signed certificate is its own authority.
+            let fetch_without_ca =
+                || fetch_status_and_metrics(&agent_config, agent_config.api_tls_cert_file.clone());
+            if api_ca.is_none() {
+                return fetch_without_ca();
+            }
+            // `TIDINGS_API_CA` may be meant for other agents than this one.
+            fetch_status_and_metrics(&agent_config, api_ca).or_else(|error| fetch_without_ca().or(Err(error)))
         });
         let response = request_task.await.expect("the status request does not panic");
         let (status, metrics) = match response.map_err(format_error) {
@@ -186,14 +193,31 @@ fn format_error(error: CliError) -> String {
     }
 }
 
+fn fetch_status_and_metrics(
+    config: &AgentConfig,
+    api_ca: Option<PathBuf>,
+) -> Result<(StatusBody, String), CliError> {
+    let client = local_agent_client(config, api_ca)?;
+    let status = output::parse_response(&client.get("/v1/status")?)?;
+    Ok((status, client.get("/metrics").unwrap_or_default()))
+}
+
 /// Creates a client for the API of the local agent that `config` describes.
-fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<AgentClient, CliError> {
-    let address = config.api_address.unix_socket_url().unwrap_or_else(|| config.api_address.to_string());
+fn local_agent_client(config: &AgentConfig, api_ca: Option<PathBuf>) -> Result<AgentClient, CliError> {
+    let mut api_address = config.api_address.clone();
+    // Certificates often cover the loopback address, but not the wildcard address.
+    if let Some(address) = api_address.tcp_address.as_mut().filter(|address| address.ip().is_unspecified()) {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    let address = api_address.unix_socket_url().unwrap_or_else(|| api_address.to_string());
     let api = address.parse().map_err(|message: String| {
         CliError::new(ExitKind::Usage, message, "set --api to a valid address, such as 127.0.0.1:8435")
     })?;
     let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_token_file.clone();
-    let api_ca = config.api_tls_cert_file.clone();
-    AgentClient::new(&ClientArgs { api, api_token_file, api_ca, output_args }, timeout)
+    AgentClient::new(&ClientArgs { api, api_token_file, api_ca, output_args }, AGENT_REQUEST_TIMEOUT)
 }

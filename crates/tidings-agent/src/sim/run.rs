@@ -14,7 +14,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, parse_duration_arg};
 use tidings_api::text_format::escape_for_terminal;
+use tidings_api::user_input::decode_text_file;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError, ScenarioFile};
 use tidings_sim::swarm;
@@ -43,10 +45,10 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     /// Print only events at or after this simulated time, for example 2s
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_arg)]
     from: Option<Duration>,
     /// Print only events up to this simulated time, for example 10s
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_arg)]
     to: Option<Duration>,
     /// Print only events on the node with this number (nodes are numbered from 0)
     #[arg(long, value_name = "NUMBER")]
@@ -57,12 +59,19 @@ pub(crate) struct ReplayArgs {
 
 /// Reads and parses the TOML scenario in `file`.
 pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
-    let text = fs::read_to_string(file).map_err(|error| {
+    let bytes = fs::read(file).map_err(|error| {
         let message = format!("cannot read the scenario file {}: {error}", file.display());
         CliError::new(
             ExitKind::Usage,
             message,
             "pass the path of a scenario file; the scenarios directory of the source tree has examples",
+        )
+    })?;
+    let text = decode_text_file(bytes).map_err(|fix| {
+        CliError::new(
+            ExitKind::Usage,
+            format!("the scenario file {} is not a text file", file.display()),
+            fix,
         )
     })?;
     ScenarioFile::parse(&text).map_err(|error| {
@@ -74,7 +83,13 @@ pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
 /// Returns the advice for a scenario file that was rejected with `error`.
 fn scenario_error_advice(error: &ScenarioError) -> String {
     match error {
-        ScenarioError::Syntax(message) => syntax_error_advice(message).to_owned(),
+        ScenarioError::Syntax(message) => {
+            // The parser quotes the invalid line as `NUMBER | TEXT`.
+            let quoted_line = message.lines().find_map(|line| line.split_once(" | "));
+            quoted_line
+                .and_then(|(_, line)| describe_lookalike_in_syntax(line))
+                .unwrap_or_else(|| syntax_error_advice(message).to_owned())
+        }
         ScenarioError::Range { what: "start", .. } => {
             "in the scenario file, lower `start`, or raise `chaos` (the length of the fault phase)".to_owned()
         }

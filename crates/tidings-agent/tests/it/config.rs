@@ -9,13 +9,13 @@ use tempfile::TempDir;
 use crate::harness::{Agent, CommandOutput, run_failing_agent, run_tidings, tidings_command};
 
 /// A temporary configuration file, which is deleted on drop.
-struct ConfigFile {
+pub(crate) struct ConfigFile {
     _dir: TempDir,
-    path: String,
+    pub(crate) path: String,
 }
 
 impl ConfigFile {
-    fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("tidings.toml").to_str().expect("a path in UTF-8").to_owned();
         fs::write(&path, text).expect("the file is written");
@@ -23,7 +23,7 @@ impl ConfigFile {
     }
 
     /// Runs `config show` with this file.
-    fn show_config(&self, args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
+    pub(crate) fn show_config(&self, args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
         show_config(&[&["--config", &self.path], args].concat(), environment)
     }
 
@@ -35,7 +35,7 @@ impl ConfigFile {
 }
 
 /// Runs `tidings config show` with these arguments and environment variables.
-fn show_config(args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
+pub(crate) fn show_config(args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
     let environment = environment.iter().copied();
     // The harness sets the log level and the cluster name, which would hide their defaults.
     tidings_command()
@@ -50,7 +50,7 @@ fn show_config(args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
 }
 
 /// Returns the value of the setting `key`, and where it came from, in the output of `config show -o json`.
-fn value_and_origin(output: &CommandOutput, key: &str) -> (Value, String) {
+pub(crate) fn value_and_origin(output: &CommandOutput, key: &str) -> (Value, String) {
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     let rows: Vec<Value> = serde_json::from_str(&output.stdout).expect("an array");
     let row =
@@ -406,9 +406,9 @@ fn warns_about_an_unknown_environment_variable() {
 
 #[test]
 fn invalid_setting_error_shows_origin_and_accepted_values() {
-    let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
+    let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608_000\n");
     let expected_message =
-        format!("invalid value 8_388_608 for max_bytes ({})", file.setting_origin_for_line(3));
+        format!("invalid value 8_388_608_000 for max_bytes ({})", file.setting_origin_for_line(3));
     file.show_config(&[], &[]).assert_failed(2, &expected_message);
     file.show_config(&[], &[])
         .assert_failed(2, "\nfix: use a size such as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");

@@ -303,6 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs a bound socket to refuse connections")]
     async fn connect_explains_a_refused_or_closed_seed_connection() {
         let bound_socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         bound_socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");

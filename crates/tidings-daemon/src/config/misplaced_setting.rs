@@ -38,7 +38,7 @@ struct Tables {
 pub(super) fn find_misplaced_setting(text: &str) -> Option<MisplacedSetting> {
     // A file whose tables have the wrong shape gets its error from the regular parser.
     let tables: Tables = toml::from_str(text).ok()?;
-    let is_setting = |path: &str| SETTINGS.iter().any(|setting| setting.toml_path() == path);
+    let is_setting = |path: &str| SETTINGS.iter().any(|setting| setting.has_name_in_file(path));
     let service_keys = tables
         .service
         .iter()

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt;
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::builder::{self, PossibleValue, TypedValueParser};
@@ -18,18 +17,18 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::instance_address::InstanceDefinitionError;
-use tidings_api::listen_address::{ApiAddress, add_missing_ipv6_brackets};
+use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, print_warning};
+use tidings_api::listen_address::{ApiAddress, parse_port_only};
 use tidings_api::text_format::TYPO_SIMILARITY_THRESHOLD;
-use tidings_api::user_input::decode_text_file;
+use tidings_api::user_input::{decode_text_file, parse_list};
 use toml::Spanned;
 
 use crate::config::AgentConfig;
 use crate::config::help_groups::{CONFIG_FLAG_ID, HELP_GROUPS};
 use crate::config::misplaced_setting::{MisplacedSetting, find_misplaced_setting};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
-use crate::config::value_trimming_and_name_checks::{
-    describe_invalid_node_name, is_kubernetes_service_variable, trim_and_unquote_value,
-};
+use crate::config::value_diagnostics::{collect_warnings, describe_refusal};
+use crate::config::value_trimming_and_name_checks::{is_kubernetes_service_variable, trim_and_unquote_value};
 use crate::services::parse_service_tables;
 
 /// The merged configuration, with the origin of each setting and any warnings.
@@ -110,6 +109,9 @@ impl ResolvedConfig {
                     raw
                 }
             };
+            for warning in collect_warnings(setting, &effective_value.value) {
+                settings.warnings.push(format!("{} ({}): {warning}", setting.key, effective_value.origin));
+            }
             settings.origins.insert(setting.key, effective_value.origin.clone());
         }
         let AgentConfig { services, zone, .. } = &mut settings.config;
@@ -136,9 +138,12 @@ impl ResolvedConfig {
             ..AgentConfig::default()
         };
         from_file.apply(setting, &mut file_config)?;
-        if from_variable.apply(setting, &mut self.config).is_err() {
-            let problem =
-                format!("{} is not an address that the agent can listen on", setting.env_var_name());
+        // A client's `:PORT` must not move an API that the file opens to other machines onto loopback.
+        let lacks_ip = from_variable.has_port_only_item();
+        if lacks_ip || from_variable.apply(setting, &mut self.config).is_err() {
+            let cause =
+                if lacks_ip { "has no IP address" } else { "is not an address that the agent can listen on" };
+            let problem = format!("{} {cause}", setting.env_var_name());
             self.warnings.push(format!(
                 "{problem}, so the API uses {} from the configuration file",
                 file_config.api_address
@@ -156,9 +161,13 @@ impl ResolvedConfig {
     /// Prints the warnings on stderr.
     pub fn print_warnings(&self) {
         for warning in &self.warnings {
-            // If stderr is closed, the warning can't be shown anywhere.
-            let _ = writeln!(io::stderr(), "warning: {warning}");
+            print_warning(warning);
         }
+    }
+
+    /// Returns the warnings about ignored variables, and about values that are probably mistakes.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Returns the origin of the setting `key`, or `None` if the setting has its default value.
@@ -261,6 +270,12 @@ impl SettingOrigin {
 }
 
 impl RawSetting {
+    /// Returns whether this list of addresses has an item of the form `:PORT`.
+    fn has_port_only_item(&self) -> bool {
+        let value = trim_and_unquote_value(self.value.clone());
+        parse_list(&value).unwrap_or_default().into_iter().any(|item| parse_port_only(item).is_some())
+    }
+
     /// Normalises and parses this value, and stores it in `config`.
     fn apply(&self, setting: &SettingSpec, config: &mut AgentConfig) -> Result<(), CliError> {
         (setting.parse_into)(config, &trim_and_unquote_value(self.value.clone()))
@@ -280,14 +295,7 @@ impl RawSetting {
         };
         let suspect_values =
             if invalid_items.is_empty() { std::slice::from_ref(&self.value) } else { &invalid_items };
-        let detail = if setting.key == "name" {
-            self.value.as_str().and_then(describe_invalid_node_name)
-        } else {
-            let bracketed_address =
-                suspect_values.iter().find_map(|text| add_missing_ipv6_brackets(text.as_str()?.trim()));
-            bracketed_address
-                .map(|address| format!("an IPv6 address with a port must be in brackets: {address}"))
-        };
+        let detail = suspect_values.iter().find_map(|value| describe_refusal(setting, value.as_str()?));
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
         let message = format!("invalid value {source_text} for {} ({}){detail}", setting.key, self.origin);
         CliError::new(ExitKind::Usage, message, format!("use {}", setting.valid_values_hint))
@@ -356,6 +364,7 @@ fn build_clap_arg(setting: &SettingSpec, defaults: &AgentConfig) -> Arg {
     };
     Arg::new(setting.key)
         .long(setting.flag_name())
+        .aliases(setting.alias())
         .env(setting.env_var_name())
         .hide_env_values(true)
         .value_name(setting.value_name)
@@ -425,7 +434,9 @@ fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
     let table: BTreeMap<Spanned<String>, Spanned<Value>> = toml::from_str(&text).map_err(|error| {
         let line_number = line_of_offset(error.span().map_or(0, |span| span.start));
         let message = format!("invalid TOML at {}:{line_number}: {}", path.display(), error.message());
-        usage_error(message, "write one `key = value` per line, with text in double quotes".to_owned())
+        let fix = text.lines().nth(line_number - 1).and_then(describe_lookalike_in_syntax);
+        let general_fix = "write one `key = value` per line, with text in double quotes";
+        usage_error(message, fix.unwrap_or_else(|| general_fix.to_owned()))
     })?;
     if let Some(MisplacedSetting { key, offset, table_header }) = find_misplaced_setting(&text) {
         let message = format!(
@@ -444,7 +455,7 @@ fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
         for (toml_path, value, source_text) in
             flatten_table(key.into_inner(), value.into_inner(), source_text)
         {
-            let Some(setting) = SETTINGS.iter().find(|setting| setting.toml_path() == toml_path) else {
+            let Some(setting) = SETTINGS.iter().find(|setting| setting.has_name_in_file(&toml_path)) else {
                 let message = format!("unknown setting {toml_path:?} at {}:{line_number}", path.display());
                 let (closest, similarity) = most_similar_setting(&toml_path);
                 let fix = if similarity < TYPO_SIMILARITY_THRESHOLD {
@@ -455,6 +466,13 @@ fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
                 return Err(usage_error(message, fix));
             };
             let origin = SettingOrigin::File { path: path.to_owned(), line: line_number };
+            if let Some(other) = layer.get(setting.key) {
+                let message = format!(
+                    "{} is set twice, under different names ({} and {origin})",
+                    setting.key, other.origin
+                );
+                return Err(usage_error(message, "remove one of the two".to_owned()));
+            }
             let table_start_lines = if setting.is_file_only() {
                 table_offsets.iter().copied().map(line_of_offset).collect()
             } else {

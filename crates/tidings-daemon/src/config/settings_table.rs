@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings::NodeName;
 use tidings::config::{Mode, TopicOverflow};
-use tidings_api::listen_address::ApiAddress;
+use tidings_api::listen_address::{ApiAddress, parse_server_address};
 use tidings_api::user_input::{parse_list, parse_path};
 use tidings_core::Config;
 
@@ -26,7 +26,8 @@ pub struct SettingSpec {
     /// The setting's key, for example `data_dir`. The flag (`--data-dir`) and the environment variable
     /// (`TIDINGS_DATA_DIR`) are derived from it.
     pub key: &'static str,
-    /// The placeholder that `--help` shows after the flag, for example `FILE` or `ON|OFF`.
+    /// The placeholder that `--help` shows after the flag, for example `FILE` or `ON|OFF`. It also selects
+    /// the shell completions, and the checks for likely mistakes.
     pub(super) value_name: &'static str,
     /// The description that `--help` shows.
     pub(super) help: &'static str,
@@ -55,6 +56,17 @@ impl SettingSpec {
             "cassandra_advertise" => "cassandra.advertise",
             key => key,
         }
+    }
+
+    /// Returns another spelling of the key, which is accepted as a flag and in the file.
+    pub(super) fn alias(&self) -> Option<&'static str> {
+        (self.key == "neighbour").then_some("neighbor")
+    }
+
+    /// Returns whether `name` refers to this setting in the configuration file. The key is accepted besides
+    /// the TOML path, because `tidings config show` prints the key.
+    pub(super) fn has_name_in_file(&self, name: &str) -> bool {
+        name == self.toml_path() || name == self.key || Some(name) == self.alias()
     }
 
     /// Returns whether the setting can only be given in the configuration file, because its value consists of
@@ -108,7 +120,9 @@ pub const SETTINGS: &[SettingSpec] = &[
                             port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "auto" => store_parsed_value(&mut config.gossip_listen_address, None),
+            text if text.eq_ignore_ascii_case("auto") => {
+                store_parsed_value(&mut config.gossip_listen_address, None)
+            }
             text => store_parsed_value(&mut config.gossip_listen_address, Some(parse_listen_address(text)?)),
         },
         to_json: |config| config.gossip_listen_address.map_or_else(|| json!("auto"), |listen| json!(listen)),
@@ -326,10 +340,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         valid_values_hint: "an address such as 127.0.0.1:8600, or off; port 0 picks a free port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "off" => store_parsed_value(&mut config.dns_address, None),
-            text => {
-                store_parsed_value(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?))
-            }
+            text if text.eq_ignore_ascii_case("off") => store_parsed_value(&mut config.dns_address, None),
+            text => store_parsed_value(&mut config.dns_address, Some(parse_server_address(text, 8600)?)),
         },
         to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
     },
@@ -434,11 +446,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         valid_values_hint: "an address such as 127.0.0.1:8500, or off; port 0 picks a free port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "off" => store_parsed_value(&mut config.consul_address, None),
-            text => store_parsed_value(
-                &mut config.consul_address,
-                Some(tidings::config::parse_address(text, 8500)?),
-            ),
+            text if text.eq_ignore_ascii_case("off") => store_parsed_value(&mut config.consul_address, None),
+            text => store_parsed_value(&mut config.consul_address, Some(parse_server_address(text, 8500)?)),
         },
         to_json: |config| config.consul_address.map_or_else(|| json!("off"), |consul| json!(consul)),
     },
@@ -823,7 +832,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         valid_values_hint: "a duration such as 30s or 5m, or never",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "never" => store_parsed_value(&mut config.ready_without_join_after, None),
+            text if text.eq_ignore_ascii_case("never") => {
+                store_parsed_value(&mut config.ready_without_join_after, None)
+            }
             _ => store_parsed_value(&mut config.ready_without_join_after, Some(parse_duration(value)?)),
         },
         to_json: |config| match config.ready_without_join_after {
@@ -886,14 +897,14 @@ fn require_in_range<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Optio
     range.contains(&value).then_some(value)
 }
 
-/// Parses `on` or `off` in any letter case, or a TOML boolean.
+/// Parses `on`, `off`, `true` or `false` in any letter case, or a TOML boolean.
 fn parse_on_off(value: &Value) -> Option<bool> {
     if let Value::Bool(is_on) = value {
         return Some(*is_on);
     }
     match value.as_str()?.to_ascii_lowercase().as_str() {
-        "on" => Some(true),
-        "off" => Some(false),
+        "on" | "true" => Some(true),
+        "off" | "false" => Some(false),
         _ => None,
     }
 }
@@ -1049,7 +1060,7 @@ mod tests {
             ("data_dir", json!(true)),
             ("interval", json!(1)),
             ("fanout", json!(1.0)),
-            ("max_bytes", json!(1_024)),
+            ("max_bytes", json!(1.5)),
         ] {
             assert_eq!(parse_setting(key, &invalid), None, "{key} = {invalid}");
         }

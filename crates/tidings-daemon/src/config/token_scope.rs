@@ -13,7 +13,7 @@ pub enum TokenScope {
 impl TokenScope {
     /// Parses the value of the setting: `writes` or `all`.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        [Self::Writes, Self::All].into_iter().find(|scope| scope.as_str() == name)
+        [Self::Writes, Self::All].into_iter().find(|scope| scope.as_str().eq_ignore_ascii_case(name))
     }
 
     /// Returns the scope's name as it is written in the configuration.

@@ -7,6 +7,12 @@ use serde_json::Value;
 /// The suffixes of sizes with their values in bytes, largest first.
 const SIZE_UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
+/// The decimal units, which are accepted but never printed.
+const DECIMAL_SIZE_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
+
+/// A size without a unit that is below this number was probably not meant in bytes.
+const MIN_PLAUSIBLE_BYTES: usize = 512;
+
 /// Parses a duration such as `500ms`, `1s` or `2m`.
 pub(super) fn parse_duration(value: &Value) -> Option<Duration> {
     humantime::parse_duration(value.as_str()?).ok()
@@ -30,18 +36,41 @@ pub(super) fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// Parses a size such as `1200B`, `64KiB` or `8 MiB` into bytes. The number must be an integer, and the unit
-/// is required because a bare number would be ambiguous.
+/// Parses a size such as `1200`, `64KiB` or `8 MB` into bytes. The number must be an integer, and the unit may
+/// be in any letter case.
 pub(super) fn parse_size(value: &Value) -> Option<usize> {
-    let text = value.as_str()?;
-    let (number, unit_bytes) =
-        SIZE_UNITS.iter().find_map(|(suffix, unit_bytes)| Some((text.strip_suffix(suffix)?, unit_bytes)))?;
-    let number = number.trim_end();
-    let is_all_digits = number.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_all_digits {
-        return None;
+    if let Some(bytes) = value.as_u64() {
+        return bytes.try_into().ok();
     }
+    let (number, unit) = split_size(value.as_str()?);
+    let unit = if unit.is_empty() { "B" } else { unit };
+    let (_, unit_bytes) =
+        SIZE_UNITS.iter().chain(&DECIMAL_SIZE_UNITS).find(|(suffix, _)| suffix.eq_ignore_ascii_case(unit))?;
     number.parse::<usize>().ok()?.checked_mul(*unit_bytes)
+}
+
+/// Splits a size into its leading digits and the rest.
+fn split_size(text: &str) -> (&str, &str) {
+    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    (number, unit.trim_start())
+}
+
+/// Explains why a setting refused the size `text`.
+pub(super) fn describe_invalid_size(text: &str) -> Option<String> {
+    if let Some(bytes) = parse_size(&text.into()) {
+        return Some(format!("{bytes} bytes is out of range"));
+    }
+    let unit = split_size(text).1.to_ascii_uppercase();
+    match unit.as_str() {
+        "K" | "M" | "G" => Some(format!("the unit could mean {unit}B or {unit}iB")),
+        _ => unit.starts_with('.').then(|| "a size must be a whole number, so use a smaller unit".to_owned()),
+    }
+}
+
+/// Returns a warning if `text` is a number that is too small to be meant in bytes.
+pub(super) fn describe_missing_size_unit(text: &str) -> Option<String> {
+    let bytes = text.parse::<usize>().ok().filter(|bytes| *bytes < MIN_PLAUSIBLE_BYTES)?;
+    Some(format!("a size without a unit is in bytes; add a unit, as in {bytes}MiB"))
 }
 
 /// Formats a size in the largest unit that divides it exactly.
@@ -65,8 +94,7 @@ mod tests {
             ["1200B", "64 KiB", "8MiB", "4GiB"].map(parse),
             [1_200, 65_536, 8 << 20, 4 << 30].map(Some)
         );
-        for invalid in ["", "B", "8", "1.5MiB", "8MB", " MiB", "+8B", "-8B", "8mib", "99999999999999999999B"]
-        {
+        for invalid in ["", "B", "1.5MiB", "8M", " MiB", "+8B", "-8B", "99999999999999999999B"] {
             assert_eq!(parse(invalid), None, "{invalid:?}");
         }
         assert_eq!(parse("18014398509481984KiB"), None, "more than can be counted");

@@ -17,6 +17,7 @@ use tidings::services::{Health, Label, Registration};
 use tidings_api::instance_address::{
     Host, InstanceDefinitionError, missing_port_error, parse_host_and_port, parse_port,
 };
+use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, describe_month_unit};
 
 use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
 use crate::services::restart_detection::DrainedProcessState;
@@ -41,7 +42,8 @@ pub(crate) struct ServiceDefinition {
     port: Option<ScalarText>,
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     tags: Option<TagsInput>,
-    weight: Option<u16>,
+    #[schemars(with = "Option<u16>")]
+    weight: Option<ScalarText>,
     zone: Option<String>,
     /// The instance's health: `passing` (the default), `failing` or `maintenance`.
     #[schemars(with = "Option<String>")]
@@ -146,7 +148,7 @@ const FIELD_HINTS: [(&str, &str); 12] = [
     ("address", "an address such as 10.0.0.7:8080, [::1]:8080 or :8080"),
     ("port", "a number from 1 to 65535"),
     ("tags", "tags in the form {\"version\": \"2\"} or [\"version=2\"]"),
-    ("weight", "a number from 1 to 65535, without quotes"),
+    ("weight", "a number from 1 to 65535"),
     ("zone", "a string such as \"eu-1a\""),
     ("health", "passing, failing or maintenance"),
     ("check", "a string such as \"http://:8080/health\""),
@@ -180,7 +182,7 @@ impl ServiceDefinition {
             Ok(fields) => explain_deserialize_error(&fields, &error),
             Err(_) => InstanceDefinitionError::new(
                 format!("the request body is not valid JSON ({error})"),
-                EXPECTED_OBJECT_HINT,
+                describe_lookalike_in_syntax(text).unwrap_or_else(|| EXPECTED_OBJECT_HINT.to_owned()),
             ),
         })
     }
@@ -230,7 +232,7 @@ impl ServiceDefinition {
         let mut registration = Registration::new(port);
         registration.address = host.map(Host::resolve).transpose()?;
         registration.tags = self.tags.map(TagsInput::into_map).transpose()?.unwrap_or_default();
-        registration.weight = self.weight.unwrap_or(1);
+        registration.weight = self.weight.map_or(Ok(1), |weight| parse_weight(&weight.to_string()))?;
         registration.zone = self.zone.filter(|zone| !zone.trim().is_empty());
         registration.health = self.health.unwrap_or_default();
         registration.check()?;
@@ -270,6 +272,16 @@ impl ServiceDefinition {
     }
 }
 
+fn parse_weight(text: &str) -> Result<u16, InstanceDefinitionError> {
+    text.parse().map_err(|_| {
+        InstanceDefinitionError::new(
+            format!("invalid value {text:?} for `weight`"),
+            "use a number from 1 to 65535",
+        )
+        .with_lookalike_fix(text)
+    })
+}
+
 /// Converts an optional field to a string, and treats an empty string as absent.
 fn non_empty_text(text: Option<ScalarText>) -> Option<String> {
     text.map(|text| text.to_string()).filter(|text| !text.is_empty())
@@ -303,6 +315,7 @@ impl TagsInput {
                             format!("invalid tag {tag:?}"),
                             "write the tag as KEY=VALUE, for example version=2",
                         )
+                        .with_lookalike_fix(&tag)
                     })?;
                     Ok((key.to_owned(), value.trim().to_owned()))
                 };
@@ -448,8 +461,11 @@ fn parse_check_schedule(
         duration.ok_or_else(|| {
             InstanceDefinitionError::new(
                 format!("invalid duration {text:?} for {description}"),
-                "use a duration from 100ms to 24h, including the unit, for example 5s",
+                describe_month_unit(text).unwrap_or_else(|| {
+                    "use a duration from 100ms to 24h, including the unit, for example 5s".to_owned()
+                }),
             )
+            .with_lookalike_fix(text)
         })
     };
     let check = check.filter(|check| !check.trim().is_empty()).map(HealthCheck::parse).transpose()?;

@@ -89,6 +89,7 @@ impl HealthCheck {
                     format!("invalid duration {ttl_text:?} in the TTL check"),
                     "use a duration with a unit, for example ttl:15s",
                 )
+                .with_lookalike_fix(ttl_text)
             })?;
             let is_in_range = (Duration::from_millis(100)..=Duration::from_secs(24 * 3_600)).contains(&ttl);
             if !is_in_range {
@@ -110,7 +111,7 @@ impl HealthCheck {
                 Ok(Self::Command(command.to_owned()))
             };
         }
-        Self::parse_url(text)
+        Self::parse_url(text).map_err(|error| error.with_lookalike_fix(text))
     }
 
     fn parse_url(text: &str) -> Result<Self, InstanceDefinitionError> {

@@ -128,6 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn detects_a_restart_once_a_new_socket_listens() {
         for bind_address in ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0", "[::]:0"] {
             // Some machines have no IPv6.

@@ -14,6 +14,9 @@ const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 /** These props are set as DOM properties, because their attributes only give the initial value. */
 const DOM_PROPERTIES = new Set(["value", "checked"]);
 
+/** Matches control characters other than tabs and line breaks, and the characters that change the direction of text. */
+const UNPRINTABLE = /(?![\t\n]|\r\n)[\p{Cc}\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu;
+
 /**
  * Maps each DOM element to the virtual element that it was last updated to match.
  * @type {WeakMap<Node, VirtualElement>}
@@ -100,9 +103,17 @@ function pruneKeyedChildren(parent, desiredChildren) {
  */
 function flattenContent(child, output) {
   if (Array.isArray(child)) for (const item of child) flattenContent(item, output);
-  else if (typeof child === "string" || typeof child === "number") output.push(String(child));
+  else if (typeof child === "string" || typeof child === "number") output.push(escapeUnprintable(String(child)));
   else if (child && typeof child === "object") output.push(child);
   return output;
+}
+
+/**
+ * Replaces unprintable characters with escapes such as `\u{1b}`, so that a value cannot hide or reorder text.
+ * @param {string} text
+ */
+function escapeUnprintable(text) {
+  return text.replace(UNPRINTABLE, (character) => `\\u{${character.charCodeAt(0).toString(16)}}`);
 }
 
 /**
@@ -171,6 +182,8 @@ function patchProp(node, name, value, oldValue) {
     if (typeof value === "function") node.addEventListener(name.slice(2), /** @type {EventListener} */ (value));
   } else if (value === undefined || value === null || value === false) {
     node.removeAttribute(name);
+  } else if (name === "title") {
+    node.setAttribute(name, escapeUnprintable(String(value)));
   } else {
     node.setAttribute(name, value === true ? "" : String(value));
   }

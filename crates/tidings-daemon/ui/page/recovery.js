@@ -1,7 +1,7 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
 import { formatAgo, formatDuration, formatInstance, formatRoughDuration, pluralise, shortName } from "./format.js";
-import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
+import { FIRST_CHECK_GRACE_MS, NOT_CHECKED_REASON, SAME_EVENT_WINDOW_MS } from "./timeline.js";
 
 /** @import { Timeline, TimelineChange } from "./endpoints.js" */
 
@@ -31,12 +31,6 @@ const REMOVAL_PHRASES = {
 };
 /** A starting agent takes about this long to meet its peers. */
 const STARTUP_MS = 5_000;
-/** An instance is `failing` with this reason until its first health check has run. */
-const NOT_CHECKED_REASON = "it was not checked yet";
-/**
- * A new instance is `failing` until its first health check passes. That does not count as a fault if it lasts at most this long.
- */
-const FIRST_CHECK_GRACE_MS = 2_000;
 /** Faults whose durations differ by less than this are reported with a single duration. */
 const SIMILAR_DURATION_MS = 5_000;
 

@@ -56,6 +56,12 @@ const DAY = 86_400_000;
 const MIN_BLOCK_DURATION_MS = 10 * SECOND;
 /** Events within this time of each other are treated as one event. */
 export const SAME_EVENT_WINDOW_MS = 10 * SECOND;
+/** An instance is `failing` with this reason until its first health check has run. */
+export const NOT_CHECKED_REASON = "it was not checked yet";
+/**
+ * A new instance is `failing` until its first health check passes. That does not count as a fault if it lasts at most this long.
+ */
+export const FIRST_CHECK_GRACE_MS = 2_000;
 
 /**
  * Maps a node's state to the `Condition` that the timeline chart shows for it.
@@ -182,6 +188,9 @@ export function instanceHistory(timeWindow, instance, node) {
       condition: currentCondition,
       reason: instance.reason,
     });
+  // An agent starts with its own instances unchecked, before its timeline begins.
+  const startsUnchecked = instance.node === timeWindow.startedNode;
+  const steps = hideWaitsForFirstCheck(checkSteps, startsUnchecked);
   const isRegistration = (/** @type {TimedChange} */ { at, health, was }) =>
     health === "passing" && at > timeWindow.knownSince && (was === undefined || was === "deregistered");
   const marks = instanceChanges
@@ -189,9 +198,23 @@ export function instanceHistory(timeWindow, instance, node) {
     .map(({ at }) => ({ at, isRemoval: false, name: shortName(instance.node), verb: "registered" }));
   return {
     name: shortName(instance.node),
-    steps: node ? mergeCheckAndNodeHistories(checkSteps, nodeHistory(timeWindow, node).steps) : checkSteps,
+    steps: node ? mergeCheckAndNodeHistories(steps, nodeHistory(timeWindow, node).steps) : steps,
     marks,
   };
+}
+
+/**
+ * Replaces each short wait for an instance's first health check with the result of that check, so that the restart of an agent
+ * does not look like a failure of its services.
+ * @param {SubjectHistory["steps"]} steps
+ * @param {boolean} startsUnchecked whether the first step precedes the first check
+ */
+function hideWaitsForFirstCheck(steps, startsUnchecked) {
+  return steps.map((step, i) => {
+    const next = steps[i + 1];
+    const isUnchecked = step.condition === "failing" && (step.reason === NOT_CHECKED_REASON || (i === 0 && startsUnchecked));
+    return isUnchecked && next && next.at - step.at <= FIRST_CHECK_GRACE_MS ? { ...next, at: step.at } : step;
+  });
 }
 
 /**

@@ -193,7 +193,12 @@ function renderKeyDetails(app, form, { owner, key, text, isBinary, metadata, siz
     app.redraw();
     scrollTo(0, 0);
   };
-  const valueView = h("div", null, h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, value));
+  const valueView = h(
+    "div",
+    null,
+    isBinary && h("p", null, "This value is not UTF-8 text, so it is shown in Base64."),
+    h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, value),
+  );
   if (owner !== app.self)
     return h(
       "div",

@@ -84,3 +84,10 @@ test("elements inside an svg element are created in the SVG namespace", async ()
     "tml",
   ]);
 });
+
+test("control and text direction characters are shown as escapes", async () => {
+  const text = JSON.stringify("é\u001b\u202e\t\r\n");
+  const expected = "é\\u{1b}\\u{202e}\t\r\n";
+  assert.equal(await runInPage(`return show(h("p", { title: ${text} }, ${text}))`), expected);
+  assert.equal(await runInPage("return place.firstChild.title"), expected);
+});

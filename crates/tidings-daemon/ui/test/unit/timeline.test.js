@@ -132,3 +132,15 @@ test("an instance is down while its node is unreachable, and maintenance is not 
     [10, 0, "alarm", "no live instance"],
   ]);
 });
+
+test("a short wait for the first health check after a restart is not drawn as a failure", () => {
+  const instance = /** @type {any} */ ({ service: "web", id: "1", node: "a", health: "passing" });
+  const unchecked = { ...instance, at: minutesAgo(5), health: "failing", was: "passing", reason: "it was not checked yet" };
+  const passedAfter = (/** @type {number} */ ms) => ({ ...instance, at: minutesAgo(5 - ms / MINUTE), was: "failing" });
+  const countBlocks = (/** @type {import("../../page/timeline.js").TimeWindow} */ timeWindow) =>
+    buildTrack(timeWindow, [instanceHistory(timeWindow, instance, undefined)], summariseInstances).blocks.length;
+  assert.equal(countBlocks(windowWithChanges([unchecked, passedAfter(30)])), 0);
+  assert.equal(countBlocks({ ...windowWithChanges([passedAfter(30)], 5), startedNode: "a" }), 0);
+  assert.equal(countBlocks(windowWithChanges([unchecked, passedAfter(MINUTE)])), 1);
+  assert.equal(countBlocks(windowWithChanges([{ ...unchecked, reason: "status 503" }, passedAfter(30)])), 1);
+});

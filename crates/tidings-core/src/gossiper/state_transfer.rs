@@ -255,8 +255,14 @@ impl Gossiper {
             ReassemblyOutcome::RequestMore(request) => self.transfer_handler().request_pieces(request),
             ReassemblyOutcome::Complete(delta) => {
                 self.on_direct_contact(now, sender);
+                let held_before = self.cluster.digest_entry(delta.owner);
+                let held_by_peer = DigestEntry { max: delta.max, ..delta.digest_entry() };
                 if self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]).has_rejected_delta {
                     self.streams.back_off_fetch((piece.line.id, FetchScope::SingleOwner), now.moment);
+                } else if self.cluster.compare_digest_entry(&held_before).is_gt() {
+                    // Ask the same peer for the rest. With any other peer, this node would first try a
+                    // stream, and might wait for its timeout before each further version.
+                    self.transfer_handler().start_fetch(now, from, sender.id, &[held_by_peer], false);
                 }
             }
             ReassemblyOutcome::TooLong(missing, name) => {

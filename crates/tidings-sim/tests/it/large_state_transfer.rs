@@ -308,3 +308,20 @@ fn slow_state_transfer_does_not_revive_a_crashed_owner() {
     sim.run_until(10 * MINUTE, |sim| sim.member(edge, owner).is_some()).expect("its state arrives");
     assert_eq!(sim.member(edge, owner).unwrap().standing, MemberState::Unreachable);
 }
+
+#[test]
+fn backlog_of_large_values_waits_for_only_one_stalled_stream() {
+    let mut sim = Simulation::new(14);
+    let nodes = start_cluster(&mut sim, 12, &config());
+    sim.run(10 * SECOND);
+    sim.network.partition(&nodes[..11], &nodes[11..]);
+    for index in 0..30 {
+        sim.set(nodes[0], &format!("key-{index}"), &"x".repeat(2_000));
+    }
+    sim.run(10 * SECOND);
+    sim.network.heal();
+    sim.network.streams = StreamFault::Stalled;
+    sim.run_until(19 * SECOND, |sim| value_text(sim, nodes[11], nodes[0], "key-29").is_some())
+        .expect("all values follow the first one");
+    assert!(sim.counts().pieces >= 60);
+}

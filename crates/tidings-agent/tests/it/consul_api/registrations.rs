@@ -101,6 +101,46 @@ fn reregistration_keeps_the_options_of_other_checks() {
 }
 
 #[test]
+fn kept_checks_show_the_new_name_and_tags() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    consul_put(
+        &agent,
+        REGISTER,
+        &json!({"ID": "one", "Name": "old", "Check": {"TTL": "1h", "Status": "passing"}}),
+    );
+    consul_put(&agent, REGISTER, &json!({"ID": "one", "Name": "new", "Tags": ["v2"]}));
+    let check = &consul_get(&agent, "agent/health/service/id/one")["Checks"][0];
+    assert_eq!([&check["ServiceName"], &check["ServiceTags"][0], &check["Type"]], ["new", "v2", "ttl"]);
+}
+
+#[test]
+fn ids_that_differ_in_case_are_separate_instances() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    for id in ["web", "Web"] {
+        consul_put(&agent, REGISTER, &json!({"ID": id, "Name": "web"}));
+    }
+    assert_eq!(consul_request(&agent, "PUT", "agent/service/deregister/WEB", &Value::Null).status, 404);
+    assert_eq!(array_len(&consul_get(&agent, "catalog/node-services/a")["Services"]), 2);
+}
+
+#[test]
+fn socket_path_ports_and_locality_reach_other_agents() {
+    let ann = Agent::start("ann", &CONSUL_FLAGS);
+    let bob = Agent::start_with_seed("bob", &ann, &CONSUL_FLAGS);
+    bob.run_cli_ok(&["wait", "--ready"]);
+    for (field, value) in [
+        ("SocketPath", json!("/run/web.sock")),
+        ("Ports", json!([{"Name": "http", "Port": 80, "Default": true}])),
+        ("Locality", json!({"Region": "north", "Zone": "north-1"})),
+    ] {
+        consul_put(&ann, REGISTER, &json!({"Name": field, field: value}));
+        let path = format!("health/service/{field}");
+        let entries = repeat_blocking_query_until(&bob, &path, |entries| array_len(entries) == 1);
+        assert_eq!(entries[0]["Service"][field], value);
+    }
+}
+
+#[test]
 fn failures_before_warning_degrades_a_passing_check() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let check = json!({

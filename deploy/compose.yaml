@@ -4,9 +4,8 @@
 # This file has never been run on a real container engine. Test it before you rely on it.
 x-node: &node
   image: tidings
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  # The image is built locally, so never look for it in a registry.
+  pull_policy: never
   environment:
     # All nodes use the same list, because a node may be its own seed. Node names default to the hostnames.
     TIDINGS_SEED: node-1,node-2,node-3
@@ -17,6 +16,10 @@ x-node: &node
 services:
   node-1:
     <<: *node
+    # Only one service builds the image, because concurrent builds of the same tag can fail.
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     hostname: node-1
     volumes: ["node-1:/var/lib/tidings"]
   node-2:

@@ -105,10 +105,10 @@ impl Checker {
             .values()
             .any(|digest| holds_all_revisions(core, node.local_monotonic_time(now), digest));
         if are_claims_plausible && !(has_no_seeds || is_cold_start || has_fetched_state) {
+            let reply_count = offered_digests.len();
             let description = format_args!(
-                "the node reported that it had joined, but has not received the full state of any of the {} \
-                 established nodes that replied",
-                offered_digests.len()
+                "the node reported that it had joined, but has not received the full state of any of the \
+                 {reply_count} established nodes that replied"
             );
             self.record_violation(Promise::S11, now, node_index, description);
         }

@@ -379,11 +379,7 @@ impl Quota {
             return false;
         }
         if absent_ids.iter().any(is_expired) {
-            self.ledger.start = round_capacity(self.share(), self.limit);
-            self.ledger.id = random_ledger_id(&mut self.rng);
-            self.ledger.given = BTreeMap::new();
-            self.received_capacity_by_ledger_id.clear();
-            self.fast_start = None;
+            self.start_new_ledger();
             return true;
         }
         for id in absent_ids {
@@ -392,6 +388,16 @@ impl Quota {
         }
         self.ledger.start = round_capacity(self.ledger.start, self.limit);
         true
+    }
+
+    /// Replaces this node's ledger with one that has a new ID, no transfers, and the same share. Peers settle
+    /// their transfers with the old ledger when they see that it is gone.
+    fn start_new_ledger(&mut self) {
+        self.ledger.start = round_capacity(self.share(), self.limit);
+        self.ledger.id = random_ledger_id(&mut self.rng);
+        self.ledger.given = BTreeMap::new();
+        self.received_capacity_by_ledger_id.clear();
+        self.fast_start = None;
     }
 
     /// Returns the sum of the shares of the rate limit that this node and `active_peers` hold.
@@ -458,11 +464,13 @@ impl Quota {
             let acquired = self.acquire_free_capacity(limit, active_peers, now);
             self.add_provisional_share(acquired);
         } else {
-            let excess = imbalance.unheld_capacity;
-            self.ledger.start = round_capacity(
-                self.ledger.start + (excess * self.share() / total_held).max(free_capacity),
-                limit,
-            );
+            let excess = -imbalance.unheld_capacity;
+            let released = (excess * self.share() / total_held).min(-free_capacity);
+            // `start` cannot be negative, so capacity that came from peers must become part of it first.
+            if released > self.ledger.start && self.share() > self.ledger.start {
+                self.start_new_ledger();
+            }
+            self.ledger.start = round_capacity(self.ledger.start - released, limit);
             self.imbalance = None;
         }
         true
@@ -503,8 +511,11 @@ impl Quota {
         let total_balance = live_balances.iter().map(|ledger| ledger.share_rate).sum();
         let fair_share = fair_shares(total_balance, &demands);
         let is_short = |index: usize| {
-            demands[index].min(fair_share[index]) - live_balances[index].share_rate
-                > MIN_TRANSFER_FRACTION * equal_share
+            let needed = demands[index].min(fair_share[index]);
+            // A small shortfall still matters if it is most of what the node needs. Otherwise, a node that
+            // joins late and has little demand would never get a share.
+            let tolerance = (MIN_TRANSFER_FRACTION * equal_share).min(needed / 2.0);
+            needed - live_balances[index].share_rate > tolerance
         };
         // Index 0 is this node.
         let own_surplus = live_balances[0].share_rate - fair_share[0];

@@ -142,3 +142,17 @@ async fn invalid_limits_fail_and_the_lowest_configured_rate_wins() {
     );
     assert_eq!(ann.status().await.unwrap().warnings, Vec::<String>::new());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_node_with_little_demand_gets_a_share() {
+    let network = Network::new();
+    let start = async |name: &str| {
+        let node = Node::builder(name).network(&network).seeds(["early"]).start().await.unwrap();
+        let limit = node.rate_limit("api", 100_000.0).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        (node, limit)
+    };
+    let nodes = [start("early").await, start("late").await];
+    let (admitted, _) = count_admitted_requests(&nodes, [100, 100], 10).await;
+    assert_eq!(admitted, [1_000, 1_000]);
+}

@@ -1,7 +1,7 @@
 //! A client that balances its requests over the live instances of a service, and carries on when one of them
 //! crashes. All nodes run in this process, on loopback.
 //!
-//!     cargo run --example balancer
+//!     cargo run -p tidings --example balancer
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

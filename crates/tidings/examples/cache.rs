@@ -1,7 +1,7 @@
 //! A cache that is sharded over several servers. All clients agree on the server for each key, by rendezvous
 //! hashing. All nodes run in this process, on loopback.
 //!
-//!     cargo run --example cache
+//!     cargo run -p tidings --example cache
 
 use std::collections::HashSet;
 use std::error::Error;

@@ -2,7 +2,7 @@
 //! worker that has the prefix cached, and all gateways share one rate limit. All nodes run in this process,
 //! on an in-memory network with a paused clock.
 //!
-//!     cargo run --example gateway
+//!     cargo run -p tidings --example gateway
 
 use std::collections::VecDeque;
 use std::fmt::Display;

@@ -1,7 +1,7 @@
 //! A leaderless key-value store. Any node serves any key, and each value is replicated on three nodes.
 //!
-//!     cargo run --example kv -- ann 127.0.0.1:7001 127.0.0.1:8001
-//!     cargo run --example kv -- bob 127.0.0.1:7002 127.0.0.1:8002 127.0.0.1:7001
+//!     cargo run -p tidings --example kv -- ann 127.0.0.1:7001 127.0.0.1:8001
+//!     cargo run -p tidings --example kv -- bob 127.0.0.1:7002 127.0.0.1:8002 127.0.0.1:7001
 //!     curl -X PUT -d hello 127.0.0.1:8001/greeting; curl 127.0.0.1:8002/greeting
 
 use std::collections::HashMap;

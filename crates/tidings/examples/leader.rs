@@ -1,7 +1,7 @@
 //! Leader election with a lease: the worker that holds the lease leads, and if it crashes, another takes over
 //! when the lease expires. All nodes run in this process, on an in-memory network with a paused clock.
 //!
-//!     cargo run --example leader
+//!     cargo run -p tidings --example leader
 
 use std::time::Duration;
 

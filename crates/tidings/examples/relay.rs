@@ -1,7 +1,7 @@
 //! A custom transport instead of UDP and TCP, for nodes that can reach each other only through a relay. All
 //! nodes run in this process, on loopback.
 //!
-//!     cargo run --example relay
+//!     cargo run -p tidings --example relay
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,7 +1,7 @@
 //! Servers that register a service, and discover each other by its name. All nodes run in this process, on
 //! loopback.
 //!
-//!     cargo run --example service
+//!     cargo run -p tidings --example service
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Remote configuration: an operator asks each node to change a setting, and each node validates the request
 //! itself. All nodes run in this process, on loopback.
 //!
-//!     cargo run --example settings
+//!     cargo run -p tidings --example settings
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! How to test a program under a network partition. The program elects a primary among five nodes, and no
 //! partition may produce two.
 //!
-//!     cargo run --example split
+//!     cargo run -p tidings --example split
 //!
 //! In your own tests, replace the attribute on `main` with `#[tokio::test(start_paused = true)]`.
 

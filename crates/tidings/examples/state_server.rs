@@ -1,8 +1,10 @@
 //! A port of chitchat's example server. It serves the whole cluster state over HTTP, and has routes to set
 //! and delete a key of this node.
 //!
-//!     cargo run --example state_server --features serde -- ann 127.0.0.1:7001 127.0.0.1:8001
-//!     cargo run --example state_server --features serde -- bob 127.0.0.1:7002 127.0.0.1:8002 127.0.0.1:7001
+//!     cargo run -p tidings --example state_server --features serde -- \
+//!         ann 127.0.0.1:7001 127.0.0.1:8001
+//!     cargo run -p tidings --example state_server --features serde -- \
+//!         bob 127.0.0.1:7002 127.0.0.1:8002 127.0.0.1:7001
 //!     curl '127.0.0.1:8001/set_kv?key=color&value=green'; curl 127.0.0.1:8002/
 
 use std::net::SocketAddr;

@@ -110,7 +110,11 @@ struct AddressReport {
 }
 
 /// Runs `tidings doctor`. Prints the findings, and returns an error if there is any problem.
-pub(crate) fn run(flags: &AgentFlags, api_ca: Option<&str>, output_args: &OutputArgs) -> Result<(), CliError> {
+pub(crate) fn run(
+    flags: &AgentFlags,
+    api_ca: Option<&str>,
+    output_args: &OutputArgs,
+) -> Result<(), CliError> {
     let api_ca = api_ca.map(trim_and_unquote).and_then(parse_path);
     let resolved = ResolvedConfig::resolve(flags)?;
     resolved.print_warnings();

@@ -320,6 +320,9 @@ pub struct WriteReceiptBody {
     pub key: String,
     pub version: u64,
     pub generation: u64,
+    /// Why the write is probably a mistake, for example because a service key has invalid JSON.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The state of one node: its keys, and how strongly the failure detector suspects that the node has failed.

@@ -237,7 +237,9 @@ async fn run_node_and_servers(
         .await
         .map_err(|error| node_error_to_cli_error(&error))?;
     let app_config = build_app_config(&settings, api_address, access, &registry, &catalog);
-    let state = Arc::new(AppState::new(node.clone(), Arc::clone(&event_log), app_config));
+    let (reload_sender, reload_requests) = mpsc::channel(1);
+    let state = AppState::new(node.clone(), Arc::clone(&event_log), app_config);
+    let state = Arc::new(state.with_reload_sender(reload_sender.clone()));
 
     let routes = http::router(Router::new(), Arc::clone(&state));
     startup_gate.open(routes.clone());
@@ -249,8 +251,6 @@ async fn run_node_and_servers(
     let consul_address = consul_listener.address();
     #[cfg(not(feature = "consul"))]
     let consul_address = None;
-    #[cfg_attr(not(feature = "consul"), allow(unused_variables))]
-    let (reload_sender, reload_requests) = mpsc::channel(1);
     #[cfg(feature = "consul")]
     let consul_api = consul_listener.serve(&state, consul_definitions, reload_sender).await;
     announce_ready(&node, &state, dns_sockets.as_ref().map(|dns| dns.address), consul_address);

@@ -4,6 +4,7 @@
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
 //! only the fields they need: `Transmitter`, `StateSaver`, `KeyringManager` and `AddressUpdater`.
 
+pub(crate) mod join_probes;
 mod keyring_manager;
 pub(crate) mod local_address;
 mod maintenance;
@@ -51,6 +52,7 @@ use crate::status_builder::{DriverStateView, DriverStats};
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup, Subscriptions};
 use crate::transport::ByteStream;
 
+use self::join_probes::JoinProbe;
 use self::keyring_manager::read_clock_and_renew_session_if_jumped;
 use self::local_address::{LocalAddressState, is_local_ip};
 use self::persistence::PendingSave;
@@ -128,6 +130,12 @@ pub(crate) enum Command {
     /// Replaces the seeds, or the neighbours if the node was started with neighbours. If the flag is true,
     /// the existing ones are kept as well.
     UpdateSeeds(Vec<Seed>, bool, oneshot::Sender<()>),
+    /// Replies whether the node gossips only with a fixed list of neighbours.
+    HasFixedNeighbours(oneshot::Sender<bool>),
+    /// Sends a name query to an address through which the node is about to join.
+    SendJoinProbe(JoinProbe),
+    /// Starts one gossip exchange with the given address.
+    Join(SocketAddr),
     /// Replies with the gossip exchanges that this node started recently.
     ListExchanges(oneshot::Sender<Vec<Exchange>>),
     /// Replaces the network faults, such as packet loss and delay, that are injected into outgoing traffic.
@@ -167,6 +175,9 @@ impl std::fmt::Debug for Command {
             Self::ChangeKeyring(..) => "ChangeKeyring",
             Self::RequireEncryption(..) => "RequireEncryption",
             Self::UpdateSeeds(..) => "UpdateSeeds",
+            Self::HasFixedNeighbours(_) => "HasFixedNeighbours",
+            Self::SendJoinProbe(_) => "SendJoinProbe",
+            Self::Join(_) => "Join",
             Self::ListExchanges(_) => "ListExchanges",
             Self::InjectFaults(..) => "InjectFaults",
             Self::Pause(..) => "Pause",
@@ -229,6 +240,8 @@ pub(crate) struct Driver {
     change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
     contact_points: ContactPoints,
     seed_warning_log: SeedWarningLogThrottle,
+    /// The name queries of `Node::join`. Finished ones are dropped when the next one is sent.
+    join_probes: Vec<JoinProbe>,
     events: broadcast::Sender<Arc<Event>>,
     /// The channel that shares a snapshot of the cluster with readers on any thread. `None` until the first
     /// reader subscribes.
@@ -339,6 +352,7 @@ impl Driver {
             change_request_decision_task: None,
             contact_points,
             seed_warning_log: SeedWarningLogThrottle::default(),
+            join_probes: Vec::new(),
             events,
             live_snapshot_sender: None,
             subscriptions: Subscriptions::default(),
@@ -470,6 +484,7 @@ impl Driver {
                         let _ = paused_reply.send(());
                         let _ = resume.await;
                     }
+                    Some(Command::SendJoinProbe(probe)) => self.send_join_probe(probe).await,
                     Some(command) => self.handle_command(command),
                 },
                 result = join_task_if_running(&mut self.state_save_task) => self.state_saver().on_state_saved(result),
@@ -745,6 +760,7 @@ impl Driver {
             // Another node is testing whether this port is still open.
             return;
         }
+        self.deliver_join_key_hint(bytes, from);
         let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryptor);
         let decoded = if let Some(encryption) = &mut self.encryptor {
             let decoded = encryption.decrypt_datagram(now, from, bytes);
@@ -766,6 +782,9 @@ impl Driver {
         };
         match decoded {
             Ok(Some((message, len))) => {
+                if self.deliver_join_reply(&message) {
+                    return;
+                }
                 if let Some(exchange_log) = &mut self.exchange_log {
                     exchange_log.on_message_received(&message);
                 }
@@ -857,13 +876,17 @@ impl Driver {
                 self.update_seeds(seeds, keep_existing);
                 respond(reply, ());
             }
+            Command::HasFixedNeighbours(reply) => respond(reply, self.contact_points.are_neighbours),
+            Command::Join(address) => self.core.handle_join(now, address),
             Command::ListExchanges(reply) => respond(reply, self.recent_exchanges()),
             Command::InjectFaults(fault_injector, reply) => {
                 self.fault_injector = Some(fault_injector);
                 respond(reply, ());
             }
             Command::Leave => self.core.leave(now),
-            Command::Pause(..) | Command::Stop => unreachable!("the loop takes these commands itself"),
+            Command::Pause(..) | Command::SendJoinProbe(_) | Command::Stop => {
+                unreachable!("see `event_loop`")
+            }
         }
     }
 

@@ -11,3 +11,4 @@ pub use tidings_core::{
 pub use tidings_services::NodeDescription;
 
 pub use crate::live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};
+pub use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};

@@ -21,6 +21,8 @@ mod pubsub;
 
 mod change_requests;
 
+mod join;
+
 mod administration;
 
 mod monitoring;
@@ -64,6 +66,7 @@ use crate::status_builder::DriverStateView;
 /// | [Services](#services) | [`register`](Self::register), [`balancer`](Self::balancer) |
 /// | [Topics and queries](#topics-and-queries) | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
 /// | [Requests to other owners](#requests-to-other-owners) | [`request_set`](Self::request_set) |
+/// | [Joining](#joining) | [`join`](Self::join) |
 /// | [Administration](#administration) | [`add_seeds`](Self::add_seeds), [`remove`](Self::remove) |
 /// | [Diagnostics](#diagnostics) | [`status`](Self::status) |
 /// | [Encryption keys](#encryption-keys) | [`reload_keys`](Self::reload_keys) |

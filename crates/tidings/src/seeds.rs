@@ -6,6 +6,7 @@
 
 pub(crate) mod contact_attempts;
 mod dns_srv;
+pub(crate) mod join_attempt;
 pub(crate) mod join_status;
 mod system_dns_config;
 
@@ -226,8 +227,14 @@ async fn resolve(seed: String) -> io::Result<Vec<SocketAddr>> {
 /// Returns whether `error` means that a name does not exist or has no address, as opposed to a DNS failure.
 /// std exposes only the message, so this matches the wording of glibc, macOS, the BSDs and musl.
 fn is_name_not_found(error: &io::Error) -> bool {
+    const WSAHOST_NOT_FOUND: i32 = 11_001;
+    const WSANO_DATA: i32 = 11_004;
     const NOT_FOUND_MESSAGES: [&str; 4] =
         ["not known", "No address associated", "does not resolve", "no usable address"];
+    // Windows translates its messages, but has error codes for this.
+    if cfg!(windows) {
+        return matches!(error.raw_os_error(), Some(WSAHOST_NOT_FOUND | WSANO_DATA));
+    }
     let text = error.to_string();
     NOT_FOUND_MESSAGES.iter().any(|message| text.contains(message))
 }

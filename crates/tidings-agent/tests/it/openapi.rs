@@ -134,6 +134,10 @@ fn responses_of_every_route_match_the_openapi_document() {
     exercise_topic_routes(&mut client, &ann);
     exercise_service_routes(&mut client, &ann);
     exercise_keyring_routes(&mut client, &ann, &keys[1]);
+    let join_request = json!({"addresses": [ann.gossip_address, bob.gossip_address]}).to_string();
+    client.request(&ann, 200, "POST /v1/join", join_request.as_bytes());
+    client.request(&ann, 400, "POST /v1/join", b"{}");
+    client.request(&ann, 200, "POST /v1/reload", b"");
     exercise_member_routes(&mut client, &ann, bob);
     for path in ["/", "/openapi.json", "/v1/status", "/metrics", "/livez", "/readyz"] {
         client.request(&ann, 200, &format!("GET {path}"), b"");

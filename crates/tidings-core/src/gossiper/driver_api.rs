@@ -133,6 +133,16 @@ impl Gossiper {
         self.end_call(now);
     }
 
+    /// Starts one gossip exchange with `address`, without making that address a seed. If a node responds,
+    /// its cluster and this node's cluster merge. Does nothing unless this node is running.
+    pub fn handle_join(&mut self, now: Time, address: SocketAddr) {
+        self.begin_call(now);
+        if self.is_active() {
+            self.begin_exchange(now, address, None);
+        }
+        self.end_call(now);
+    }
+
     /// Handles a decoded `message` that arrived from `source`. Responses to the message go to that source
     /// only.
     ///

@@ -1,4 +1,4 @@
-//! Reloads the configuration on SIGHUP, or when a Consul client asks for it.
+//! Reloads the configuration on SIGHUP, or when `tidings reload` or a Consul client asks for it.
 //!
 //! The settings that can change at run time are applied to the running agent. Changes to other settings only
 //! cause a warning that a restart is needed.
@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use tidings::Node;
 use tidings::diagnostics::Encryption;
+use tidings_api::agent_control::ReloadBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_consul::Instance;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::node_error_to_cli_error;
 use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
 use crate::http::access_control::AccessControl;
@@ -29,7 +31,7 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) registry: Arc<ServiceRegistry>,
     pub(super) flags: &'a AgentFlags,
     pub(super) log_handle: LogHandle,
-    /// The configuration that is currently in effect.
+    /// The settings that are currently in effect. Service definitions are tracked by the registry instead.
     pub(super) running_config: AgentConfig,
     #[cfg(feature = "consul")]
     pub(super) consul_api: Option<Arc<crate::consul::ConsulApi>>,
@@ -42,23 +44,11 @@ struct ConfigFiles {
     consul_definitions: Vec<Instance>,
 }
 
-/// The names of the settings that can change without a restart. Service definitions can also change without a
-/// restart, but are handled separately.
-const RELOADABLE_SETTINGS: [&str; 10] = [
-    "encryption",
-    "seed",
-    "neighbour",
-    "allow_requests",
-    "patience",
-    "log_level",
-    "api_token_file",
-    "api_token_for",
-    "api_cert",
-    "api_key",
-];
+/// The settings from which [`AccessControl`] is loaded.
+const ACCESS_SETTINGS: [&str; 4] = ["api_token_file", "api_token_for", "api_cert", "api_key"];
 
 /// How long a reload may take to read the configuration files. After this time the reload fails, and the next
-/// SIGHUP can try again.
+/// reload can try again.
 const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the configuration, the tokens, the certificate and Consul's definitions, and looks up host names.
@@ -81,7 +71,7 @@ async fn read_config_files(flags: AgentFlags) -> Result<ConfigFiles, CliError> {
             "reading the configuration, token and certificate files timed out after {} s",
             CONFIG_READ_TIMEOUT.as_secs()
         );
-        let fix = "check that the file systems that hold these files are responding, then send SIGHUP again";
+        let fix = "check that the file systems that hold these files are responding, then reload again";
         Err(CliError::new(ExitKind::Failed, message, fix))
     })
 }
@@ -91,98 +81,84 @@ impl ConfigReloader<'_> {
     /// one. Sends the result to `request`, if there is one.
     pub(super) async fn reload(&mut self, request: Option<ReloadRequest>) {
         let node = self.node;
-        let result = tokio::select! {
-            result = self.try_reload() => result,
+        let mut report = ReloadBody::default();
+        let mut result = tokio::select! {
+            result = self.try_reload(&mut report) => result,
             // The agent has to exit after `tidings leave`, even if a file hangs.
             () = node.stopped() => return,
         };
-        match &result {
-            Ok(()) => {}
-            Err(CliError::Message { message, fix, .. }) => {
+        match &mut result {
+            Ok(()) => {
+                tracing::info!("{}", report.describe_changes());
+                for warning in report.describe_needed_restart().iter().chain(&report.warnings) {
+                    tracing::warn!("{warning}");
+                }
+            }
+            Err(CliError::Message { message, fix, .. }) if report.changed.is_empty() => {
                 tracing::error!(
                     %fix,
                     "cannot reload the configuration, so the agent keeps its previous settings: {message}"
                 );
             }
+            Err(CliError::Message { message, fix, .. }) => {
+                *message = format!("{message} (already applied: {})", report.changed.join(", "));
+                tracing::error!(%fix, "cannot reload the whole configuration: {message}");
+            }
             Err(CliError::BrokenPipe) => {}
         }
         if let Some(request) = request {
             // The client may have disconnected.
-            let _ = request.send(result);
+            let _ = request.send(result.map(|()| report));
         }
     }
 
-    async fn try_reload(&mut self) -> Result<(), CliError> {
+    /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that
+    /// the report is also accurate after an error.
+    async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<(), CliError> {
         let ConfigFiles { settings, access, consul_definitions } =
             read_config_files(self.flags.clone()).await?;
-        // This comes first, so that the settings stay as they are if the node refuses a definition.
-        let has_new_definitions = self.apply_consul_definitions(&consul_definitions).await?;
-        let seeds_source = settings.describe_seeds_origin();
-        let mut new_config = settings.config;
-        let changed_keys = self
-            .running_config
-            .changed_settings(&new_config)
-            .into_iter()
-            .filter(|key| !["service", "consul_config_dir"].contains(key));
-        let (mut applied, mut needs_restart): (Vec<_>, Vec<_>) =
-            changed_keys.partition(|key| RELOADABLE_SETTINGS.contains(key));
-        let to_cli_error = |error: tidings::Error| super::node_error_to_cli_error(&error);
-        for key in &applied {
-            match *key {
-                "log_level" => self.log_handle.set_level(&new_config.log_level),
-                "patience" => {
-                    self.node.set_patience(new_config.patience_intervals).await.map_err(to_cli_error)?;
-                }
-                "allow_requests" => {
-                    self.node
-                        .set_allowed_requests(&new_config.remote_write_patterns)
-                        .await
-                        .map_err(to_cli_error)?;
-                }
-                _ => {}
-            }
-        }
-        // Switching between seeds and a fixed list of neighbours needs a restart.
-        let switches_topology = self.running_config.neighbours.is_empty() != new_config.neighbours.is_empty();
-        if applied.iter().any(|key| ["seed", "neighbour"].contains(key)) && !switches_topology {
-            let seeds_or_neighbours =
-                if new_config.neighbours.is_empty() { &new_config.seeds } else { &new_config.neighbours };
-            self.node.set_seeds(seeds_or_neighbours).await.map_err(to_cli_error)?;
-            self.state.set_seeds_setting_origin(seeds_source);
-        }
-        if applied.contains(&"encryption") && !self.apply_encryption_setting(&mut new_config).await? {
-            applied.retain(|key| *key != "encryption");
-            needs_restart.push("encryption");
-        }
+        let new_config = &settings.config;
+        let to_cli_error = |error: tidings::Error| node_error_to_cli_error(&error);
+        // The steps that are most likely to fail come first, so that the settings then stay as they are.
         // The contents of the key, token and certificate files may have changed even if their paths have not.
         if self.node.reload_keys().await.map_err(to_cli_error)? {
-            applied.push("key_file");
+            report.changed.push("key_file".to_owned());
         }
-        let changed_access_keys = access.changed_settings(&self.state.access_control());
-        let additional_keys: Vec<_> =
-            changed_access_keys.into_iter().filter(|key| !applied.contains(key)).collect();
-        applied.extend(additional_keys);
-        for warning in access.warnings(self.state.api_address()) {
-            tracing::warn!("{warning}");
+        if self.apply_consul_definitions(&consul_definitions).await? {
+            report.changed.push("consul_config_dir".to_owned());
         }
-        self.state.set_access_control(access);
+        let (mut access_keys, mut other_keys): (Vec<_>, Vec<_>) = self
+            .running_config
+            .changed_settings(new_config)
+            .into_iter()
+            .filter(|key| !["service", "consul_config_dir"].contains(key))
+            .partition(|key| ACCESS_SETTINGS.contains(key));
+        // The node refuses to require encryption while a peer has none.
+        other_keys.sort_by_key(|key| *key != "encryption");
+        for key in other_keys {
+            if self.apply_setting(key, &settings).await.map_err(to_cli_error)? {
+                report.changed.push(key.to_owned());
+            } else {
+                report.needs_restart.push(key.to_owned());
+            }
+        }
+        for key in access.changed_settings(&self.state.access_control()) {
+            if !access_keys.contains(&key) {
+                access_keys.push(key);
+            }
+        }
+        report.changed.extend(access_keys.into_iter().map(str::to_owned));
+        report.warnings.extend_from_slice(settings.warnings());
+        report.warnings.extend(access.warnings(self.state.api_address()));
+        self.apply_access_control(access, new_config);
         // Apply the configured instances even if the file is unchanged, because they may have been replaced
         // or deregistered since the last reload.
-        if self.registry.apply_configured_instances(&new_config.services).await.map_err(to_cli_error)? {
-            applied.push("service");
+        let result = self.registry.apply_configured_instances(&new_config.services).await;
+        match result {
+            Ok(has_changed) => report.changed.extend(has_changed.then(|| "service".to_owned())),
+            Err(_) => report.changed.push("possibly some of the services".to_owned()),
         }
-        applied.extend(has_new_definitions.then_some("consul_config_dir"));
-        let applied_list = if applied.is_empty() { "nothing".to_owned() } else { applied.join(", ") };
-        tracing::info!("reloaded the configuration: {applied_list} changed");
-        if switches_topology {
-            needs_restart.push("neighbour");
-        }
-        if !needs_restart.is_empty() {
-            let settings = needs_restart.join(", ");
-            tracing::warn!("some changed settings take effect only when you restart the agent: {settings}");
-        }
-        self.update_running_config(new_config, switches_topology);
-        Ok(())
+        result.map(drop).map_err(to_cli_error)
     }
 
     /// Applies Consul's service definitions if the Consul API is running. Returns whether any changed.
@@ -195,41 +171,49 @@ impl ConfigReloader<'_> {
         Ok(false)
     }
 
-    /// Records the settings that a reload has applied. Settings that need a restart keep their old values, so
-    /// that the next reload warns about them again.
-    fn update_running_config(&mut self, new_config: AgentConfig, switches_topology: bool) {
-        let (seeds, neighbours) = if switches_topology {
-            (self.running_config.seeds.clone(), self.running_config.neighbours.clone())
-        } else {
-            (new_config.seeds, new_config.neighbours)
-        };
-        self.running_config = AgentConfig {
-            seeds,
-            neighbours,
-            remote_write_patterns: new_config.remote_write_patterns,
-            patience_intervals: new_config.patience_intervals,
-            log_level: new_config.log_level,
-            services: new_config.services,
-            encryption: new_config.encryption,
-            api_token_file: new_config.api_token_file,
-            api_token_scope: new_config.api_token_scope,
-            api_tls_cert_file: new_config.api_tls_cert_file,
-            api_tls_key_file: new_config.api_tls_key_file,
-            consul_config_dir: new_config.consul_config_dir,
-            ..self.running_config.clone()
-        };
+    /// Applies the new value of the setting `key`. Returns `false` if the change needs a restart. The running
+    /// configuration then keeps the old value, so that the next reload reports the setting again.
+    async fn apply_setting(&mut self, key: &str, settings: &ResolvedConfig) -> Result<bool, tidings::Error> {
+        let new = &settings.config;
+        let running = &mut self.running_config;
+        match key {
+            "log_level" => {
+                self.log_handle.set_level(&new.log_level);
+                running.log_level.clone_from(&new.log_level);
+            }
+            "patience" => {
+                self.node.set_patience(new.patience_intervals).await?;
+                running.patience_intervals = new.patience_intervals;
+            }
+            "allow_requests" => {
+                self.node.set_allowed_requests(&new.remote_write_patterns).await?;
+                running.remote_write_patterns.clone_from(&new.remote_write_patterns);
+            }
+            // Switching between seeds and a fixed list of neighbours needs a restart.
+            "seed" | "neighbour" if running.neighbours.is_empty() == new.neighbours.is_empty() => {
+                self.node
+                    .set_seeds(if new.neighbours.is_empty() { &new.seeds } else { &new.neighbours })
+                    .await?;
+                self.state.set_seeds_setting_origin(settings.describe_seeds_origin());
+                running.seeds.clone_from(&new.seeds);
+                running.neighbours.clone_from(&new.neighbours);
+            }
+            "encryption" if ![running.encryption, new.encryption].contains(&Encryption::Off) => {
+                self.node.require_encryption(new.encryption == Encryption::On).await?;
+                running.encryption = new.encryption;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
     }
 
-    /// Makes the node require encryption from other nodes, or stop requiring it, according to `new_config`.
-    ///
-    /// Returns `false` if the `encryption` setting changes to or from `off`, which needs a restart. In that
-    /// case, the setting in `new_config` is reset to the value that is currently in effect.
-    async fn apply_encryption_setting(&self, new_config: &mut AgentConfig) -> Result<bool, CliError> {
-        if [new_config.encryption, self.running_config.encryption].contains(&Encryption::Off) {
-            new_config.encryption = self.running_config.encryption;
-            return Ok(false);
-        }
-        let result = self.node.require_encryption(new_config.encryption == Encryption::On).await;
-        result.map(|()| true).map_err(|error| super::node_error_to_cli_error(&error))
+    /// Replaces the tokens and the certificate with `access`, which was loaded from `new_config`.
+    fn apply_access_control(&mut self, access: AccessControl, new_config: &AgentConfig) {
+        self.state.set_access_control(access);
+        let running = &mut self.running_config;
+        running.api_token_file.clone_from(&new_config.api_token_file);
+        running.api_token_scope = new_config.api_token_scope;
+        running.api_tls_cert_file.clone_from(&new_config.api_tls_cert_file);
+        running.api_tls_key_file.clone_from(&new_config.api_tls_key_file);
     }
 }

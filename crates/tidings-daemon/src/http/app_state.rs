@@ -10,9 +10,10 @@ use tidings::Node;
 use tidings_api::json_bodies::LoopbackNotice;
 use tidings_api::listen_address::ApiAddress;
 use tidings_api::timestamps;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::sleep;
 
+use crate::config::reload_request::ReloadRequest;
 use crate::http::access_control::AccessControl;
 use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::http::event_log::EventLog;
@@ -59,6 +60,8 @@ pub struct AppState {
     /// The settings that determine the gossip address. `None` in `tidings demo`, because other machines are
     /// not meant to join the demo's nodes.
     gossip_address_settings: Option<GossipAddressSettings>,
+    /// The channel to the agent's main loop, which reloads the configuration. `None` in `tidings demo`.
+    pub(super) reload_sender: Option<mpsc::Sender<ReloadRequest>>,
 }
 
 /// The settings and components that an [`AppState`] needs in addition to the node and its event log.
@@ -121,7 +124,13 @@ impl AppState {
             ready_without_join_after: ready_alone_after,
             seeds_setting_origin: Mutex::new(seeds_source),
             gossip_address_settings: gossip_settings,
+            reload_sender: None,
         }
+    }
+
+    /// Sets the channel through which `POST /v1/reload` reaches the agent's main loop.
+    pub(crate) fn with_reload_sender(self, sender: mpsc::Sender<ReloadRequest>) -> Self {
+        Self { reload_sender: Some(sender), ..self }
     }
 
     /// Returns a message that tells the user that other machines cannot join this node, because it gossips on

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::{FromRequestParts, Query, State};
+use axum::extract::{FromRequestParts, Query, RawQuery, State};
 use axum::http::header::{self, HeaderName};
 use axum::http::request::Parts;
 use schemars::JsonSchema;
@@ -17,6 +17,8 @@ use tidings::requests::{ABSENT_REVISION, Request, RequestError, RequestOutcome};
 use tidings::{Error, Generation, Key, Lifetime, Value, Version, WriteError};
 use tidings_api::etag::ETag;
 use tidings_api::json_bodies::WriteReceiptBody;
+use tidings_api::likely_mistakes::{describe_ignored_service_key, describe_month_unit};
+use tidings_api::text_format::escape_for_terminal;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::http::app_state::AppState;
@@ -68,17 +70,23 @@ pub(super) async fn put_key(
     State(state): State<Arc<AppState>>,
     key_path: KeyPath,
     options: WriteOptions,
+    RawQuery(query): RawQuery,
     body: Body,
 ) -> Result<WriteResponse, Problem> {
     let value = read_body(body).await?;
     let is_large = value.len() > LARGE_VALUE_BYTES;
-    let response = state.write_key(key_path, Some(Value::from(value)), options).await?;
+    let ttl = query.as_deref().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ttl="));
+    let warning = describe_ignored_service_key(&key_path.key, &value).or_else(|| describe_month_unit(ttl?));
+    let (headers, Json(receipt)) = state.write_key(key_path, Some(Value::from(value)), options).await?;
+    if let Some(warning) = &warning {
+        tracing::warn!("{}", escape_for_terminal(warning));
+    }
     if is_large {
         // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands
         // of values.
         state.event_log.wait_for_pending_events().await;
     }
-    Ok(response)
+    Ok((headers, Json(WriteReceiptBody { warning, ..receipt })))
 }
 
 /// Reads the whole request body. Fails if it is incomplete or exceeds [`MAX_BODY_BYTES`].
@@ -134,7 +142,7 @@ impl AppState {
                 let (Generation(generation), Version(version)) = revision;
                 Ok((
                     [(header::ETAG, ETag(revision).to_header_value())],
-                    Json(WriteReceiptBody { owner, key, version, generation }),
+                    Json(WriteReceiptBody { owner, key, version, generation, warning: None }),
                 ))
             }
             Ok(RequestOutcome::NotAllowed) => Err(Problem::new(

@@ -51,6 +51,7 @@ pub enum ProblemKind {
     QueryExpired,
     NodeStillLive,
     WouldLockOutNodes,
+    ReloadFailed,
     TooLarge,
     RequestTimeout,
     InsufficientStorage,
@@ -112,6 +113,7 @@ impl ProblemKind {
             Self::WouldLockOutNodes => {
                 (StatusCode::CONFLICT, "locked-out", "Encryption key change would lock out nodes")
             }
+            Self::ReloadFailed => (StatusCode::CONFLICT, "reload-failed", "Reload failed"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large"),
             Self::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timed out"),
             Self::InsufficientStorage => {

@@ -94,13 +94,7 @@ pub(super) async fn list_targets(
 }
 
 fn instance_target_group(directory: &Directory, instance: &Instance) -> TargetGroup {
-    let tag_to_label = |(key, value): (&String, &String)| {
-        (
-            format!("tag_{}", key.replace(|character: char| !character.is_ascii_alphanumeric(), "_")),
-            value.clone(),
-        )
-    };
-    let mut labels: BTreeMap<_, _> = instance.tags.iter().map(tag_to_label).collect();
+    let mut labels = tags_to_labels(&instance.tags);
     let health = match instance.health {
         Health::Passing => "passing",
         Health::Failing => "failing",
@@ -115,6 +109,27 @@ fn instance_target_group(directory: &Directory, instance: &Instance) -> TargetGr
     ]);
     labels.extend(directory.instance_zone(instance).map(|zone| ("zone".to_owned(), zone.to_owned())));
     TargetGroup { targets: [instance.address.to_string()], labels: add_meta_label_prefix(labels) }
+}
+
+/// Converts tags to labels, whose names may contain only letters, digits and underscores.
+///
+/// If several tags map to one name, the last tag gets that name, and the others get a suffix `_conflictN`.
+fn tags_to_labels(tags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::new();
+    let mut displaced = Vec::new();
+    for (key, value) in tags {
+        let name = format!("tag_{}", key.replace(|character: char| !character.is_ascii_alphanumeric(), "_"));
+        if let Some(previous_value) = labels.insert(name.clone(), value.clone()) {
+            displaced.push((name, previous_value));
+        }
+    }
+    for (name, value) in displaced {
+        let mut candidates = (1..=tags.len()).map(|number| format!("{name}_conflict{number}"));
+        if let Some(free_name) = candidates.find(|candidate| !labels.contains_key(candidate)) {
+            labels.insert(free_name, value);
+        }
+    }
+    labels
 }
 
 /// Returns a target for the agent of each node that advertises an API address and has not left. With

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use tidings_api::agent_control::{JoinBody, JoinRequestBody, ReloadBody};
 use tidings_api::cluster_views::ClusterViewsBody;
 use tidings_api::event::EventBody;
 use tidings_api::health_check::InstanceWithHealthCheck;
@@ -25,13 +26,14 @@ use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem_details::ProblemKind::{
     self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
     NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
-    QueryExpired, RateLimited, RevisionConflict, WouldLockOutNodes, WriteRefused,
+    QueryExpired, RateLimited, ReloadFailed, RevisionConflict, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
 use crate::http::{
-    auth_exempt_paths, event_stream_handler, instance_drain_handler, keyring_handlers, kv_read, kv_write,
-    member_diagnostics_handlers, member_handlers, metrics, node_maintenance_handlers, openapi,
-    prometheus_discovery, propagation_trace, service_handlers, timeline_handler, topic_handlers, ui,
+    auth_exempt_paths, event_stream_handler, instance_drain_handler, join_handler, keyring_handlers, kv_read,
+    kv_write, member_diagnostics_handlers, member_handlers, metrics, node_maintenance_handlers, openapi,
+    prometheus_discovery, propagation_trace, reload_handler, service_handlers, timeline_handler,
+    topic_handlers, ui,
 };
 use crate::services::ServiceDefinition;
 
@@ -50,6 +52,8 @@ const KEYRING_PROBLEM_KINDS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLo
 const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;
 /// The maximum number of concurrent requests to each route whose handler holds a list of all nodes in memory.
 const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
+/// The maximum number of joins that run at once, which bounds their DNS lookups and sockets.
+const MAX_CONCURRENT_JOINS: usize = 2;
 /// The query parameters of a request that lists the instances of all services.
 const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "tag", "node", "zone", "wait"];
 
@@ -98,6 +102,18 @@ fn agent_routes() -> Vec<Route> {
         .accepts_bytes()
         .returns_json::<NodeMaintenanceBody>()
         .may_fail_with(&[InvalidService, RateLimited, InsufficientStorage, NodeLeaving]),
+        post(
+            "/v1/join",
+            join_handler::join_cluster,
+            "Makes this node join the cluster at the given addresses",
+        )
+        .with_concurrency_limit(MAX_CONCURRENT_JOINS)
+        .accepts_json::<JoinRequestBody>()
+        .returns_json::<JoinBody>()
+        .may_fail_with(&[NodeLeaving]),
+        post("/v1/reload", reload_handler::reload_config, "Reloads the agent's configuration")
+            .returns_json::<ReloadBody>()
+            .may_fail_with(&[ReloadFailed, NodeLeaving]),
         post("/v1/leave", leave_cluster, "Makes this node leave the cluster gracefully, and stops the agent")
             .returns_json::<LeaveResponseBody>(),
         get("/metrics", metrics::get_metrics, "Returns the agent's metrics in Prometheus format")

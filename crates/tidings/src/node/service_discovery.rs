@@ -103,6 +103,9 @@ impl Node {
     /// can shut down without failing requests. It returns to service when it is [registered](Self::register)
     /// again or, with a data directory, when this node restarts.
     ///
+    /// A client may have chosen the instance just before the drain, so keep accepting connections for a
+    /// moment after this method returns.
+    ///
     /// # Examples
     /// ```
     /// use std::time::Duration;
@@ -317,6 +320,7 @@ impl Node {
     ///
     /// A new limit works at once, because each node starts with an equal share of the rate. About a third of
     /// a second later, a node also gets the shares of the nodes that do not use the limit.
+    /// A node that starts to use the limit after that rejects requests until its peers have given it a share.
     ///
     /// Calling this again with the same name returns the same limit, and updates its rate. If nodes disagree
     /// on the rate, the lowest applies to all, and their [status](Self::status) has a warning.

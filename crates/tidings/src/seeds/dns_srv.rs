@@ -27,6 +27,11 @@ pub(super) fn is_srv_name(name: &str) -> bool {
 
 /// Returns the addresses of the targets in the SRV records of `name`.
 pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    // Windows has no `resolv.conf` that would name the DNS servers.
+    if cfg!(windows) {
+        let message = "SRV seeds are not supported on Windows: use a host name or an IP address";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+    }
     // The files are read for every lookup, because a machine's DNS servers can change.
     let files = tokio::task::spawn_blocking(SystemDnsConfig::read).await?;
     resolve_with_resolver(

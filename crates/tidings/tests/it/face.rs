@@ -58,6 +58,7 @@ macro_rules! variant {
     };
 }
 
+mod administration;
 mod errors;
 mod events;
 mod limits;

@@ -1,0 +1,185 @@
+//! [`Node::join`], which merges the cluster of a running node with the cluster at another address.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidings_core::{MemberState, NameHolder, NodeId, NodeName};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Node;
+use crate::driver::Command;
+use crate::driver::join_probes::{JoinProbe, JoinProbeReply};
+use crate::driver::local_address::is_local_ip;
+use crate::error::Error;
+use crate::seeds;
+use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long each of the three steps may take: identifying the other node, checking the name, and merging.
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the TCP test of an address that does not answer datagrams may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// # Joining
+///
+/// Join a cluster after the node has started.
+impl Node {
+    /// The maximum number of addresses that one call of [`join`](Self::join) contacts.
+    pub const MAX_JOIN_ADDRESSES: usize = 32;
+
+    /// Contacts `targets`, which are written like [seeds](crate::Builder::seeds), and merges this node's
+    /// cluster with the cluster of each node that answers. Returns the result for each address, in order,
+    /// within 15 seconds. The other cluster's state may still be arriving at that time.
+    ///
+    /// Unlike [`add_seeds`](Self::add_seeds), this method does not keep the targets or retry them later.
+    ///
+    /// # Errors
+    /// Returns [`Error::Seed`] if any target is invalid, in which case none is contacted, and
+    /// [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// The clusters may still merge if the future is dropped.
+    pub async fn join<S: AsRef<str>>(
+        &self,
+        targets: impl IntoIterator<Item = S>,
+    ) -> Result<Vec<JoinAttempt>, Error> {
+        let targets = seeds::parse_seeds(targets, self.network.as_ref())?;
+        let mut attempts = Vec::new();
+        let mut contacts = JoinSet::new();
+        for (target, lookup) in seeds::resolve_once(targets, LOOKUP_TIMEOUT).await {
+            let addresses = match lookup {
+                Ok(addresses) if !addresses.is_empty() => addresses,
+                failure => {
+                    let cause = failure.map_or_else(|error| error.to_string(), |_| "no address found".into());
+                    attempts.push(JoinAttempt {
+                        target,
+                        address: None,
+                        outcome: JoinOutcome::Unresolved(cause),
+                    });
+                    continue;
+                }
+            };
+            for address in addresses {
+                let target = target.clone();
+                if contacts.len() == Self::MAX_JOIN_ADDRESSES {
+                    attempts.push(JoinAttempt { target, address: None, outcome: JoinOutcome::Skipped });
+                    break;
+                }
+                let index = attempts.len();
+                attempts.push(JoinAttempt { target, address: Some(address), outcome: JoinOutcome::NoAnswer });
+                let node = self.clone();
+                contacts.spawn(async move { (index, node.join_address(address).await) });
+            }
+        }
+        for (index, outcome) in contacts.join_all().await {
+            attempts[index].outcome = outcome?;
+        }
+        Ok(attempts)
+    }
+
+    async fn join_address(&self, address: SocketAddr) -> Result<JoinOutcome, Error> {
+        if let Some(obstacle) = self.find_join_obstacle(address).await? {
+            return Ok(obstacle);
+        }
+        let local_id = self.name.id();
+        // The first query is anonymous, so that a process with this node's name does not see a rival.
+        let peer_id = match self.query_name_holder(address, NodeId(random_u64())).await? {
+            Some(JoinProbeReply::Answer(peer_id, _)) => peer_id,
+            Some(JoinProbeReply::Echo) => return Ok(JoinOutcome::OwnAddress),
+            Some(JoinProbeReply::UnknownKey(fingerprint)) => return Ok(JoinOutcome::UnknownKey(fingerprint)),
+            None => return self.diagnose_silence(address).await,
+        };
+        // Merging with a cluster that uses this node's name would stop one of the two processes.
+        if peer_id == local_id {
+            return Ok(JoinOutcome::NameTaken(address));
+        }
+        if self.live_member_name(peer_id).await?.is_none() {
+            let Some(JoinProbeReply::Answer(_, holder)) = self.query_name_holder(address, local_id).await?
+            else {
+                return Ok(JoinOutcome::Incomplete);
+            };
+            if let NameHolder::At(holder_address) = holder
+                && holder_address != self.address()
+            {
+                return Ok(JoinOutcome::NameTaken(holder_address));
+            }
+        }
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while Instant::now() < deadline {
+            self.send_command(Command::Join(address)).await?;
+            sleep(RESEND_INTERVAL).await;
+            if let Some(name) = self.live_member_name(peer_id).await? {
+                return Ok(JoinOutcome::Joined(name));
+            }
+        }
+        Ok(JoinOutcome::Incomplete)
+    }
+
+    /// Returns the reason why this node's own settings rule out a join through `address`, if they do.
+    async fn find_join_obstacle(&self, address: SocketAddr) -> Result<Option<JoinOutcome>, Error> {
+        let family = self.inspect_state(|view| view.core.config().reach).await?;
+        let is_remote = || !address.ip().is_loopback() && is_local_ip(address.ip()) == Some(false);
+        Ok(if self.call_driver(Command::HasFixedNeighbours).await? {
+            Some(JoinOutcome::FixedNeighbours)
+        } else if address == self.address() {
+            Some(JoinOutcome::OwnAddress)
+        } else if self.address().ip().is_loopback() && is_remote() {
+            Some(JoinOutcome::LoopbackOnly)
+        } else if !family.covers(address) {
+            Some(JoinOutcome::OtherFamily)
+        } else {
+            None
+        })
+    }
+
+    /// Asks `address` which process holds the name with the id `subject`. Returns `None` on a timeout.
+    async fn query_name_holder(
+        &self,
+        address: SocketAddr,
+        subject: NodeId,
+    ) -> Result<Option<JoinProbeReply>, Error> {
+        let (replies, mut receiver) = mpsc::channel(1);
+        let probe = JoinProbe { address, subject, exchange_id: (random_u64() >> 32) as u32, replies };
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while Instant::now() < deadline {
+            self.send_command(Command::SendJoinProbe(probe.clone())).await?;
+            if let Ok(reply) = timeout(RESEND_INTERVAL, receiver.recv()).await {
+                return Ok(reply);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Tests whether anything listens at an address that answers no datagrams. Nodes never reply to other
+    /// clusters, so an open TCP port is the only sign of such a node.
+    async fn diagnose_silence(&self, address: SocketAddr) -> Result<JoinOutcome, Error> {
+        let uses_tcp = self.inspect_state(|view| !view.stats.has_custom_transport).await?;
+        let is_open =
+            uses_tcp && matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)));
+        Ok(if is_open { JoinOutcome::Ignored } else { JoinOutcome::NoAnswer })
+    }
+
+    async fn live_member_name(&self, id: NodeId) -> Result<Option<NodeName>, Error> {
+        self.inspect_state(move |view| {
+            if view.core.member_state(id) != Some(MemberState::Live) {
+                return None;
+            }
+            view.core
+                .members(view.now.moment)
+                .into_iter()
+                .map(|member| member.name)
+                .find(|name| name.id() == id)
+        })
+        .await
+    }
+}
+
+/// Returns an unpredictable number. Unlike a read of the system's entropy, this has no error to handle.
+fn random_u64() -> u64 {
+    RandomState::new().hash_one(())
+}

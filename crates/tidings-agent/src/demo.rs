@@ -306,9 +306,7 @@ impl Walkthrough {
             "convicted",
             "did not detect the crash",
             |observed| match &observed.event {
-                Event { node, kind: EventKind::Unreachable { phi, cause }, .. }
-                    if node.as_str() == victim =>
-                {
+                Event { node, kind: EventKind::Unreachable { phi, .. }, .. } if node.as_str() == victim => {
                     Some(format!("{} marks {victim} unreachable: phi {phi:.1}", observed.emitting_node))
                 }
                 _ => None,

@@ -1,7 +1,7 @@
 //! Parses and validates the definition of a health check.
 //!
 //! Script and Docker checks are rejected, because anyone who can reach the API could use them to run
-//! commands. Other unsupported options are rejected by name, because ignoring them could change a result.
+//! commands. Other unsupported options are rejected by name if ignoring them could change a result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,32 +21,40 @@ const MIN_DEREGISTER_AFTER: Duration = Duration::from_secs(60);
 const SCRIPT_FIELDS: [&str; 4] = ["Script", "Args", "ScriptArgs", "DockerContainerID"];
 const UNSUPPORTED_KIND_FIELDS: [&str; 5] = ["AliasService", "AliasNode", "H2PING", "UDP", "OSService"];
 const USE_A_SUPPORTED_KIND: &str = "use a TTL, HTTP, TCP or GRPC check";
-/// The fields that may be left over after parsing. Most of them apply only to another kind of check.
-const IGNORED_FIELDS: [&str; 11] = [
+/// The options that apply to only some kinds of check. The other kinds ignore them.
+const KIND_SPECIFIC_FIELDS: [&str; 8] = [
     "body",
     "disableredirects",
     "grpcusetls",
-    "h2pingusetls",
     "header",
     "method",
-    "serviceid",
-    "shell",
     "tcpusetls",
     "tlsservername",
     "tlsskipverify",
+];
+/// The optional fields that affect the result of any kind of check.
+const COMMON_RESULT_FIELDS: [&str; 6] = [
+    "deregistercriticalserviceafter",
+    "failuresbeforecritical",
+    "failuresbeforewarning",
+    "status",
+    "successbeforepassing",
+    "timeout",
 ];
 
 /// Validates the body of `PUT /v1/agent/check/register`, and returns the ID of the check that it defines.
 ///
 /// # Errors
-/// Returns a 400 error if the body is malformed, has no `Name`, or defines an invalid or unsupported check.
+/// Returns a 400 error if the body is malformed, has neither a `Name` nor an ID, or defines an invalid or
+/// unsupported check.
 pub fn parse_check_id(body: &[u8]) -> Result<String, RequestError> {
     let fields = JsonFields::from_body(body)?;
     let name = fields.clone().take_string("name")?;
-    if name.is_empty() {
+    let (check, _) = parse_check(fields, &name, "")?;
+    if check.id.is_empty() {
         return Err(RequestError::bad_request("Missing check name"));
     }
-    parse_check(fields, &name, "").map(|(check, _)| check.id)
+    Ok(check.id)
 }
 
 /// Parses a check definition. A definition without an ID gets `default_id`.
@@ -83,7 +91,9 @@ pub(crate) fn parse_check(
         output: String::new(),
         heard: None,
     };
-    fields.reject_remaining_except(&IGNORED_FIELDS)?;
+    fields.discard(&KIND_SPECIFIC_FIELDS);
+    fields
+        .reject_significant_remaining(&[KIND_SPECIFIC_FIELDS.as_slice(), &COMMON_RESULT_FIELDS].concat())?;
     Ok((check, options))
 }
 
@@ -154,10 +164,10 @@ fn take_tls_options(
 fn take_interval_or_ttl(fields: &mut JsonFields, kind: &CheckKind) -> Result<Duration, RequestError> {
     let ttl = fields.take_duration("ttl")?;
     let interval = fields.take_duration("interval")?;
-    if ttl.is_some() && interval.is_some() {
-        Err(invalid_check("Interval and TTL cannot both be specified"))
-    } else if *kind == CheckKind::Ttl {
+    if *kind == CheckKind::Ttl {
         ttl.ok_or_else(|| invalid_check("TTL must be > 0 for TTL checks: set TTL, HTTP, TCP or GRPC"))
+    } else if ttl.is_some() && interval.is_some() {
+        Err(invalid_check("Interval and TTL cannot both be specified"))
     } else {
         interval.ok_or_else(|| {
             invalid_check("Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or OSService checks")

@@ -137,7 +137,7 @@ impl Instance {
     /// Parses the body of `PUT /v1/agent/service/register`.
     ///
     /// # Errors
-    /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid or unknown field.
+    /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid or misspelt field.
     /// Returns a 403 error if it asks for service mesh features.
     pub fn from_register_body(body: &[u8]) -> Result<Self, RequestError> {
         let mut fields = JsonFields::from_body(body)?;
@@ -145,7 +145,7 @@ impl Instance {
         let mut check_definitions =
             Vec::from_iter(fields.take_object("check")?.filter(|check| !check.is_empty()));
         check_definitions.extend(fields.take_object_list("checks")?);
-        fields.reject_remaining_except(&[])?;
+        fields.reject_significant_remaining(&parser::SIGNIFICANT_FIELDS)?;
         let has_single_check = check_definitions.len() == 1;
         let mut instance = Self {
             service,

@@ -7,9 +7,9 @@ use super::{ConsulService, Locality, ServicePort, TaggedAddress, Weights};
 use crate::error::RequestError;
 use crate::json_fields::JsonFields;
 
-const MAX_META_PAIRS: usize = 64;
-const MAX_META_KEY_BYTES: usize = 128;
-const MAX_META_VALUE_BYTES: usize = 512;
+/// The optional fields that affect where clients are sent, so a misspelling of one must not be ignored.
+pub(super) const SIGNIFICANT_FIELDS: [&str; 8] =
+    ["address", "check", "checks", "meta", "port", "taggedaddresses", "tags", "weights"];
 
 /// Removes the fields that describe the service from a registration, and parses them.
 pub(super) fn take_service(fields: &mut JsonFields) -> Result<ConsulService, RequestError> {
@@ -24,7 +24,7 @@ pub(super) fn take_service(fields: &mut JsonFields) -> Result<ConsulService, Req
         id: fields.take_optional_string("id")?.unwrap_or_else(|| name.clone()),
         name,
         tags: fields.take_string_list("tags")?,
-        meta: take_meta(fields)?,
+        meta: fields.take_string_map("meta")?,
         address: take_address(fields)?,
         port: Some(fields.take_u16("port", 0)?).filter(|port| *port != 0).unwrap_or(default_port),
         ports,
@@ -84,35 +84,12 @@ fn take_locality(fields: &mut JsonFields) -> Result<Option<Locality>, RequestErr
 }
 
 fn take_weights(fields: &mut JsonFields) -> Result<Weights, RequestError> {
-    let Some(mut weights) = fields.take_object("weights")? else { return Ok(Weights::default()) };
-    let passing = weights.take_u16("passing", 0)?;
+    let Some(mut weights) = fields.take_object("weights")?.filter(|weights| !weights.is_empty()) else {
+        return Ok(Weights::default());
+    };
+    let passing = weights.take_u16("passing", 1)?;
     if passing == 0 {
         return Err(RequestError::bad_request("Invalid Weights: Passing must be greater than 0"));
     }
     Ok(Weights { passing, warning: weights.take_u16("warning", 0)? })
-}
-
-fn take_meta(fields: &mut JsonFields) -> Result<BTreeMap<String, String>, RequestError> {
-    let meta = fields.take_string_map("meta")?;
-    validate_meta(&meta).map_err(|fix| RequestError::bad_request(format!("Invalid Service Meta: {fix}")))?;
-    Ok(meta)
-}
-
-fn validate_meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
-    if meta.len() > MAX_META_PAIRS {
-        return Err(format!("use at most {MAX_META_PAIRS} keys"));
-    }
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    for (key, value) in meta {
-        if !(1..=MAX_META_KEY_BYTES).contains(&key.len()) || !key.bytes().all(is_allowed) {
-            return Err(format!("the key {key:?} must be 1 to {MAX_META_KEY_BYTES} letters, digits, - or _"));
-        }
-        if key.starts_with("consul-") {
-            return Err(format!("rename the key {key:?}, because the prefix consul- is reserved"));
-        }
-        if value.len() > MAX_META_VALUE_BYTES {
-            return Err(format!("shorten the value of {key:?} to {MAX_META_VALUE_BYTES} bytes"));
-        }
-    }
-    Ok(())
 }

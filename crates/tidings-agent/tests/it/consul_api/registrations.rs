@@ -11,13 +11,33 @@ const REGISTER: &str = "agent/service/register";
 fn empty_and_default_values_are_accepted() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let body = json!({
-        "Name": "web", "Namespace": "default", "Partition": "", "Meta": {"a": null},
+        "Name": "web", "Namespace": "default", "Partition": "", "Meta": {"a": null}, "Weights": {},
         "Proxy": {"MeshGateway": {}, "Expose": {}, "LocalServicePort": 0},
         "Check": {"HTTP": null, "TTL": "0s", "Interval": "", "UDP": "", "SuccessBeforePassing": 0},
     });
     consul_put(&agent, REGISTER, &body);
     assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
     assert_eq!(consul_get(&agent, "agent/service/web")["Meta"], json!({"a": ""}));
+}
+
+/// Consul refuses these definitions, but scripts written for earlier releases of Tidings may rely on them.
+#[test]
+fn harmless_deviations_from_consul_are_accepted() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let meta = json!({"app.version": "2", "consul-role": "a".repeat(513)});
+    let body = json!({
+        "Name": "web", "Comment": "the shop", "Owner": {"Team": "sales"},
+        "Meta": meta, "Weights": {"Warning": 3},
+        "Check": {"TTL": "1h", "Interval": "1s", "Comment": "cron"},
+    });
+    consul_put(&agent, REGISTER, &body);
+    let service = consul_get(&agent, "agent/service/web");
+    assert_eq!(service["Meta"], meta);
+    assert_eq!(service["Weights"], json!({"Passing": 1, "Warning": 3}));
+
+    consul_put(&agent, "agent/check/register", &json!({"ID": "unnamed", "ServiceID": "web", "TTL": "1h"}));
+    let checks = consul_get(&agent, "agent/checks");
+    assert_eq!([&checks["service:web"]["Type"], &checks["unnamed"]["Type"]], ["ttl", "ttl"]);
 }
 
 #[test]
@@ -27,13 +47,14 @@ fn invalid_and_unsupported_options_are_refused_by_name() {
         ("Chek", json!({"TTL": "1h"}), "Chek"),
         ("Namespace", json!("team"), "Namespace"),
         ("Address", json!("[::]"), "Invalid service address"),
-        ("Weights", json!({"Warning": 1}), "Invalid Weights"),
-        ("Meta", json!({"a.b": "c"}), "a.b"),
-        ("Meta", json!({"consul-a": "c"}), "reserved"),
-        ("Meta", json!({"a": "c".repeat(513)}), "512 bytes"),
+        ("Weights", json!({"Passing": 0, "Warning": 1}), "Invalid Weights"),
+        ("Adress", json!("127.0.0.2"), "Adress"),
+        ("TTL", json!("1h"), "TTL"),
+        ("HealthChecks", json!([{"TTL": "1h"}]), "HealthChecks"),
+        ("Check", json!({"TTL": "1h", "Staus": "passing"}), "Staus"),
         ("Check", json!({"TTL": "soon"}), "invalid duration"),
         ("Check", json!({"TTL": "9999999999999999999s"}), "invalid duration"),
-        ("Check", json!({"TTL": "1h", "Interval": "1h"}), "Interval and TTL"),
+        ("Check", json!({"TCP": reserve_address(), "TTL": "1h", "Interval": "1h"}), "Interval and TTL"),
         ("Check", json!({"TTL": "1h", "AliasService": "db"}), "AliasService"),
         ("Check", json!({"TTL": "1h", "FailuresBeforeWarning": 2}), "FailuresBeforeCritical"),
         ("Check", json!({"GRPC": "localhost", "Interval": "1h"}), "HOST:PORT/SERVICE"),

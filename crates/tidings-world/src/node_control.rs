@@ -50,7 +50,6 @@ impl Simulation {
             neighbours: None,
             core: None,
             is_machine_down: false,
-            was_machine_ever_lost: false,
             cached_state_hash: OnceLock::new(),
             state_on_disk: None,
             earlier_disk_states: VecDeque::new(),
@@ -101,7 +100,7 @@ impl Simulation {
     /// no stream close, and nothing is refused at its address until the node restarts.
     pub fn lose_machine(&mut self, node_index: NodeIndex) {
         self.nodes[node_index.0].is_machine_down = true;
-        self.nodes[node_index.0].was_machine_ever_lost = true;
+        self.streams.has_silent_failures = true;
         self.drop_streams_silently(node_index);
         self.crash(node_index);
     }

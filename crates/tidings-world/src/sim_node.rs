@@ -79,8 +79,6 @@ pub(crate) struct SimNode {
     pub(crate) core: Option<Gossiper>,
     /// Whether the whole machine is down, so that no kernel refuses connections and datagrams.
     pub(crate) is_machine_down: bool,
-    /// Whether the machine has been down at any time, even if the node has restarted since.
-    pub(crate) was_machine_ever_lost: bool,
     /// The core's state hash, cached until the core is next borrowed mutably.
     pub(crate) cached_state_hash: OnceLock<u64>,
     /// The state on the node's disk, or `None` if the disk is empty.

@@ -30,6 +30,8 @@ pub(crate) struct StreamTable {
     /// The state of each open stream endpoint, including its peer and the frames that wait for the stream to
     /// open.
     by_endpoint: BTreeMap<StreamEndpoint, StreamState>,
+    /// Whether a stream may have failed without being closed, because it stalled or its machine was lost.
+    pub(crate) has_silent_failures: bool,
 }
 
 #[derive(Debug, Default)]
@@ -171,6 +173,7 @@ impl Simulation {
         let arrival_at = state.last_arrival_at;
         let frames_sent = state.frames_sent;
         if fault == StreamFault::Stalled {
+            self.streams.has_silent_failures = true;
             return;
         }
         if self.network.is_cut(endpoint.node_index, peer.node_index) {

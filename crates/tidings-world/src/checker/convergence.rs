@@ -48,8 +48,8 @@ const MAX_STABILITY_WAIT_INTERVALS: u32 = 10 * STABLE_MEMBERSHIP_INTERVALS;
 /// for ten seconds before it is closed. A state fetch that received no data is then not retried for another
 /// ten seconds.
 const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
-/// The time within which a node closes a stream that it was serving when the peer's machine was lost. The node
-/// waits one minute, plus one second for each KiB that it has sent.
+/// The time within which a node stops serving a stream that has failed silently. The node waits one minute,
+/// plus one second for each KiB that it has sent.
 const MAX_TIME_TO_CLOSE_ABANDONED_STREAM: Duration = Duration::from_secs(6 * 60);
 /// The extra convergence time allowed if peers told a node that it has a later generation than it really has.
 /// A node refutes such a claim by starting a new generation. After two refutations, it may wait this long
@@ -220,10 +220,10 @@ impl Simulation {
         self.check_final_state(stable_intervals);
     }
 
-    /// Runs until no node serves a stream, if a machine has been lost. Such a machine never closes its
-    /// connections, so its peers have to wait for their timeouts.
+    /// Runs until no node serves a stream, if one may have failed silently. A lost machine never closes its
+    /// connections, and neither does a watcher whose request stalled, so their peers wait for a timeout.
     fn run_until_abandoned_streams_closed(&mut self, interval: Duration) {
-        if !self.nodes.iter().any(|node| node.was_machine_ever_lost) {
+        if !self.streams.has_silent_failures {
             return;
         }
         for _ in 0..whole_intervals(MAX_TIME_TO_CLOSE_ABANDONED_STREAM, interval) {

@@ -150,7 +150,8 @@ impl Gossiper {
         let own_generation = self.cluster.own_endpoint().generation();
         let bumps_without_claim =
             planted!(BumpsGenerationWithoutClaim) && self.cluster.own_endpoint().heartbeat.0 == 20;
-        let refuting_generation = self.owner.refute_conflicting_generation(own_generation, now);
+        let refuting_generation =
+            self.owner.refute_conflicting_generation(own_generation, self.name_check.process_id().0, now);
         let next_generation =
             if bumps_without_claim { Some(Generation(own_generation.0 + 1)) } else { refuting_generation };
         self.stage_generation(now, next_generation);

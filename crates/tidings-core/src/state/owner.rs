@@ -141,6 +141,22 @@ struct GenerationRefutation {
 impl GenerationRefutation {
     const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
     const MAX_BACKOFF: Duration = Duration::from_secs(600);
+    /// The largest amount by which a new generation exceeds a claim that is ahead of the clock.
+    const MAX_STEP: u64 = 1_000;
+
+    /// Returns a generation above `claim`, preferably the current time (G2).
+    ///
+    /// If the clock is behind, an earlier process without a disk may already have refuted the same claim.
+    /// Peers would mix up the writes of two processes that share a generation, so the step depends on
+    /// `process_nonce`.
+    fn generation_above(claim: Generation, wall_clock: WallClock, process_nonce: u64) -> Generation {
+        if wall_clock.0 > claim.0 {
+            return Generation(wall_clock.0);
+        }
+        let lowest = claim.0.saturating_add(1);
+        let headroom = counter_plausibility::max_plausible_generation(wall_clock).0.saturating_sub(lowest);
+        Generation(lowest + (process_nonce % Self::MAX_STEP).min(headroom))
+    }
 }
 
 /// The local node's state before a write, against which the write's limits are checked.
@@ -293,9 +309,11 @@ impl LocalOwner {
 
     /// Returns a new generation above that of the conflicting incarnation that peers have reported, and
     /// restarts the backoff. Returns `None` if there is no such incarnation or the backoff has not elapsed.
+    /// `process_nonce` is a random number that this process drew at startup.
     pub(crate) fn refute_conflicting_generation(
         &mut self,
         own_generation: Generation,
+        process_nonce: u64,
         now: Time,
     ) -> Option<Generation> {
         let GenerationRefutation { conflicting_generation: claimed_generation, next_allowed_at, backoff } =
@@ -315,7 +333,7 @@ impl LocalOwner {
             (*backoff * 2).min(GenerationRefutation::MAX_BACKOFF)
         };
         *next_allowed_at = Some(now.moment + *backoff);
-        Some(Generation(claim.0.saturating_add(1).max(now.wall.0)))
+        Some(GenerationRefutation::generation_above(claim, now.wall, process_nonce))
     }
 
     /// Returns whether peers know another incarnation of this node whose generation is at least

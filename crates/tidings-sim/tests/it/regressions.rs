@@ -89,6 +89,8 @@ regression_tests! {
     hub_of_a_star_keeps_its_watch_connections: "hub-of-a-star-keeps-its-watch-connections";
     checker_waits_for_a_stream_to_a_lost_machine: "checker-waits-for-a-stream-to-a-lost-machine";
     reported_verdict_has_full_weight_after_heavy_loss: "reported-verdict-has-full-weight-after-heavy-loss";
+    successive_processes_refute_with_different_generations: "successive-processes-refute-with-different-generations";
+    checker_waits_for_a_stalled_watch_connection: "checker-waits-for-a-stalled-watch-connection";
     helpers_are_asked_again_after_heavy_loss: "helpers-are-asked-again-after-heavy-loss";
     helpers_confirm_the_crash_of_a_forgotten_node: "helpers-confirm-the-crash-of-a-forgotten-node";
     checker_allows_flap_damping_after_the_reporter_is_forgotten: "checker-allows-flap-damping-after-the-reporter-is-forgotten";

@@ -254,7 +254,9 @@ fn commands_for_example(
 
 /// Runs all examples of `page` in order, and panics if any of them differs from the page.
 fn assert_page_examples_work(page: &str) {
-    let mut machines = SimulatedMachines::new(page.rsplit('/').next().unwrap(), Duration::from_secs(60));
+    // The limit only catches hangs. A page that runs simulations takes over a minute on a busy machine.
+    let time_limit = Duration::from_secs(5 * 60);
+    let mut machines = SimulatedMachines::new(page.rsplit('/').next().unwrap(), time_limit);
     let mut mismatches = String::new();
     let mut pending_setup: Vec<_> =
         IMPLICIT_SETUP_STEPS.iter().filter(|(setup_page, ..)| *setup_page == page).collect();

@@ -10,6 +10,7 @@ use crate::check_options::{CheckOptions, GrpcTarget};
 use crate::error::RequestError;
 use crate::health_check::{Check, CheckKind, HttpCheckRequest, Status};
 use crate::json_fields::JsonFields;
+use crate::unknown_fields;
 
 /// The shortest allowed check interval or TTL. Shorter values are raised to it.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -92,8 +93,10 @@ pub(crate) fn parse_check(
         heard: None,
     };
     fields.discard(&KIND_SPECIFIC_FIELDS);
-    fields
-        .reject_significant_remaining(&[KIND_SPECIFIC_FIELDS.as_slice(), &COMMON_RESULT_FIELDS].concat())?;
+    unknown_fields::reject_significant(
+        fields,
+        &[KIND_SPECIFIC_FIELDS.as_slice(), &COMMON_RESULT_FIELDS].concat(),
+    )?;
     Ok((check, options))
 }
 

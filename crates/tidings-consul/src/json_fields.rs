@@ -16,17 +16,16 @@ use crate::error::RequestError;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct JsonFields(BTreeMap<String, Field>);
 
+/// One field of a JSON object.
 #[derive(Debug, Clone, PartialEq)]
-struct Field {
+pub(crate) struct Field {
     /// The field's name as the client wrote it, for error messages.
-    spelling: String,
-    value: Value,
+    pub(crate) spelling: String,
+    pub(crate) value: Value,
 }
 
 /// The longest duration that Go can represent. The limit also keeps deadlines from overflowing.
 const MAX_DURATION: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
-/// The fields that select the kind of a health check.
-const CHECK_KIND_FIELDS: [&str; 4] = ["grpc", "http", "tcp", "ttl"];
 
 impl JsonFields {
     /// Parses a request body as a JSON object, ignoring a leading byte order mark.
@@ -220,42 +219,10 @@ impl JsonFields {
         self.0.retain(|name, _| !names.contains(&name.as_str()));
     }
 
-    /// Fails if ignoring one of the fields that were not parsed could change an answer.
-    ///
-    /// Annotations such as `Comment` are harmless. A field is refused if its name is within one edit of a
-    /// name in `significant_names`, or if it holds a check, because an instance whose check is silently
-    /// dropped would always be passing.
-    pub(crate) fn reject_significant_remaining(self, significant_names: &[&str]) -> Result<(), RequestError> {
-        for (name, Field { spelling, value }) in self.0 {
-            let is_significant = if name == "namespace" || name == "partition" {
-                !value.as_str().is_some_and(|text| text.eq_ignore_ascii_case("default"))
-            } else {
-                let mut names = significant_names.iter().chain(&CHECK_KIND_FIELDS);
-                names.any(|significant| is_within_one_edit(significant, &name)) || holds_a_check(&value)
-            };
-            if is_significant && !is_empty_value(&value) {
-                return Err(decode_error(&format!(
-                    "unknown field {spelling:?}: Tidings does not support it, so correct or remove it"
-                )));
-            }
-        }
-        Ok(())
-    }
-}
-
-fn is_within_one_edit(left: &str, right: &str) -> bool {
-    // Comparing the lengths first keeps very long names cheap.
-    left.len().abs_diff(right.len()) <= 1 && strsim::osa_distance(left, right) <= 1
-}
-
-/// Returns whether `value` looks like a check definition, or a list with one.
-fn holds_a_check(value: &Value) -> bool {
-    match value {
-        Value::Object(object) => {
-            object.keys().any(|name| CHECK_KIND_FIELDS.contains(&name.to_lowercase().as_str()))
-        }
-        Value::Array(items) => items.iter().any(holds_a_check),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
+    /// Returns the fields that were not parsed and are not [empty](is_empty_value), each with its normalised
+    /// name.
+    pub(crate) fn into_remaining(self) -> impl Iterator<Item = (String, Field)> {
+        self.0.into_iter().filter(|(_, field)| !is_empty_value(&field.value))
     }
 }
 
@@ -271,7 +238,7 @@ fn is_empty_value(value: &Value) -> bool {
     }
 }
 
-fn decode_error(reason: &str) -> RequestError {
+pub(crate) fn decode_error(reason: &str) -> RequestError {
     RequestError::bad_request(format!("Request decode failed: {reason}"))
 }
 

@@ -19,6 +19,7 @@ mod response;
 mod response_items;
 mod service_catalog;
 mod service_instance;
+mod unknown_fields;
 
 pub use check_options::{CheckOptions, GrpcTarget};
 pub use check_parser::parse_check_id;

@@ -18,6 +18,7 @@ use crate::error::RequestError;
 use crate::health_check::{Check, CheckKind, Status, truncate_output};
 use crate::json_fields::JsonFields;
 use crate::name_conversion;
+use crate::unknown_fields;
 use saved::SavedInstance;
 
 pub(crate) mod definition_file;
@@ -145,7 +146,7 @@ impl Instance {
         let mut check_definitions =
             Vec::from_iter(fields.take_object("check")?.filter(|check| !check.is_empty()));
         check_definitions.extend(fields.take_object_list("checks")?);
-        fields.reject_significant_remaining(&parser::SIGNIFICANT_FIELDS)?;
+        unknown_fields::reject_significant(fields, &parser::SIGNIFICANT_FIELDS)?;
         let has_single_check = check_definitions.len() == 1;
         let mut instance = Self {
             service,

@@ -27,6 +27,7 @@ fn harmless_deviations_from_consul_are_accepted() {
     let meta = json!({"app.version": "2", "consul-role": "a".repeat(513)});
     let body = json!({
         "Name": "web", "Comment": "the shop", "Owner": {"Team": "sales"},
+        "Beta": true, "Sort": 1, "Links": {"http": "http://shop.example"},
         "Meta": meta, "Weights": {"Warning": 3},
         "Check": {"TTL": "1h", "Interval": "1s", "Comment": "cron"},
     });
@@ -51,6 +52,7 @@ fn invalid_and_unsupported_options_are_refused_by_name() {
         ("Adress", json!("127.0.0.2"), "Adress"),
         ("TTL", json!("1h"), "TTL"),
         ("HealthChecks", json!([{"TTL": "1h"}]), "HealthChecks"),
+        ("Health", json!({"Args": ["true"], "Interval": "1h"}), "Health"),
         ("Check", json!({"TTL": "1h", "Staus": "passing"}), "Staus"),
         ("Check", json!({"TTL": "soon"}), "invalid duration"),
         ("Check", json!({"TTL": "9999999999999999999s"}), "invalid duration"),

@@ -88,7 +88,7 @@ impl Gossiper {
         if self.may_open_watch()
             && let Some(successor) = self.watch_handler().poll_successor_probe()
         {
-            self.send_probe(now, successor, self.routes().max_datagram_bytes(Some(successor)));
+            self.send_probe(now, successor, self.config.datagram);
         }
     }
 

@@ -403,7 +403,7 @@ impl Gossiper {
                 exchange.peer_address,
                 exchange.expected_peer,
                 ack.cookie,
-                self.routes().max_datagram_bytes(exchange.expected_peer),
+                self.config.datagram,
             );
         }
         Ok(())

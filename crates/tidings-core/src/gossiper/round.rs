@@ -231,11 +231,11 @@ impl Gossiper {
     }
 
     pub(super) fn begin_exchange(&mut self, now: Time, to: SocketAddr, peer_id: Option<NodeId>) {
-        self.send_syn(now, to, peer_id, None, self.routes().max_datagram_bytes(peer_id));
+        self.send_syn(now, to, peer_id, None, self.config.datagram);
     }
 
-    /// Starts an exchange by sending a SYN of at most `max_bytes`. If `peer_id` is a live node, a missing ACK
-    /// counts as a failed probe of that node.
+    /// Starts an exchange by sending a SYN of at most `max_bytes`, or fewer if the path to `peer_id` may drop
+    /// large datagrams. If `peer_id` is a live node, a missing ACK counts as a failed probe of that node.
     pub(super) fn send_syn(
         &mut self,
         now: Time,
@@ -244,6 +244,7 @@ impl Gossiper {
         cookie: Option<Cookie>,
         max_bytes: usize,
     ) {
+        let max_bytes = max_bytes.min(self.routes().max_datagram_bytes(peer_id));
         let is_live = peer_id.is_some_and(|id| self.cluster.member_state(id) == Some(MemberState::Live));
         // A partner that is in sync responds with short heartbeats. This SYN then relays no heartbeats,
         // because no node is waiting for one.

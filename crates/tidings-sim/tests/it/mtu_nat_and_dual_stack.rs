@@ -44,6 +44,43 @@ fn many_nodes_join_over_low_mtu_paths() {
     }
 }
 
+/// SYNs are long while many nodes are being forgotten. If the repeated probes of a suspect did not shrink, they
+/// would all be lost, the link would seem to be one-way, and the peer's instances would become doubtful.
+#[test]
+fn lost_large_probes_do_not_make_a_peer_outdated() {
+    for seed in 0..10 {
+        let config = Config { grace: 5 * SECOND, forget_after: MINUTE, retention: 10 * SECOND, ..config() };
+        let mut sim = Simulation::new(seed);
+        let nodes = start_cluster(&mut sim, 3, &config);
+        for wave in 0..10 {
+            let start_pod = |index| sim.start(&format!("pod-{wave}-{index}"), config.clone(), &nodes);
+            let pods: Vec<_> = (0..8).map(start_pod).collect();
+            sim.run(2 * SECOND);
+            for pod in pods {
+                sim.crash(pod);
+            }
+        }
+        sim.run(45 * SECOND);
+        for links in [Links::FromAny([nodes[0]].into()), Links::ToAny([nodes[0]].into())] {
+            sim.network.add_rule(Rule { links, trouble: LinkFault::Largest(746) });
+        }
+        sim.network.streams = StreamFault::Stalled;
+
+        for step in 0..100 {
+            let value_len = if step % 25 == 0 { 20_000 } else { 50 };
+            for &node in &nodes {
+                sim.set(node, &format!("key-{step}"), &"x".repeat(value_len));
+                sim.run(SECOND / 10);
+            }
+            for &viewer in &nodes {
+                let unresponsive = sim.core(viewer).unresponsive_nodes(sim.moment());
+                assert!(unresponsive.outdated.is_empty(), "seed {seed}: {unresponsive:?}");
+                assert!(unresponsive.one_way.is_empty(), "seed {seed}: {unresponsive:?}");
+            }
+        }
+    }
+}
+
 #[test]
 fn dual_stack_node_bridges_ipv4_and_ipv6_nodes() {
     for seed in 0..5 {

@@ -20,14 +20,17 @@ use ureq::http::header::AUTHORIZATION;
 use ureq::http::{HeaderValue, Request, Response};
 use ureq::middleware::{Middleware, MiddlewareNext};
 use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{Connector as _, RustlsConnector};
 use ureq::{Agent, Body, BodyReader, SendBody, Timeout};
 
 use crate::client::endpoint::{ApiEndpoint, DEFAULT_GOSSIP_PORT};
+use crate::client::tcp::TimeLimitedTcpConnector;
 use crate::client::unix_socket::UnixSocketConnector;
 use crate::output::OutputArgs;
 
 mod endpoint;
 mod short_hostnames;
+mod tcp;
 mod tls;
 mod unix_socket;
 
@@ -110,7 +113,6 @@ impl AgentClient {
             .proxy(None)
             // Let DNS time out first, so that a slow name server is not reported as a slow agent.
             .timeout_resolve(Some(timeout * 4 / 5))
-            .timeout_connect(Some(CONNECT_TIMEOUT))
             .user_agent(concat!("tidings/", env!("CARGO_PKG_VERSION")));
         if let ApiEndpoint::UnixSocket(path) = &endpoint {
             // The socket's file permissions control access, so no token is needed.
@@ -134,7 +136,9 @@ impl AgentClient {
             }
             config = config.middleware(BearerAuth::from_token_file(file)?);
         }
-        Ok(Self { endpoint, http_agent: config.build().new_agent(), timeout })
+        let connector = TimeLimitedTcpConnector.chain(RustlsConnector::default());
+        let http_agent = Agent::with_parts(config.build(), connector, DefaultResolver::default());
+        Ok(Self { endpoint, http_agent, timeout })
     }
 
     /// Returns a copy of this client with a different request timeout.
@@ -219,7 +223,9 @@ impl AgentClient {
         if let Some(id) = last_event_id {
             request = request.header("last-event-id", id);
         }
-        let config = request.config().timeout_recv_response(Some(self.timeout));
+        // A stream has no overall timeout, so the TLS handshake and the response each need their own.
+        let config =
+            request.config().timeout_connect(Some(self.timeout)).timeout_recv_response(Some(self.timeout));
         let response = config.timeout_per_read(Some(STREAM_IDLE_TIMEOUT)).build().call();
         let mut response = response.map_err(|error| self.classify_transport_error(&error))?;
         if !response.status().is_success() {
@@ -266,9 +272,7 @@ impl AgentClient {
 
     fn classify_transport_error(&self, error: &ureq::Error) -> RequestError {
         let endpoint = self.endpoint.clone();
-        if let ureq::Error::Timeout(phase) = error
-            && *phase != Timeout::Connect
-        {
+        if let ureq::Error::Timeout(phase) = error {
             let is_dns_timeout = *phase == Timeout::Resolve && self.endpoint.has_hostname();
             return if is_dns_timeout {
                 RequestError::DnsTimeout { endpoint }
@@ -448,9 +452,6 @@ const PERCENT_ENCODE_SET: &AsciiSet =
 /// The advice printed when the client is about to send its API token to another machine over plain HTTP.
 const USE_HTTPS_HINT: &str = "start the agent with --api-cert and --api-key, and connect with https://";
 
-/// The timeout for connecting. It is short because the agent is on this machine or nearby.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The HTTP status with which the agent reports that another node, such as a key's owner, did not reply in
 /// time.
 const GATEWAY_TIMEOUT: u16 = 504;
@@ -473,7 +474,10 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+    use crate::client::tcp::CONNECT_TIMEOUT;
     use crate::output::OutputFormat;
 
     #[test]
@@ -500,6 +504,36 @@ mod tests {
             Some(ExitKind::TimedOut as i32),
             "an address is no name"
         );
+    }
+
+    /// Returns an HTTPS client for a listener that behaves like a suspended agent: the kernel accepts
+    /// connections, but nothing responds to them.
+    fn https_client_of_a_silent_agent(timeout: Duration) -> (AgentClient, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let ca_file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&ca_file, identity.cert.pem()).expect("the file is written");
+        let client_args = ClientArgs {
+            api: endpoint(&listener.local_addr().expect("an address").to_string()),
+            api_token_file: None,
+            api_ca: Some(ca_file.path().to_owned()),
+            output_args: OutputArgs { output: OutputFormat::Json },
+        };
+        (AgentClient::new(&client_args, timeout).expect("the certificate is valid"), listener)
+    }
+
+    #[test]
+    fn tls_handshake_is_limited_by_the_request_timeout() {
+        let (client, _listener) = https_client_of_a_silent_agent(CONNECT_TIMEOUT * 3 / 2);
+        let error = client.get("/v1/status").err();
+        assert!(matches!(error, Some(RequestError::ResponseTimeout { .. })), "{error:?}");
+    }
+
+    #[test]
+    fn tls_handshake_of_an_event_stream_times_out() {
+        let (client, _listener) = https_client_of_a_silent_agent(CONNECT_TIMEOUT * 3 / 2);
+        let error = client.open_event_stream("/v1/events", None).err();
+        assert!(matches!(error, Some(RequestError::ResponseTimeout { .. })), "{error:?}");
     }
 
     fn fix_for(error: RequestError) -> String {

@@ -157,6 +157,22 @@ fn ipv4_ipv6_and_nat_hosts_form_one_cluster() {
     }
 }
 
+#[test]
+#[ignore = "needs root, ip and nft"]
+fn commands_report_a_firewalled_api_as_unreachable() {
+    let hosts = NamespacedHosts::new("firewalled-api");
+    hosts.run_script(
+        "
+        ip netns add @a && ip -n @a link set lo up
+        ip netns exec @a nft 'table ip firewall { chain i { type filter hook input priority 0; tcp dport 8435 drop; }; }'
+        ",
+    );
+    let output = hosts.run("a", &["status", "--api", "127.0.0.1:8435"]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{stderr}");
+    assert!(stderr.contains("the connection attempt timed out"), "{stderr}");
+}
+
 /// Runs the doctor against a seed behind a router, while the router drops different kinds of packets.
 #[test]
 #[ignore = "needs root, ip and nft"]

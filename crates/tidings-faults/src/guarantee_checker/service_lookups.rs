@@ -59,6 +59,13 @@ pub(super) fn check_lookups(history: &History, results: &mut GuaranteeCheckResul
 /// its updates. Without this check, an agent could pass every other rule by never becoming ready.
 fn check_agent_answers_lookups(history: &History, lookup: &Lookup, results: &mut GuaranteeCheckResults) {
     let observer = lookup.observer;
+    // A starting agent fetches the cluster's state from one peer at a time, and that peer may be any host.
+    let may_fetch_over_degraded_link =
+        history.was_true_on_any_host(Degraded, lookup.time.extend_into_past(PROPAGATION_WINDOW_SECS));
+    let long_window = lookup.time.extend_into_past(DEGRADED_LINK_WINDOW_SECS);
+    if may_fetch_over_degraded_link && !history.was_true_throughout(Running(observer), long_window) {
+        return;
+    }
     let mut peers = HOSTS.into_iter().filter(|&peer| peer != observer);
     if peers.any(|peer| delivery_window_if_connected(history, observer, peer, lookup.time).is_some()) {
         results.record_check(UpdatesPropagate, lookup.answer.is_ok(), || Violation {

@@ -164,6 +164,20 @@ fn new_agent_must_answer_lookups_completely_or_fail() {
     }
 }
 
+#[test]
+fn new_agent_has_longer_to_become_ready_if_any_seed_has_a_degraded_link() {
+    let degraded_seed = (Degraded(HOSTS[2]), 0.0, 200.0);
+    for (conditions, expected) in [
+        (&[(Running(OBSERVER_NODE), 75.0, 200.0)][..], vec![UpdatesPropagate]),
+        (&[(Running(OBSERVER_NODE), 75.0, 200.0), degraded_seed], vec![]),
+        (&[(Running(OBSERVER_NODE), 35.0, 200.0), degraded_seed], vec![UpdatesPropagate]),
+    ] {
+        let mut history = healthy_history_with_conditions(conditions);
+        history.lookups.push(http_lookup_record(QUERY_TIME, Err("503")));
+        assert_eq!(violated_guarantees(&history), expected, "{conditions:?}");
+    }
+}
+
 /// Returns the guarantees that are violated if `reader` reads the value numbered `returned_number`. `None`
 /// means that the read finds no value.
 ///

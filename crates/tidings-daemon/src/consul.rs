@@ -22,7 +22,6 @@ pub(crate) use dns_catalog::DnsCatalog;
 use health_check_runner::RunningChecks;
 use watchable_catalog::CatalogView;
 
-mod check_execution;
 mod definition_sync;
 mod dns_catalog;
 mod health_check_runner;

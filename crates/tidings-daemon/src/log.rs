@@ -183,6 +183,7 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::services::saved", "tidings_daemon::services::disk_store"),
     ("tidings::services::saver", "tidings_daemon::services::background_saver"),
     ("tidings::streams", "tidings::peer_streams"),
+    ("tidings_daemon::consul::check_execution", "tidings_daemon::services::health_check::consul"),
 ];
 
 /// Extends `filter` so that the module names of earlier releases keep working in `log_level`.

@@ -23,9 +23,9 @@ pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
 pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};
 #[cfg(feature = "consul")]
 pub(crate) use detached_tasks::DetachedTasks;
-#[cfg(feature = "consul")]
-pub(crate) use health_check::{CheckError, grpc, http, sleep_for_unpaused_duration, tcp, tls};
 pub(crate) use health_check::{CheckSchedule, HealthCheck};
+#[cfg(feature = "consul")]
+pub(crate) use health_check::{consul::run_check as run_consul_check, sleep_for_unpaused_duration};
 #[cfg(feature = "consul")]
 pub(crate) use registry::UpdatePersistence;
 pub use registry::{LocalInstanceStatus, ServiceRegistry};

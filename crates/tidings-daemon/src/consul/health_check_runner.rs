@@ -15,8 +15,10 @@ use tokio::sync::{RwLock, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::consul::{ConsulApi, check_execution};
-use crate::services::{DetachedTasks, LocalInstance, UpdatePersistence, sleep_for_unpaused_duration};
+use crate::consul::ConsulApi;
+use crate::services::{
+    DetachedTasks, LocalInstance, UpdatePersistence, run_consul_check, sleep_for_unpaused_duration,
+};
 use output_throttle::OutputThrottle;
 use status_thresholds::StatusThresholds;
 
@@ -357,7 +359,7 @@ async fn run_check_loop(
     let mut thresholds = StatusThresholds::new(&check, &options);
     sleep(initial_delay).await;
     loop {
-        let result = check_execution::run_check(&check, &options).await;
+        let result = run_consul_check(&check, &options, None).await.ok();
         let Some(consul) = consul.upgrade() else { return };
         let result = result.and_then(|(status, output)| Some((thresholds.record(status)?, output)));
         if let Some((status, output)) = result {

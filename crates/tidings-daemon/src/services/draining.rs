@@ -13,7 +13,7 @@ use tidings::services::{Health, Label};
 use tokio::time::{Instant, sleep};
 
 use crate::services::definition::LocalInstance;
-use crate::services::health_check::CheckError;
+use crate::services::health_check::{CheckError, CheckErrorKind};
 use crate::services::health_state::HealthState;
 use crate::services::registry::{InstanceKey, RegistryEntry, ServiceRegistry};
 use crate::services::restart_detection::DrainedProcessState;
@@ -23,9 +23,6 @@ use crate::services::ttl_heartbeat::TtlHeartbeat;
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an instance may stay drained before the node's status warns about it.
 const LONG_DRAIN_THRESHOLD: Duration = Duration::from_secs(600);
-/// The [`CheckError::gossiped_reason`] of a health check that could not connect. A single failure to connect
-/// shows that the instance's process is gone, whereas a timeout or an error status does not.
-const CONNECT_FAILED_REASON: &str = "it takes no connection";
 
 impl ServiceRegistry {
     /// Takes an instance out of service until its process has restarted.
@@ -168,7 +165,7 @@ impl RegistryEntry {
     ) -> (bool, bool) {
         let drain_before = self.instance.drain_state.clone();
         if let (Some(drain), Err(error)) = (&mut self.instance.drain_state, &result) {
-            drain.has_ended |= error.gossiped_reason == CONNECT_FAILED_REASON && !error.is_caused_by_agent;
+            drain.has_ended |= error.kind == CheckErrorKind::ConnectFailed;
         }
         let apply_to = |health_state: &mut HealthState, result: Result<(), CheckError>| {
             health_state.record_last_check(&result, duration);

@@ -7,13 +7,15 @@
 //! A check may fail for a reason on the agent's side, such as a lack of file descriptors. Such a check is
 //! inconclusive, and leaves the instance's health unchanged.
 
-pub(crate) mod grpc;
-pub(crate) mod http;
+#[cfg(feature = "consul")]
+pub(crate) mod consul;
+mod grpc;
+mod http;
 mod shell_command;
-pub(crate) mod tcp;
-pub(crate) mod tls;
+mod tcp;
+mod tls;
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
@@ -64,9 +66,36 @@ pub(crate) struct CheckError {
     local_detail: String,
     /// The first [`MAX_OUTPUT_BYTES`] bytes of the HTTP response body or of the command's output.
     output: String,
-    /// Whether the cause lies with the agent, for example a lack of file descriptors. Such a result says
-    /// nothing about the instance's health.
-    pub(crate) is_caused_by_agent: bool,
+    pub(crate) kind: CheckErrorKind,
+}
+
+/// What a [`CheckError`] says about the instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckErrorKind {
+    /// The TCP connection was not accepted. Unlike a timeout or an error status, a single failure of this
+    /// kind shows that the instance's process is gone.
+    ConnectFailed,
+    /// The cause lies with the agent, for example a lack of file descriptors, so the result says nothing about
+    /// the instance's health.
+    Inconclusive,
+    /// The instance failed the check in any other way.
+    Unhealthy,
+}
+
+/// A host name that a check does not resolve, because its IP address is already chosen. The check still uses
+/// the name for `Host`, SNI and the gRPC authority.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PinnedHost {
+    pub(crate) name: String,
+    pub(crate) ip: IpAddr,
+}
+
+impl PinnedHost {
+    /// Returns whether `host` is the pinned name, ignoring ASCII case and a trailing dot.
+    fn matches(&self, host: &str) -> bool {
+        let name = self.name.strip_suffix('.').unwrap_or(&self.name);
+        name.eq_ignore_ascii_case(host.strip_suffix('.').unwrap_or(host))
+    }
 }
 
 /// The default timeout of a check. If the check's interval is shorter, the interval is used instead.
@@ -231,18 +260,23 @@ impl CheckSchedule {
 
     /// Runs the check once against the instance at `address`. A TTL check has nothing to run, and returns
     /// `Ok`.
-    pub(crate) async fn run(&self, address: SocketAddr) -> Result<(), CheckError> {
+    pub(crate) async fn run(
+        &self,
+        address: SocketAddr,
+        pinned: Option<&PinnedHost>,
+    ) -> Result<(), CheckError> {
         match &self.check {
             HealthCheck::Http { host, port, path, tls } => {
                 let host_port = target_host_port(host.as_deref(), *port, address);
-                check_http_get(&host_port, path, tls.as_ref(), self.timeout).await
+                check_http_get(&host_port, path, tls.as_ref(), pinned, self.timeout).await
             }
             HealthCheck::Grpc { host, port, service, tls } => {
                 let host_port = target_host_port(host.as_deref(), *port, address);
-                grpc::run_grpc_check(&host_port, service, tls.as_ref(), self.timeout).await
+                grpc::run_grpc_check(&host_port, service, tls.as_ref(), pinned, self.timeout).await
             }
             HealthCheck::Tcp { host, port } => {
-                tcp::run_tcp_check(&target_host_port(host.as_deref(), *port, address), self.timeout).await
+                tcp::run_tcp_check(&target_host_port(host.as_deref(), *port, address), pinned, self.timeout)
+                    .await
             }
             HealthCheck::Command(command) => shell_command::run_command_check(command, self.timeout).await,
             HealthCheck::Ttl(_) => Ok(()),
@@ -274,7 +308,7 @@ impl CheckDeadline {
         match timeout(self.remaining(), check).await {
             Ok(result) => result,
             Err(_) if self.started_at.elapsed() > self.timeout.saturating_add(PAUSE_DETECTION_THRESHOLD) => {
-                Err(CheckError::new("the agent stood still during the check", "").mark_caused_by_agent())
+                Err(CheckError::inconclusive("the agent stood still during the check", ""))
             }
             Err(_) => Err(CheckError::new(
                 format!("no result within {}", humantime::format_duration(self.timeout)),
@@ -285,13 +319,23 @@ impl CheckDeadline {
 }
 
 impl CheckError {
+    /// Creates an error of the kind [`CheckErrorKind::Unhealthy`].
     pub(crate) fn new(reason: impl Into<String>, detail: impl fmt::Display) -> Self {
         Self {
             gossiped_reason: reason.into(),
             local_detail: detail.to_string(),
             output: String::new(),
-            is_caused_by_agent: false,
+            kind: CheckErrorKind::Unhealthy,
         }
+    }
+
+    /// Creates an error of the kind [`CheckErrorKind::Inconclusive`].
+    pub(crate) fn inconclusive(reason: impl Into<String>, detail: impl fmt::Display) -> Self {
+        Self { kind: CheckErrorKind::Inconclusive, ..Self::new(reason, detail) }
+    }
+
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        self.kind == CheckErrorKind::Inconclusive
     }
 
     /// Attaches the beginning of an HTTP response body or of a command's output to this error.
@@ -311,19 +355,19 @@ impl CheckError {
         if self.output.is_empty() { self.describe() } else { self.output.clone() }
     }
 
-    /// Marks this error as caused by the agent rather than by the instance.
-    pub(super) fn mark_caused_by_agent(self) -> Self {
-        Self { is_caused_by_agent: true, ..self }
-    }
-
-    /// Builds a check error from an I/O error. If the local machine lacked memory, file descriptors or a
-    /// network route, the error is attributed to the agent rather than to the instance.
-    fn from_io_error(reason: &str, detail: impl fmt::Display, error: &io::Error) -> Self {
-        let build_error = |reason| Self::new(reason, format_args!("{detail}{error}"));
+    /// Builds a check error of the given `kind` from an I/O error. If the local machine lacked memory, file
+    /// descriptors or a network route, the error is inconclusive instead.
+    fn from_io_error(
+        kind: CheckErrorKind,
+        reason: &str,
+        subject: impl fmt::Display,
+        error: &io::Error,
+    ) -> Self {
+        let detail = format!("{subject}: {error}");
         if is_local_resource_error(error) {
-            build_error("the check did not start").mark_caused_by_agent()
+            Self::inconclusive("the check did not start", detail)
         } else {
-            build_error(reason)
+            Self { kind, ..Self::new(reason, detail) }
         }
     }
 }
@@ -416,6 +460,7 @@ async fn check_http_get(
     host_port: &str,
     path: &str,
     tls: Option<&TlsOptions>,
+    pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(), CheckError> {
     let scheme = if tls.is_some() { "https" } else { "http" };
@@ -424,7 +469,7 @@ async fn check_http_get(
     request.tls = tls.cloned().unwrap_or_default();
     request.headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
-    let http::CheckResponse { status, body } = http::run_http_check(request, timeout).await?;
+    let http::CheckResponse { status, body } = http::run_http_check(request, pinned, timeout).await?;
     if status.is_success() {
         return Ok(());
     }
@@ -468,7 +513,7 @@ mod tests {
         assert_eq!(run_hanging_check().await, Err(CheckError::new("no result within 2s", "")));
         let (paused_result, ()) =
             tokio::join!(run_hanging_check(), tokio::time::advance(10 * DEFAULT_CHECK_TIMEOUT));
-        assert!(paused_result.expect_err("it never ends").is_caused_by_agent);
+        assert!(paused_result.expect_err("it never ends").is_inconclusive());
     }
 
     #[test]
@@ -483,8 +528,9 @@ mod tests {
     /// A shortage of resources on the agent's side says nothing about the instance's health.
     #[test]
     fn distinguishes_local_resource_errors_from_instance_failures() {
-        let is_agent_failure =
-            |error: Errno| CheckError::from_io_error("", "", &error.into()).is_caused_by_agent;
+        let is_agent_failure = |error: Errno| {
+            CheckError::from_io_error(CheckErrorKind::ConnectFailed, "", "", &error.into()).is_inconclusive()
+        };
         assert!(
             [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ADDRNOTAVAIL]
                 .map(is_agent_failure)

@@ -81,7 +81,7 @@ impl HealthState {
             self.last_check.as_ref().map_or(0, |last_check| last_check.consecutive_failures);
         let has_passed = match result {
             Ok(()) => Some(true),
-            Err(error) => (!error.is_caused_by_agent).then_some(false),
+            Err(error) => (!error.is_inconclusive()).then_some(false),
         };
         let consecutive_failures = match has_passed {
             Some(true) => 0,
@@ -121,7 +121,7 @@ impl HealthState {
     /// Returns `result` if it is conclusive. If the agent itself caused the check to fail, stores the error
     /// in `inconclusive_error` and returns `None`.
     fn discard_if_inconclusive(&mut self, result: Result<(), CheckError>) -> Option<Result<(), CheckError>> {
-        self.inconclusive_error = result.as_ref().err().filter(|error| error.is_caused_by_agent).cloned();
+        self.inconclusive_error = result.as_ref().err().filter(|error| error.is_inconclusive()).cloned();
         self.inconclusive_error.is_none().then_some(result)
     }
 
@@ -231,9 +231,7 @@ mod tests {
 
     #[test]
     fn fast_startup_rechecks_end_even_if_the_check_never_passes() {
-        for error in
-            [CheckError::new("refused", ""), CheckError::new("no free file", "").mark_caused_by_agent()]
-        {
+        for error in [CheckError::new("refused", ""), CheckError::inconclusive("no free file", "")] {
             let mut health_state = HealthState::default();
             let settled = [(); 7].map(|()| {
                 health_state.record_last_check(&Err(error.clone()), Some(Duration::ZERO));

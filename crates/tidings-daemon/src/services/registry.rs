@@ -198,7 +198,7 @@ impl LocalInstance {
     pub(super) async fn run_first_check(&self, node: &Node) -> Option<TimedCheckResult> {
         let schedule = self.check_schedule.as_ref().filter(|_| !self.has_ttl_check())?;
         let started_at = Instant::now();
-        let result = timeout(FIRST_CHECK_WAIT, schedule.run(self.socket_address(node))).await.ok()?;
+        let result = timeout(FIRST_CHECK_WAIT, schedule.run(self.socket_address(node), None)).await.ok()?;
         Some((result, started_at.elapsed()))
     }
 }
@@ -798,16 +798,14 @@ async fn run_check_loop(
                 last_local_ip = Some(address.ip());
             }
             let result = tokio::select! {
-                result = schedule.run(address) => result,
+                result = schedule.run(address, None) => result,
                 never = warn_if_first_check_overdue(&registry) => match never {},
             };
             // If the machine has lost the IP address that was checked, a failure says nothing about the
             // instance.
             let is_lost = last_local_ip == Some(address.ip()) && has_address(address) == Some(false);
-            let address_lost_error = || {
-                CheckError::new("the machine has lost the address of its node", address.ip())
-                    .mark_caused_by_agent()
-            };
+            let address_lost_error =
+                || CheckError::inconclusive("the machine has lost the address of its node", address.ip());
             let result = result.map_err(|error| if is_lost { address_lost_error() } else { error });
             (result, started_at.elapsed())
         };

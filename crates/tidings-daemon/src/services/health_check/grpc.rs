@@ -13,7 +13,7 @@ use percent_encoding::percent_decode;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::tls::{self, TlsOptions};
-use super::{CheckDeadline, CheckError, MAX_OUTPUT_BYTES, USER_AGENT, tcp, truncate_to_bytes};
+use super::{CheckDeadline, CheckError, MAX_OUTPUT_BYTES, PinnedHost, USER_AGENT, tcp, truncate_to_bytes};
 
 const CONTENT_TYPE: &str = "application/grpc";
 /// The maximum size of a response's headers, and of its trailers.
@@ -24,10 +24,11 @@ const MAX_BODY_BYTES: usize = 4 << 10;
 
 /// Passes if the server at `host_port` reports `service` as `SERVING` within `timeout`. An empty `service`
 /// stands for the server as a whole.
-pub(crate) async fn run_grpc_check(
+pub(super) async fn run_grpc_check(
     host_port: &str,
     service: &str,
     tls: Option<&TlsOptions>,
+    pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(), CheckError> {
     let request = build_request(host_port, tls)?;
@@ -35,8 +36,10 @@ pub(crate) async fn run_grpc_check(
         .ok_or_else(|| CheckError::new("the gRPC service name is too long", ""))?;
     let check = async {
         match tls {
-            Some(tls) => check_over(tls::connect(host_port, tls, Some("h2")).await?, request, body).await,
-            None => check_over(tcp::connect(host_port).await?, request, body).await,
+            Some(tls) => {
+                check_over(tls::connect(host_port, tls, Some("h2"), pinned).await?, request, body).await
+            }
+            None => check_over(tcp::connect(host_port, pinned).await?, request, body).await,
         }
     };
     // Unboxed, this large future would be part of every check's task, whatever the kind of check.

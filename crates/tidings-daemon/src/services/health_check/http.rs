@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use url::{Position, Url};
 
 use super::tls::{HANDSHAKE_FAILED_REASON, TlsOptions};
-use super::{CheckDeadline, CheckError, tcp};
+use super::{CheckDeadline, CheckError, PinnedHost, tcp};
 
 /// The maximum number of bytes read from a response body.
 const MAX_BODY_BYTES: usize = 4 << 10;
@@ -40,34 +40,35 @@ const CROSS_ORIGIN_SAFE_HEADERS: [HeaderName; 2] = [header::ACCEPT, header::USER
 
 /// The HTTP request that a health check sends, with its redirect and TLS options.
 #[derive(Debug)]
-pub(crate) struct CheckRequest {
-    pub(crate) method: Method,
+pub(super) struct CheckRequest {
+    pub(super) method: Method,
     /// An absolute URI without user info.
     uri: Uri,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
     /// The maximum number of redirects to follow. With 0, a redirect is returned as the check's response.
-    pub(crate) max_redirects: usize,
-    pub(crate) tls: TlsOptions,
+    pub(super) max_redirects: usize,
+    pub(super) tls: TlsOptions,
 }
 
 /// The response to an HTTP check, after following any redirects.
 #[derive(Debug)]
-pub(crate) struct CheckResponse {
-    pub(crate) status: StatusCode,
+pub(super) struct CheckResponse {
+    pub(super) status: StatusCode,
     /// The beginning of the response body, up to [`MAX_BODY_BYTES`].
-    pub(crate) body: Vec<u8>,
+    pub(super) body: Vec<u8>,
 }
 
 /// Sends `request`, and returns the response if its status arrives within `time_limit`. The caller decides
 /// which statuses pass.
-pub(crate) async fn run_http_check(
+pub(super) async fn run_http_check(
     request: CheckRequest,
+    pinned: Option<&PinnedHost>,
     time_limit: Duration,
 ) -> Result<CheckResponse, CheckError> {
     let deadline = CheckDeadline::after(time_limit);
     let tasks = ConnectionTasks::default();
-    let response = deadline.run(follow_redirects(request, &tasks)).await?;
+    let response = deadline.run(follow_redirects(request, pinned, &tasks)).await?;
     let status = response.status();
     let mut body = Vec::new();
     // If this times out, the part of the body that has arrived is used as the output.
@@ -80,16 +81,17 @@ pub(crate) async fn run_http_check(
 }
 
 /// Returns the error for a check whose definition does not yield a valid HTTP request.
-pub(crate) fn invalid_request_error(error: impl fmt::Display) -> CheckError {
+pub(super) fn invalid_request_error(error: impl fmt::Display) -> CheckError {
     CheckError::new("its check is not a valid HTTP request", error)
 }
 
 async fn follow_redirects(
     mut request: CheckRequest,
+    pinned: Option<&PinnedHost>,
     tasks: &ConnectionTasks,
 ) -> Result<hyper::Response<Incoming>, CheckError> {
     for _ in 0..=request.max_redirects {
-        let response = request.send(tasks).await?;
+        let response = request.send(pinned, tasks).await?;
         let should_follow = request.max_redirects > 0 && response.status().is_redirection();
         let Some(location) = response.headers().get(header::LOCATION).filter(|_| should_follow) else {
             return Ok(response);
@@ -124,7 +126,7 @@ impl CheckRequest {
 
     /// Creates a `GET` request for `url` that follows no redirects. The URL's user info becomes a basic
     /// `Authorization` header.
-    pub(crate) fn from_url(url: &Url) -> Result<Self, Box<dyn Error>> {
+    pub(super) fn from_url(url: &Url) -> Result<Self, Box<dyn Error>> {
         if !matches!(url.scheme(), "http" | "https") {
             return Err(format!("the scheme {} is not supported", url.scheme()).into());
         }
@@ -170,7 +172,11 @@ impl CheckRequest {
         }
     }
 
-    async fn send(&self, tasks: &ConnectionTasks) -> Result<hyper::Response<Incoming>, CheckError> {
+    async fn send(
+        &self,
+        pinned: Option<&PinnedHost>,
+        tasks: &ConnectionTasks,
+    ) -> Result<hyper::Response<Incoming>, CheckError> {
         let mut request = hyper::Request::new(Full::new(self.body.clone()));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = self.uri.clone();
@@ -179,8 +185,12 @@ impl CheckRequest {
 
         // Connect through `tcp::connect`, so that HTTP checks also distinguish agent failures from failures
         // of the instance.
-        let connector = tower::service_fn(|uri: Uri| {
-            Box::pin(async move { tcp::connect(&host_and_port(&uri)).await.map(TokioIo::new) })
+        let pinned = pinned.cloned();
+        let connector = tower::service_fn(move |uri: Uri| {
+            let pinned = pinned.clone();
+            Box::pin(
+                async move { tcp::connect(&host_and_port(&uri), pinned.as_ref()).await.map(TokioIo::new) },
+            )
         });
         let mut client = Client::builder(tasks.clone());
         client.pool_max_idle_per_host(0);
@@ -284,8 +294,9 @@ mod tests {
             stream.write_all(b"HTTP/1.1 2")?;
             stream.read_to_end(&mut Vec::new())
         });
-        let error = run_http_check(request, Duration::from_secs(1)).await.expect_err("the status never ends");
-        assert!(error.is_caused_by_agent || error.gossiped_reason == "no result within 1s", "{error}");
+        let error =
+            run_http_check(request, None, Duration::from_secs(1)).await.expect_err("the status never ends");
+        assert!(error.is_inconclusive() || error.gossiped_reason == "no result within 1s", "{error}");
         server.await.expect("no panic").expect("the client closes the connection");
     }
 }

@@ -29,8 +29,8 @@ async fn run_command(command: &str) -> Result<(), CheckError> {
     shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let spawn_result = shell.process_group(0).kill_on_drop(true).spawn();
     // If the shell can't be started, nothing was checked, so this is an agent failure whatever the cause.
-    let mut child = spawn_result
-        .map_err(|error| CheckError::new("its command can't be run", error).mark_caused_by_agent())?;
+    let mut child =
+        spawn_result.map_err(|error| CheckError::inconclusive("its command can't be run", error))?;
     let mut group_guard = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     let mut output = OutputCapture { stdout: child.stdout.take(), captured_bytes: Vec::new() };
     let exit_result = output.read_until_exit(&mut child).await;
@@ -39,11 +39,15 @@ async fn run_command(command: &str) -> Result<(), CheckError> {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
             let first_line = output.first_line();
-            let error = CheckError::new(format!("its command ended with {status}"), &first_line)
-                .with_output(&output.captured_bytes);
-            Err(if is_fork_failure(&first_line) { error.mark_caused_by_agent() } else { error })
+            let reason = format!("its command ended with {status}");
+            let error = if is_fork_failure(&first_line) {
+                CheckError::inconclusive(reason, first_line)
+            } else {
+                CheckError::new(reason, first_line)
+            };
+            Err(error.with_output(&output.captured_bytes))
         }
-        Err(error) => Err(CheckError::new("its command was lost", error).mark_caused_by_agent()),
+        Err(error) => Err(CheckError::inconclusive("its command was lost", error)),
     }
 }
 

@@ -7,25 +7,45 @@ use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
 
-use super::{CheckDeadline, CheckError, is_local_resource_error};
+use super::{CheckDeadline, CheckError, CheckErrorKind, PinnedHost, is_local_resource_error};
 
 /// Passes if `host_port` accepts a TCP connection within `timeout`.
-pub(crate) async fn run_tcp_check(host_port: &str, timeout: Duration) -> Result<(), CheckError> {
-    CheckDeadline::after(timeout).run(connect(host_port)).await.map(drop)
+pub(super) async fn run_tcp_check(
+    host_port: &str,
+    pinned: Option<&PinnedHost>,
+    timeout: Duration,
+) -> Result<(), CheckError> {
+    CheckDeadline::after(timeout).run(connect(host_port, pinned)).await.map(drop)
 }
 
 /// Resolves `host_port`, and connects to the first of its addresses that accepts the connection.
-pub(super) async fn connect(host_port: &str) -> Result<TcpStream, CheckError> {
-    let check_error =
-        |reason, error| CheckError::from_io_error(reason, format_args!("{host_port}: "), &error);
+pub(super) async fn connect(host_port: &str, pinned: Option<&PinnedHost>) -> Result<TcpStream, CheckError> {
+    let addresses = resolve(host_port, pinned).await?;
+    connect_to_any(addresses.into_iter(), TcpStream::connect).await.map_err(|error| {
+        CheckError::from_io_error(CheckErrorKind::ConnectFailed, "it takes no connection", host_port, &error)
+    })
+}
+
+async fn resolve(host_port: &str, pinned: Option<&PinnedHost>) -> Result<Vec<SocketAddr>, CheckError> {
+    if let Some(pinned) = pinned
+        && let Some((host, port)) = host_port.rsplit_once(':')
+        && let Ok(port) = port.parse()
+        && pinned.matches(host)
+    {
+        return Ok(vec![SocketAddr::new(pinned.ip, port)]);
+    }
     let addresses = lookup_host(host_port).await.map_err(|error| {
         // Without a free file descriptor, the system's resolver may claim that the name does not exist.
         let resource_error = UnixDatagram::unbound().err().filter(is_local_resource_error);
-        check_error("the host of its check is not found", resource_error.unwrap_or(error))
+        let reason = "the host of its check is not found";
+        CheckError::from_io_error(
+            CheckErrorKind::Unhealthy,
+            reason,
+            host_port,
+            &resource_error.unwrap_or(error),
+        )
     })?;
-    connect_to_any(addresses, TcpStream::connect)
-        .await
-        .map_err(|error| check_error("it takes no connection", error))
+    Ok(addresses.collect())
 }
 
 /// Tries `addresses` in order, and returns the first connection that succeeds.
@@ -59,7 +79,7 @@ mod tests {
     #[tokio::test]
     async fn reports_an_unresolvable_host_as_the_reason() {
         // The resolver rejects an empty label without asking a name server.
-        let error = connect("no-such-host..invalid:1").await.expect_err("there is none");
+        let error = connect("no-such-host..invalid:1", None).await.expect_err("there is none");
         assert_eq!(error.gossiped_reason, "the host of its check is not found");
         assert!(error.to_string().contains("no-such-host..invalid"), "{error}");
     }

@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use self::trust_store::TrustStore;
 use self::verifier::CertificateVerifier;
-use super::{CheckDeadline, CheckError, tcp};
+use super::{CheckDeadline, CheckError, PinnedHost, tcp};
 
 pub(super) const HANDSHAKE_FAILED_REASON: &str = "its TLS handshake fails";
 
@@ -104,13 +104,14 @@ fn parse_server_name(name: &str) -> Result<ServerName<'static>, CheckError> {
 
 /// Passes if `host_port` completes a TLS handshake within `timeout`.
 #[cfg_attr(not(feature = "consul"), allow(dead_code))]
-pub(crate) async fn run_handshake_check(
+pub(super) async fn run_handshake_check(
     host_port: &str,
     options: &TlsOptions,
+    pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(), CheckError> {
     let handshake = async {
-        let mut stream = connect(host_port, options, None).await?;
+        let mut stream = connect(host_port, options, None, pinned).await?;
         // Servers log an error if `close_notify` is missing. Failing to send it does not fail the check.
         let _ = stream.shutdown().await;
         Ok(())
@@ -123,11 +124,12 @@ pub(super) async fn connect(
     host_port: &str,
     options: &TlsOptions,
     alpn_protocol: Option<&str>,
+    pinned: Option<&PinnedHost>,
 ) -> Result<TlsStream<TcpStream>, CheckError> {
     let server_name = options.server_name_for(host_port)?;
     let mut config = options.client_config()?;
     config.alpn_protocols.extend(alpn_protocol.map(Vec::from));
-    let stream = tcp::connect(host_port).await?;
+    let stream = tcp::connect(host_port, pinned).await?;
     TlsConnector::from(Arc::new(config))
         .connect(server_name, stream)
         .await

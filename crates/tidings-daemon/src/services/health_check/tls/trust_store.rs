@@ -9,7 +9,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
 
-use crate::services::health_check::CheckError;
+use crate::services::health_check::{CheckError, CheckErrorKind};
 
 const UNVERIFIABLE_REASON: &str = "its certificate can't be verified";
 
@@ -64,7 +64,7 @@ fn extra_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
     };
     match read_bundle(Path::new(&path)) {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Err(error) if error.is_caused_by_agent => Err(error),
+        Err(error) if error.is_inconclusive() => Err(error),
         _ => {
             tracing::warn!(?path, "ignoring SSL_CERT_FILE: set it to a readable file of PEM certificates");
             Ok(Vec::new())
@@ -80,8 +80,11 @@ fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> 
             Ok(CertificateDer::pem_slice_iter(pem).flatten().collect())
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => {
-            Err(CheckError::from_io_error(UNVERIFIABLE_REASON, format_args!("{}: ", path.display()), &error))
-        }
+        Err(error) => Err(CheckError::from_io_error(
+            CheckErrorKind::Unhealthy,
+            UNVERIFIABLE_REASON,
+            path.display(),
+            &error,
+        )),
     }
 }

@@ -11,43 +11,50 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use tidings_consul::{Check, CheckKind, CheckOptions, GrpcTarget, HttpCheckRequest, Status};
 use url::{ParseError, Position, Url};
 
-use crate::services::tls::{self, TlsOptions};
-use crate::services::{CheckError, grpc, http, tcp};
+use super::tls::{self, TlsOptions};
+use super::{CheckError, PinnedHost, grpc, http, tcp};
 
 const MAX_REDIRECTS: usize = 10;
 
-/// Runs a health check once, and returns its status and output.
+/// Runs a health check once, and returns its status and output. A TTL check has nothing to run, and returns
+/// the status and output that it already has.
 ///
-/// Returns `None` for a TTL check. Also returns `None` if a fault in the agent made the check fail, because
-/// such a failure says nothing about the instance's health.
-pub(super) async fn run_check(check: &Check, options: &CheckOptions) -> Option<(Status, String)> {
+/// # Errors
+///
+/// Fails only if the run was inconclusive. Any other failure is a result with the status `Critical`.
+pub(crate) async fn run_check(
+    check: &Check,
+    options: &CheckOptions,
+    pinned: Option<&PinnedHost>,
+) -> Result<(Status, String), CheckError> {
     let tls = options.use_tls.then(|| TlsOptions {
         skip_verify: options.tls_skip_verify,
         server_name: options.tls_server_name.clone(),
     });
     let result = match (&options.grpc, &check.kind) {
-        (Some(target), _) => check_grpc(target, tls.as_ref(), check.limit).await,
-        (None, CheckKind::Tcp(address)) => check_tcp(address, tls.as_ref(), check.limit).await,
-        (None, CheckKind::Http(definition)) => check_http(definition, options, check.limit).await,
-        (None, CheckKind::Ttl) => return None,
+        (Some(target), _) => check_grpc(target, tls.as_ref(), pinned, check.limit).await,
+        (None, CheckKind::Tcp(address)) => check_tcp(address, tls.as_ref(), pinned, check.limit).await,
+        (None, CheckKind::Http(definition)) => check_http(definition, options, pinned, check.limit).await,
+        (None, CheckKind::Ttl) => Ok((check.status, check.output.clone())),
     };
     match result {
-        Ok(outcome) => Some(outcome),
-        Err(error) if error.is_caused_by_agent => {
+        Ok(outcome) => Ok(outcome),
+        Err(error) if error.is_inconclusive() => {
             tracing::debug!(check = check.id, fault = %error, "the agent could not run a Consul health check");
-            None
+            Err(error)
         }
-        Err(error) => Some((Status::Critical, error.to_string())),
+        Err(error) => Ok((Status::Critical, error.to_string())),
     }
 }
 
 async fn check_grpc(
     target: &GrpcTarget,
     tls: Option<&TlsOptions>,
+    pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
     let GrpcTarget { address, service, .. } = target;
-    grpc::run_grpc_check(address, service, tls, timeout).await?;
+    grpc::run_grpc_check(address, service, tls, pinned, timeout).await?;
     let slash = if service.is_empty() { "" } else { "/" };
     Ok((Status::Passing, format!("gRPC check {address}{slash}{service}: success")))
 }
@@ -55,11 +62,12 @@ async fn check_grpc(
 async fn check_tcp(
     address: &str,
     tls: Option<&TlsOptions>,
+    pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
     match tls {
-        Some(options) => tls::run_handshake_check(address, options, timeout).await?,
-        None => tcp::run_tcp_check(address, timeout).await?,
+        Some(options) => tls::run_handshake_check(address, options, pinned, timeout).await?,
+        None => tcp::run_tcp_check(address, pinned, timeout).await?,
     }
     let protocol = if tls.is_some() { "TCP+TLS" } else { "TCP" };
     Ok((Status::Passing, format!("{protocol} connect {address}: Success")))
@@ -68,11 +76,12 @@ async fn check_tcp(
 async fn check_http(
     definition: &HttpCheckRequest,
     options: &CheckOptions,
+    pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
     let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
     let request = build_request(definition, options, &url).map_err(http::invalid_request_error)?;
-    let response = http::run_http_check(request, timeout).await?;
+    let response = http::run_http_check(request, pinned, timeout).await?;
     let status = match response.status {
         status if status.is_success() => Status::Passing,
         StatusCode::TOO_MANY_REQUESTS => Status::Warning,

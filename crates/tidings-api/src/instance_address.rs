@@ -3,7 +3,7 @@
 //! The daemon and the client share this code, so that both report a mistake in the same words.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv6Addr};
 
 use tidings::services::{InvalidRegistration, LabelError};
 
@@ -164,30 +164,4 @@ pub fn parse_port(text: &str) -> Result<u16, InstanceDefinitionError> {
         InstanceDefinitionError::new(format!("invalid port {text:?}"), "use a port from 1 to 65535")
             .with_lookalike_fix(text)
     })
-}
-
-impl Host {
-    /// Resolves the host to an IP address, blocking during the DNS lookup. Prefers IPv4, because more clients
-    /// can use it.
-    pub fn resolve(self) -> Result<IpAddr, InstanceDefinitionError> {
-        let name = match self {
-            Self::Ip(ip) => return Ok(ip),
-            Self::Hostname(name) => name,
-        };
-        let suggested_fix = "use a host name that this machine can resolve, or an IP address";
-        let addresses = (name.as_str(), 0).to_socket_addrs();
-        let addresses = addresses.map_err(|error| {
-            InstanceDefinitionError::new(
-                format!("cannot resolve the host name {name} ({error})"),
-                suggested_fix,
-            )
-        })?;
-        let preferred_ip = addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
-        preferred_ip.ok_or_else(|| {
-            InstanceDefinitionError::new(
-                format!("the host name {name} resolves to no IP address"),
-                suggested_fix,
-            )
-        })
-    }
 }

@@ -116,7 +116,8 @@ async fn start_node(
         };
         // Read the saved instances again for each attempt: their heartbeats expire while the agent waits, and
         // an agent of an earlier release may have changed the files.
-        let mut startup_instances = StartupInstances::new(&config.services, config.data_dir.as_deref());
+        let mut startup_instances =
+            StartupInstances::load(&config.services, config.data_dir.as_deref()).await;
         startup_instances.remove_undefined_consul_instances(consul_definitions);
         if !config.serves_consul() {
             startup_instances.suspend_consul_checks();

@@ -19,12 +19,10 @@ use crate::http::app_state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 pub(crate) use dns_catalog::DnsCatalog;
-use health_check_runner::RunningChecks;
 use watchable_catalog::CatalogView;
 
 mod definition_sync;
 mod dns_catalog;
-mod health_check_runner;
 mod request_handlers;
 mod watchable_catalog;
 mod write_handlers;
@@ -41,16 +39,13 @@ struct BoundConsulListener {
     has_data_dir: bool,
 }
 
-/// The state shared by all Consul API request handlers and health check tasks.
+/// The state shared by all Consul API request handlers.
 pub(crate) struct ConsulApi {
     app_state: Arc<AppState>,
     registry: Arc<ServiceRegistry>,
     catalog: Arc<ServiceCatalog>,
     datacenter: String,
     catalog_view: CatalogView,
-    running_checks: RunningChecks,
-    /// The lock that serialises changes to instances, such as registration and deregistration.
-    instance_change_lock: tokio::sync::Mutex<()>,
     reload_sender: mpsc::Sender<ReloadRequest>,
 }
 
@@ -116,8 +111,8 @@ impl ConsulListener {
         self.0.as_ref()?.api_address.tcp_address
     }
 
-    /// Spawns a task that serves the Consul API until the node stops. First loads the [`CatalogView`], starts
-    /// the health checks of the instances that were restored from disk, and registers `definitions`.
+    /// Spawns a task that serves the Consul API until the node stops. First loads the [`CatalogView`] and
+    /// registers `definitions`.
     ///
     /// Returns `None` if the Consul API is disabled or the node has stopped.
     pub(crate) async fn serve(
@@ -147,15 +142,12 @@ impl ConsulListener {
             catalog: Arc::clone(catalog),
             catalog_view: CatalogView::new(node.clone(), &datacenter),
             datacenter,
-            running_checks: RunningChecks::default(),
-            instance_change_lock: tokio::sync::Mutex::default(),
             app_state: Arc::clone(state),
             reload_sender,
         });
         let (ready_sender, ready_receiver) = oneshot::channel();
         tokio::spawn(watchable_catalog::run_sync_loop(Arc::clone(&consul), ready_sender));
         ready_receiver.await.ok()?;
-        consul.start_restored_checks().await;
         // Other nodes already rely on this one, so an oversized instance must not stop the agent.
         if let Err(CliError::Message { message, fix, .. }) = consul.apply_definitions(definitions).await {
             tracing::error!(%fix, "{message}");

@@ -167,7 +167,7 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::cassandra::link", "tidings_daemon::cassandra::transport"),
     ("tidings::chronicle", "tidings_daemon::timeline::node_change_logger"),
     ("tidings::config::places", "tidings_daemon::config::gossip_address"),
-    ("tidings::consul::keeper", "tidings_daemon::consul::health_check_runner"),
+    ("tidings::consul::keeper", "tidings_daemon::services::registry::transition_log"),
     ("tidings::decider", "tidings::change_request_handler"),
     ("tidings::driver::home", "tidings::driver::local_address"),
     ("tidings::driver::keys", "tidings::driver::keyring_manager"),
@@ -179,11 +179,17 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::loads", "tidings::instance_load_reports"),
     ("tidings::refused", "tidings::socket_errors"),
     ("tidings::seeds::silence", "tidings::seeds::join_status"),
-    ("tidings::services::registry::of_consul", "tidings_daemon::services::registry::consul_updates"),
+    ("tidings::services::registry::of_consul", "tidings_daemon::services::registry::transition_log"),
     ("tidings::services::saved", "tidings_daemon::services::disk_store"),
     ("tidings::services::saver", "tidings_daemon::services::background_saver"),
     ("tidings::streams", "tidings::peer_streams"),
-    ("tidings_daemon::consul::check_execution", "tidings_daemon::services::health_check::consul"),
+    ("tidings_daemon::consul::check_execution", "tidings_daemon::services::registry::transition_log"),
+    ("tidings_daemon::consul::health_check_runner", "tidings_daemon::services::registry::transition_log"),
+    ("tidings_daemon::services::draining", "tidings_daemon::services::registry::transition_log"),
+    (
+        "tidings_daemon::services::registry::consul_updates",
+        "tidings_daemon::services::registry::transition_log",
+    ),
 ];
 
 /// Extends `filter` so that the module names of earlier releases keep working in `log_level`.
@@ -196,12 +202,16 @@ fn with_module_aliases(filter: Targets) -> Targets {
             aliases.push((format!("tidings_daemon::{module}"), level));
         }
     }
-    for (old_target, new_target) in RENAMED_TARGETS {
+    for (_, new_target) in RENAMED_TARGETS {
+        // Several modules may have been merged into this one.
+        let was_named = |target: &str| {
+            RENAMED_TARGETS.iter().any(|(old, new)| new == new_target && old.starts_with(target))
+        };
         // As in `Targets`, the longest prefix decides. A directive that names the current module takes
         // precedence.
         let directive = filter
             .iter()
-            .filter(|(target, _)| old_target.starts_with(target) || new_target.starts_with(target))
+            .filter(|(target, _)| was_named(target) || new_target.starts_with(target))
             .max_by_key(|(target, _)| {
                 (new_target == target, target.split("::").count(), new_target.starts_with(target))
             });

@@ -9,25 +9,25 @@ mod definition;
 mod detached_tasks;
 mod disk_format;
 mod disk_store;
-mod draining;
 mod health_check;
-mod health_state;
+mod hostname_lookup;
+mod instance;
+mod local_instance;
 mod registry;
 mod remote_check_results;
 mod restart_detection;
+mod scheduler;
 mod startup_instances;
-mod status_warnings;
+#[cfg(all(test, feature = "consul"))]
+mod test_instances;
 mod ttl_heartbeat;
 
 pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
-pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};
-#[cfg(feature = "consul")]
-pub(crate) use detached_tasks::DetachedTasks;
+pub(crate) use definition::{ServiceDefinition, parse_service_tables};
 pub(crate) use health_check::{CheckSchedule, HealthCheck};
+pub(crate) use local_instance::{LocalInstance, RegistrationSource};
 #[cfg(feature = "consul")]
-pub(crate) use health_check::{consul::run_check as run_consul_check, sleep_for_unpaused_duration};
-#[cfg(feature = "consul")]
-pub(crate) use registry::UpdatePersistence;
+pub(crate) use registry::{ConsulWrite, ConsulWriteError};
 pub use registry::{LocalInstanceStatus, ServiceRegistry};
 pub(crate) use remote_check_results::RemoteCheckCache;
 pub use startup_instances::StartupInstances;

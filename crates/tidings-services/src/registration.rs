@@ -63,6 +63,10 @@ pub struct Registration {
     /// unknown fields, but drops a registration with an unknown health.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubtful: bool,
+    /// Whether the instance is `doubtful` because its own health check cannot run. The Consul-compatible API
+    /// reports such an instance as critical, as Consul would.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inconclusive: bool,
     /// The reason why the instance cannot serve requests, or why its health is unconfirmed, in up to 128
     /// bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,6 +144,7 @@ impl Registration {
             zone: None,
             health: Health::default(),
             doubtful: false,
+            inconclusive: false,
             reason: None,
             checked: None,
             consul: None,

@@ -85,8 +85,9 @@ impl Node {
     }
 
     /// Waits up to `timeout` until all live nodes have received this node's earlier writes, and reports which
-    /// ones have.
-    pub(crate) async fn wait_for_write_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
+    /// ones have. The agent, which publishes its drains itself, uses this in place of [`drain`](Self::drain).
+    #[doc(hidden)]
+    pub async fn wait_for_write_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
         let topic = Topic::new(DRAIN_CONFIRMATION_TOPIC)?;
         let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
         let (_, responders) = self

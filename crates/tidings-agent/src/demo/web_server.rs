@@ -86,7 +86,7 @@ pub(super) async fn serve(
                 "check that the loopback interface is up and has a free TCP port",
             )
         })?;
-    let registry = ServiceRegistry::start(node.clone(), StartupInstances::new(&[], None)).await;
+    let registry = ServiceRegistry::start(node.clone(), StartupInstances::none()).await;
     let event_log = EventLog::spawn(node, None).await.map_err(|error| node_error_to_cli_error(&error))?;
     event_log.mark_joined();
     let url = format!("http://{api_address}/#/nodes");

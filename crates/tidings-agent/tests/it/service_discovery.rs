@@ -16,8 +16,12 @@ use serde_json::{Value, json};
 use crate::harness::{Agent, HttpResponse, http_request, wait_for_log};
 
 #[cfg(feature = "consul")]
+mod check_edits;
+#[cfg(feature = "consul")]
 mod consul_checks;
 mod crash_recovery;
+#[cfg(feature = "consul")]
+mod hostnames;
 
 /// A web server that responds with status 200 or 500, depending on `is_healthy`. It runs until the test
 /// process exits.

@@ -180,6 +180,7 @@ impl CatalogInstance {
         };
         let status = match health {
             Health::Failing => Status::Critical,
+            Health::Passing if registration.inconclusive => Status::Critical,
             Health::Passing if *doubtful => Status::Warning,
             // Maintenance is reported as a separate check.
             Health::Passing | Health::Maintenance => Status::Passing,

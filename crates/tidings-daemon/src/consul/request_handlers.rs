@@ -128,13 +128,8 @@ impl ConsulApi {
     /// Returns the latest outputs of this agent's checks, which may not have been published yet.
     async fn latest_check_outputs(&self) -> LatestCheckOutputs {
         let mut outputs = LatestCheckOutputs::default();
-        for instance in self
-            .registry
-            .consul_instances()
-            .await
-            .into_iter()
-            .filter_map(|local_instance| local_instance.consul_instance)
-        {
+        let local_instances = self.registry.consul_instances().await;
+        for instance in local_instances.iter().filter_map(|local| local.consul_instance()) {
             for check in instance.checks() {
                 outputs.insert(instance.id(), &check.id, check.status, redact_url_credentials(&check.output));
             }

@@ -25,7 +25,6 @@ use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::app_state::AppState;
@@ -343,42 +342,31 @@ pub(super) async fn register_instance(
         return Err(InstanceDefinitionError::new(detail, "choose another instance ID").into());
     }
     let text = read_text_body(body).await?;
-    let local_instance = if text.trim().is_empty() {
-        let Some(status) = state.registry.find_instance(&service, &id).await else {
+    if text.trim().is_empty() {
+        let Some(status) = state.registry.renew(&service, &id).await? else {
             let detail =
                 format!("service {service} has no instance with ID {id} on node {}", state.node.name());
             let fix = "register the instance with a body such as {\"address\": \":8080\"}; an empty \
                  body is only a heartbeat for an existing instance";
             return Err(Problem::new(ProblemKind::NoSuchService, detail, fix));
         };
-        status.instance
-    } else {
-        let json = text.trim_start_matches('\u{feff}');
-        let definition = ServiceDefinition::from_json(json)?;
-        // A hostname in the address is resolved, which can block.
-        let parse_result =
-            spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
-        let on_task_failure = |error| {
-            Err(InstanceDefinitionError::new(
-                format!("cannot process the service definition: {error}"),
-                "try again",
-            ))
-        };
-        let mut local_instance = parse_result.unwrap_or_else(on_task_failure)?;
-        local_instance.registration.zone =
-            local_instance.registration.zone.or_else(|| state.default_zone.clone());
-        // Responses show the node's IP address for an instance that has none of its own. If a client sends
-        // that back, the instance must keep following the node's address, even after the node has moved.
-        local_instance.registration.address =
-            local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
-        // The node's maintenance must not become the instance's own, which would outlast it.
-        if local_instance.is_in_maintenance() && echoes_node_maintenance(json) {
-            let previous = state.registry.find_instance(&local_instance.service, &local_instance.id).await;
-            local_instance.registration.health =
-                previous.map_or(Health::Passing, |status| status.instance.registration.health);
-        }
-        local_instance
-    };
+        return Ok(Json(state.local_instance_body(&status).await?));
+    }
+    let json = text.trim_start_matches('\u{feff}');
+    let definition = ServiceDefinition::from_json(json)?;
+    let mut local_instance = definition.into_instance(Some((service, id)), RegistrationSource::Api)?;
+    local_instance.registration.zone =
+        local_instance.registration.zone.or_else(|| state.default_zone.clone());
+    // Responses show the node's IP address for an instance that has none of its own. If a client sends
+    // that back, the instance must keep following the node's address, even after the node has moved.
+    local_instance.registration.address =
+        local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
+    // The node's maintenance must not become the instance's own, which would outlast it.
+    if local_instance.is_in_maintenance() && echoes_node_maintenance(json) {
+        let previous = state.registry.find_instance(&local_instance.service, &local_instance.id).await;
+        local_instance.registration.health =
+            previous.map_or(Health::Passing, |status| status.instance.registration.health);
+    }
     let status = state.registry.register(local_instance).await?;
     Ok(Json(state.local_instance_body(&status).await?))
 }
@@ -510,7 +498,7 @@ impl AppState {
         body.since = self.event_log.timeline().await.instance_health_since(&published);
         body.load = published.load.map(|load| load.requests);
         if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) =
-            &local_instance.check_schedule
+            local_instance.check_schedule()
         {
             let format_duration =
                 |duration: &Duration| Some(humantime::format_duration(*duration).to_string());

@@ -68,7 +68,7 @@ impl BackgroundSaver {
     ///
     /// The future completes once the save has been attempted, or after [`SAVE_WAIT_TIMEOUT`]. It completes at
     /// once while an earlier save is overdue. Failed saves are retried in the background.
-    pub(super) fn save(&self, changes: InstanceChanges) -> impl Future<Output = ()> + Send + use<> {
+    pub(super) fn save(&self, changes: InstanceChanges) -> impl Future<Output = ()> + Send + Sync + use<> {
         lock(&self.queue.pending_changes).extend(changes);
         let mut seq = 0;
         self.requested_save_seq.send_modify(|requested_seq| {

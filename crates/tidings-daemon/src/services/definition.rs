@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use schemars::JsonSchema;
+use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings::services::{Health, Label, Registration};
 use tidings_api::instance_address::{
@@ -20,8 +19,7 @@ use tidings_api::instance_address::{
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, describe_month_unit};
 
 use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
-use crate::services::restart_detection::DrainedProcessState;
-use crate::services::ttl_heartbeat::TtlHeartbeat;
+use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
 
 /// The definition of a service instance to register. A client may send back an instance from an API response
 /// unchanged, because the response's read-only fields are ignored.
@@ -107,40 +105,6 @@ enum TagsInput {
     List(Vec<String>),
 }
 
-/// A service instance that is registered on this agent's node, with its health check and drain state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocalInstance {
-    pub(crate) service: Label,
-    pub(crate) id: Label,
-    /// The address, tags and health as they were registered.
-    ///
-    /// The meaning of the health depends on the instance's health check. Without a check, the health is
-    /// published unchanged. With a TTL check, it is the health that the last TTL heartbeat reported. With any
-    /// other check, it only says whether the instance is in maintenance.
-    pub(crate) registration: Registration,
-    pub(crate) check_schedule: Option<CheckSchedule>,
-    /// The last heartbeat of a TTL check. `None` for other checks, and before the first heartbeat.
-    pub(crate) last_ttl_heartbeat: Option<TtlHeartbeat>,
-    /// What is needed to detect the instance's restart while it is drained (out of service until its process
-    /// restarts). `None` if the instance is not drained.
-    pub(crate) drain_state: Option<DrainedProcessState>,
-    pub(crate) source: RegistrationSource,
-    /// The registration and checks of an instance that was registered through the Consul API. Those checks
-    /// replace `check_schedule`.
-    pub(crate) consul_instance: Option<Box<tidings_consul::Instance>>,
-}
-
-/// The way in which an instance was registered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum RegistrationSource {
-    /// Defined in the agent's configuration file. The instance is deregistered when it is removed from the
-    /// file.
-    File,
-    /// Registered over HTTP, by a program or the command line.
-    Api,
-}
-
 /// The fields of a service definition, each with a description of its valid values for error messages.
 const FIELD_HINTS: [(&str, &str); 12] = [
     ("name", LABEL_HINT),
@@ -195,7 +159,7 @@ impl ServiceDefinition {
     /// Validates the definition, and converts it into an instance.
     ///
     /// `path_labels` holds the service name and the ID from a request's path. If the definition also has
-    /// them, they must match. A host name in the address is resolved, so this function may block.
+    /// them, they must match. A host name in the address is not resolved yet.
     pub(crate) fn into_instance(
         self,
         path_labels: Option<(Label, Label)>,
@@ -230,7 +194,12 @@ impl ServiceDefinition {
             }
         };
         let mut registration = Registration::new(port);
-        registration.address = host.map(Host::resolve).transpose()?;
+        let mut hostname = None;
+        match host {
+            Some(Host::Ip(ip)) => registration.address = Some(ip),
+            Some(Host::Hostname(name)) => hostname = Some(name),
+            None => {}
+        }
         registration.tags = self.tags.map(TagsInput::into_map).transpose()?.unwrap_or_default();
         registration.weight = self.weight.map_or(Ok(1), |weight| parse_weight(&weight.to_string()))?;
         registration.zone = self.zone.filter(|zone| !zone.trim().is_empty());
@@ -262,12 +231,13 @@ impl ServiceDefinition {
         Ok(LocalInstance {
             service,
             id,
+            is_maintenance_from_file: source == RegistrationSource::File
+                && registration.health == Health::Maintenance,
             registration,
-            check_schedule: schedule,
-            last_ttl_heartbeat: None,
+            hostname,
+            checks: CheckDefinitions::native(schedule),
             drain_state: None,
             source,
-            consul_instance: None,
         })
     }
 }
@@ -332,45 +302,6 @@ impl TagsInput {
             }
         }
         Ok(tag_map)
-    }
-}
-
-impl LocalInstance {
-    /// Returns whether an operator has put the instance into maintenance.
-    pub(crate) fn is_in_maintenance(&self) -> bool {
-        self.registration.health == Health::Maintenance
-    }
-
-    pub(crate) fn set_maintenance(&mut self, enabled: bool) {
-        if self.is_in_maintenance() != enabled {
-            self.registration.health = if enabled { Health::Maintenance } else { Health::Passing };
-        }
-    }
-
-    /// Returns how long a heartbeat stays valid, or `None` if the instance has no TTL check.
-    pub(super) fn ttl(&self) -> Option<Duration> {
-        if let HealthCheck::Ttl(ttl) = self.check_schedule.as_ref()?.check { Some(ttl) } else { None }
-    }
-
-    /// Returns the instance as JSON, with the fields of a `[[service]]` table in the configuration file.
-    pub(crate) fn to_config_json(&self) -> Value {
-        let Registration { address, port, tags, weight, zone, health, .. } = &self.registration;
-        let address = address.map_or_else(|| format!(":{port}"), |ip| SocketAddr::new(ip, *port).to_string());
-        let mut table = json!({
-            "name": self.service.as_str(), "id": self.id.as_str(), "address": address, "tags": tags, "weight": weight,
-            "zone": zone, "health": health,
-        });
-        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) =
-            &self.check_schedule
-        {
-            table["check"] = json!(check.to_string());
-            table["every"] = json!(humantime::format_duration(*interval).to_string());
-            table["timeout"] = json!(humantime::format_duration(*timeout).to_string());
-            if let Some(delay) = remove_after {
-                table["remove_after"] = json!(humantime::format_duration(*delay).to_string());
-            }
-        }
-        table
     }
 }
 
@@ -515,7 +446,7 @@ mod tests {
         assert_eq!((instance.service.as_str(), instance.id.as_str()), ("web", "8080"));
         assert_eq!((instance.registration.address, instance.registration.port), (None, 8080));
         assert_eq!(instance.registration.tags.get("version").map(String::as_str), Some("2"));
-        assert_eq!(instance.check_schedule.expect("a check").interval, DEFAULT_CHECK_INTERVAL);
+        assert_eq!(instance.check_schedule().expect("a check").interval, DEFAULT_CHECK_INTERVAL);
         for address in [json!("10.0.0.7:80"), json!("10.0.0.7")] {
             let instance =
                 parse_service_table(json!({"name": "web", "id": 7, "address": address, "port": 80}))
@@ -537,7 +468,6 @@ mod tests {
             (json!({"address": ":1"}), "has no name"),
             (json!({"name": "web"}), "port is missing"),
             (json!({"name": "web", "address": ":1", "port": 2}), "also given separately as 2"),
-            (json!({"name": "web", "address": "no-such-host.invalid:1"}), "cannot resolve"),
             (json!({"name": "web", "address": "http://a:1/"}), "is a URL: use a:1"),
             (json!({"name": "web", "address": "10.0.0.7:70000"}), "invalid port \"70000\""),
             (json!({"name": "web", "address": ":99999"}), "invalid port \"99999\""),

@@ -29,7 +29,7 @@ use tidings::services::Label;
 use tidings_api::timestamps::unix_time_ms;
 
 use crate::durable_fs::{replace_atomically, sync_data};
-use crate::services::definition::LocalInstance;
+use crate::services::local_instance::LocalInstance;
 use checksum::ChecksummedLineFormat;
 use instance_row::{InstanceRow, JournalRecord};
 use recovery_reader::RecoveryReader;

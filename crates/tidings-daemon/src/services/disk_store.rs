@@ -10,8 +10,8 @@ use std::io::{self, Seek as _, Write as _};
 use tidings::services::Label;
 
 use crate::durable_fs::{sync_data, sync_parent_directory};
-use crate::services::definition::LocalInstance;
 use crate::services::disk_format::{SavedServiceFiles, encode_journal_len_line, encode_journal_line};
+use crate::services::local_instance::LocalInstance;
 
 /// The new state of each changed instance, by service and ID. `None` means that the instance was
 /// deregistered.
@@ -146,18 +146,18 @@ mod tests {
     use tidings::services::Registration;
 
     use super::*;
-    use crate::services::definition::RegistrationSource;
+    use crate::services::local_instance::{CheckDefinitions, RegistrationSource};
 
     fn web_instance(id: &str, port: u16) -> LocalInstance {
         LocalInstance {
             service: Label::new("web").expect("a label"),
             id: Label::new(id).expect("a label"),
             registration: Registration::new(port),
-            check_schedule: None,
-            last_ttl_heartbeat: None,
+            hostname: None,
+            checks: CheckDefinitions::None,
             drain_state: None,
             source: RegistrationSource::Api,
-            consul_instance: None,
+            is_maintenance_from_file: false,
         }
     }
 

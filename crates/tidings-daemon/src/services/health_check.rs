@@ -7,7 +7,6 @@
 //! A check may fail for a reason on the agent's side, such as a lack of file descriptors. Such a check is
 //! inconclusive, and leaves the instance's health unchanged.
 
-#[cfg(feature = "consul")]
 pub(crate) mod consul;
 mod grpc;
 mod http;
@@ -16,6 +15,7 @@ mod tcp;
 mod tls;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
@@ -100,6 +100,8 @@ impl PinnedHost {
 
 /// The default timeout of a check. If the check's interval is shorter, the interval is used instead.
 pub(crate) const DEFAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many times as often a check runs while a change of health is expected.
+pub(super) const RECHECK_SPEEDUP: u32 = 5;
 /// How late a timer must fire for the agent to conclude that its own process was paused, for example by
 /// SIGSTOP.
 const PAUSE_DETECTION_THRESHOLD: Duration = Duration::from_millis(500);
@@ -255,7 +257,7 @@ impl CheckSchedule {
     /// Returns the delay before the next health check: the full check interval if the instance's health is
     /// stable (`is_settled`), and otherwise a fifth of that interval, to confirm a change quickly.
     pub(crate) fn next_check_delay(&self, is_settled: bool) -> Duration {
-        if is_settled { self.interval } else { self.interval / 5 }
+        if is_settled { self.interval } else { self.interval / RECHECK_SPEEDUP }
     }
 
     /// Runs the check once against the instance at `address`. A TTL check has nothing to run, and returns
@@ -338,6 +340,17 @@ impl CheckError {
         self.kind == CheckErrorKind::Inconclusive
     }
 
+    /// Builds the error for a failed lookup of a host name. It is inconclusive unless the resolver has said that
+    /// the name does not exist.
+    pub(super) fn from_lookup_error(reason: &str, error: io::Error) -> Self {
+        let error = explain_lookup_error(error);
+        if is_local_resource_error(&error) {
+            Self::inconclusive(reason, error)
+        } else {
+            Self::new(reason, error)
+        }
+    }
+
     /// Attaches the beginning of an HTTP response body or of a command's output to this error.
     fn with_output(self, output: &[u8]) -> Self {
         let output = String::from_utf8_lossy(&output[..output.len().min(MAX_OUTPUT_BYTES)]);
@@ -379,6 +392,12 @@ pub(crate) fn truncate_to_bytes(text: &str, max_bytes: usize) -> &str {
         end -= 1;
     }
     &text[..end]
+}
+
+/// Returns the real cause of a failed name lookup. Without a free file descriptor, the system's resolver may
+/// claim that the name does not exist.
+fn explain_lookup_error(error: io::Error) -> io::Error {
+    UnixDatagram::unbound().err().filter(is_local_resource_error).unwrap_or(error)
 }
 
 /// Returns whether `error` means that this process or machine lacks a resource, such as file descriptors,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidings::services::Health;
 use tidings_api::timestamps::saturating_millis;
 
 use crate::services::health_check::CheckError;
@@ -40,6 +41,14 @@ impl TtlHeartbeat {
         ttl.saturating_sub(Duration::from_millis(now_ms.saturating_sub(self.at_ms)))
     }
 
+    /// Returns this heartbeat as it counts after its check's TTL was edited from `old_ttl` to `new_ttl`.
+    pub(super) fn adapt_to_new_ttl(self, old_ttl: Duration, new_ttl: Duration, now_ms: u64) -> Self {
+        if self.is_missed() {
+            return self;
+        }
+        Self { at_ms: ttl_start_after_edit(self.at_ms, old_ttl, new_ttl, now_ms), ..self }
+    }
+
     /// Returns this heartbeat marked as missed if `ttl` has run out by `now_ms`, and unchanged otherwise.
     pub(super) fn expire_if_overdue(self, ttl: Duration, now_ms: u64) -> Self {
         if self.is_missed() || !self.remaining_ttl(ttl, now_ms).is_zero() {
@@ -49,7 +58,27 @@ impl TtlHeartbeat {
     }
 }
 
+/// Returns the time from which an edited TTL counts, if the last heartbeat arrived at `heartbeat_ms`.
+///
+/// An edit is no sign of life, so the TTL normally keeps counting from that heartbeat. A shorter TTL must not
+/// expire before the instance could comply with it, so it ends one new TTL after the edit, or when the old TTL
+/// would have ended if that is sooner.
+pub(super) fn ttl_start_after_edit(
+    heartbeat_ms: u64,
+    old_ttl: Duration,
+    new_ttl: Duration,
+    now_ms: u64,
+) -> u64 {
+    let shortened_by_ms = saturating_millis(old_ttl.saturating_sub(new_ttl));
+    heartbeat_ms.saturating_add(shortened_by_ms.min(now_ms.saturating_sub(heartbeat_ms)))
+}
+
 impl TtlHeartbeatState {
+    /// Returns the state of a heartbeat from an instance that is registered with `health`.
+    pub(super) fn reporting(health: Health) -> Self {
+        if health == Health::Failing { Self::Failing } else { Self::Passing }
+    }
+
     /// Converts this heartbeat state into the result of a health check.
     pub(super) fn to_check_result(self, ttl: Duration) -> Result<(), CheckError> {
         match self {

@@ -306,20 +306,17 @@ fn running_out_of_file_descriptors_does_not_fail_a_check() {
         let (first_connection, _) = listener.accept().expect("a check");
         let original_limit = agent.set_open_file_limit(1);
         send_redirect(first_connection);
-        crate::harness::wait_for_log(
-            &log_path,
-            &["the agent could not run a Consul health check", "Too many open files"],
-        );
+        crate::harness::wait_for_log(&log_path, &["cannot run", "Too many open files"]);
         agent.set_open_file_limit(original_limit);
         let (second_connection, _) = listener.accept().expect("another check");
-        let result = &super::consul_get(&agent, "health/checks/web")[0];
-        assert_eq!(result["Status"], "warning", "{location}: {result}");
+        // Depending on how many runs had no result, the instance is doubtful by now, but it has not failed.
+        assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "passing", "{location}");
 
         send_redirect(second_connection);
         let result = &repeat_blocking_query_until(&agent, "health/checks/web", |checks| {
-            checks[0]["Status"] != "warning"
+            checks[0]["Output"].as_str().is_some_and(|output| output.contains(later_output))
         })[0];
         let output = result["Output"].as_str().expect("an output");
-        assert!(output.contains(later_output) && !output.contains("open files"), "{location}: {output}");
+        assert!(!output.contains("open files"), "{location}: {output}");
     }
 }

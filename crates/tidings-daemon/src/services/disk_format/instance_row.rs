@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use tidings::services::{Label, Registration};
 use tidings_api::timestamps::saturating_millis;
 
-use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::health_check::{CheckSchedule, HealthCheck};
+use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource, consul_hostname};
 use crate::services::restart_detection::DrainedProcessState;
 use crate::services::ttl_heartbeat::TtlHeartbeat;
 
@@ -28,6 +28,9 @@ pub(super) struct InstanceRow {
     pub(super) id: String,
     #[serde(flatten)]
     registration: Registration,
+    /// The host name of a native instance. That of a Consul instance is part of `consul`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    hostname: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     check: Option<String>,
     #[serde(default)]
@@ -41,6 +44,8 @@ pub(super) struct InstanceRow {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     drained: Option<DrainedProcessState>,
     from: RegistrationSource,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    maintenance_from_file: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     consul: Option<serde_json::Value>,
 }
@@ -51,27 +56,31 @@ impl InstanceRow {
             service,
             id,
             registration,
-            check_schedule: schedule,
-            last_ttl_heartbeat: heartbeat,
+            hostname,
+            checks: _,
             drain_state,
             source,
-            consul_instance: consul,
+            is_maintenance_from_file,
         } = instance;
+        let schedule = instance.check_schedule();
+        let consul = instance.consul_instance();
         let (interval, timeout) =
-            schedule.as_ref().map_or_else(Default::default, |schedule| (schedule.interval, schedule.timeout));
-        let remove_after = schedule.as_ref().and_then(|schedule| schedule.deregister_after_failing_for);
+            schedule.map_or_else(Default::default, |schedule| (schedule.interval, schedule.timeout));
+        let remove_after = schedule.and_then(|schedule| schedule.deregister_after_failing_for);
         Self {
             service: service.to_string(),
             id: id.to_string(),
             registration: registration.clone(),
-            check: schedule.as_ref().map(|schedule| schedule.check.to_string()),
+            hostname: hostname.clone().filter(|_| consul.is_none()),
+            check: schedule.map(|schedule| schedule.check.to_string()),
             every_ms: saturating_millis(interval),
             timeout_ms: saturating_millis(timeout),
             remove_after_ms: remove_after.map(saturating_millis),
-            heartbeat: *heartbeat,
+            heartbeat: instance.last_ttl_heartbeat().map(|(_, heartbeat)| heartbeat),
             drained: drain_state.clone(),
             from: *source,
-            consul: consul.as_ref().and_then(|consul| serde_json::to_value(consul).ok()),
+            maintenance_from_file: *is_maintenance_from_file,
+            consul: consul.and_then(|consul| serde_json::to_value(consul).ok()),
         }
     }
 
@@ -93,17 +102,24 @@ impl InstanceRow {
             timeout: to_duration(self.timeout_ms),
             deregister_after_failing_for: self.remove_after_ms.map(to_duration),
         });
+        let consul: Option<Box<tidings_consul::Instance>> =
+            self.consul.map(serde_json::from_value).transpose().ok()?;
+        let hostname = consul.as_deref().map_or(self.hostname, consul_hostname);
+        let checks = match (consul, schedule) {
+            (Some(consul), _) => CheckDefinitions::Consul(consul),
+            (None, Some(schedule)) => CheckDefinitions::Native { schedule, last_heartbeat: self.heartbeat },
+            (None, None) => CheckDefinitions::None,
+        };
         Some(LocalInstance {
             service: Label::new(&self.service).ok()?,
             id: Label::new(&self.id).ok()?,
             registration: self.registration,
-            check_schedule: schedule,
-            last_ttl_heartbeat: self.heartbeat,
+            hostname,
+            checks,
             // A reboot has restarted every instance on the machine.
             drain_state: self.drained.filter(|drain| !drain.is_from_earlier_boot()),
             source: self.from,
-            // This fails in a build without Consul's API, which could not run the checks.
-            consul_instance: self.consul.map(serde_json::from_value).transpose().ok()?,
+            is_maintenance_from_file: self.maintenance_from_file,
         })
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tidings::services::{Health, Registration};
 
 use super::*;
-use crate::services::definition::RegistrationSource;
 use crate::services::disk_store::InstanceStore;
 use crate::services::health_check::{CheckSchedule, HealthCheck};
+use crate::services::local_instance::{CheckDefinitions, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
@@ -17,16 +17,16 @@ fn instance_with_check(id: &str, check: &str) -> LocalInstance {
         service: Label::new("web").expect("a label"),
         id: Label::new(id).expect("a label"),
         registration: Registration::new(8080),
-        check_schedule: Some(CheckSchedule {
+        hostname: None,
+        checks: CheckDefinitions::native(Some(CheckSchedule {
             check: HealthCheck::parse(check).expect("a check"),
             interval: Duration::from_secs(7),
             timeout: Duration::from_secs(1),
             deregister_after_failing_for: Some(Duration::from_secs(600)),
-        }),
-        last_ttl_heartbeat: None,
+        })),
         drain_state: None,
         source: RegistrationSource::Api,
-        consul_instance: None,
+        is_maintenance_from_file: false,
     }
 }
 
@@ -54,11 +54,15 @@ fn snapshot_round_trips_instances() {
     let dir = tempfile::tempdir().expect("a directory");
     let files = SavedServiceFiles::in_data_dir(dir.path());
     assert_eq!((files.load().disk_health(), files.load().instances), (DiskHealth::Well, vec![]));
-    let with_heartbeat = LocalInstance {
-        last_ttl_heartbeat: Some(TtlHeartbeat { at_ms: 7, state: TtlHeartbeatState::Passing }),
+    let mut with_heartbeat = LocalInstance {
+        hostname: Some("web.example".to_owned()),
+        is_maintenance_from_file: true,
         drain_state: Some(DrainedProcessState::capture(([127, 0, 0, 1], 9).into(), true)),
         ..instance_with_check("2", "ttl:15s")
     };
+    if let CheckDefinitions::Native { last_heartbeat, .. } = &mut with_heartbeat.checks {
+        *last_heartbeat = Some(TtlHeartbeat { at_ms: 7, state: TtlHeartbeatState::Passing });
+    }
     for instances in [vec![instance_with_check("1", "http://:8080/"), with_heartbeat], vec![]] {
         files.write_snapshot(instances.iter()).expect("the directory takes a file");
         assert_eq!((files.load().disk_health(), files.load().instances), (DiskHealth::Well, instances));
@@ -77,7 +81,7 @@ fn command_checks_are_never_restored() {
     let loaded = files.load();
     assert_eq!(
         (loaded.disk_health(), loaded.instances),
-        (DiskHealth::Damaged, vec![LocalInstance { check_schedule: None, ..configured }])
+        (DiskHealth::Damaged, vec![LocalInstance { checks: CheckDefinitions::None, ..configured }])
     );
 }
 
@@ -253,19 +257,43 @@ fn loads_the_files_of_earlier_releases_without_loss() {
     let mut web = instance_with_check("8080", "http://:8080/health");
     web.registration = web.registration.with_tag("version", "2");
     web.registration.health = Health::Maintenance;
-    web.check_schedule = web.check_schedule.map(|schedule| CheckSchedule {
+    web.checks = CheckDefinitions::native(web.check_schedule().cloned().map(|schedule| CheckSchedule {
         timeout: Duration::from_secs(2),
         deregister_after_failing_for: None,
         ..schedule
-    });
+    }));
     assert_eq!(loaded.instances[1], web);
-    assert_eq!(loaded.instances[2].ttl(), Some(Duration::from_secs(3_600)));
+    assert_eq!(
+        loaded.instances[2].check_schedule().and_then(CheckSchedule::ttl),
+        Some(Duration::from_secs(3_600))
+    );
 
     let snapshot_without_timestamp = LEGACY_SNAPSHOT.replace("  \"written\": 1798278321118404,\n", "");
     assert_eq!(
         disk_health_and_service_names(&load_from_text(&snapshot_without_timestamp, None)),
         (DiskHealth::Well, vec!["job", "old", "web"])
     );
+}
+
+/// The files are those of a release 0.1.1 agent that was killed, so most changes are still in the journal.
+#[test]
+fn loads_and_rewrites_the_records_of_release_0_1_1_unchanged() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/0.1.1");
+    let loaded = SavedServiceFiles::in_data_dir(&dir).load();
+    assert_eq!(
+        disk_health_and_service_names(&loaded),
+        (DiskHealth::Well, vec!["db", "filed", "job", "pay-rpc", "web"])
+    );
+    let saved_text =
+        ["services", "services.journal"].map(|name| fs::read_to_string(dir.join(name)).expect(name)).concat();
+    for instance in &loaded.instances {
+        // Each saved record ends with a checksum, and a drain does not outlast the boot that it was saved in.
+        let row = serde_json::to_string(&InstanceRow::new(instance)).expect("JSON");
+        assert!(saved_text.contains(&format!("{},\"checksum\"", &row[..row.len() - 1])), "{row}");
+    }
+    let hostnames = loaded.instances.iter().map(|instance| instance.hostname.as_deref());
+    assert_eq!(Vec::from_iter(hostnames), [Some("db..invalid"), None, None, Some("localhost"), None]);
+    assert!(loaded.instances[2].last_ttl_heartbeat().is_some() && loaded.instances[3].is_in_maintenance());
 }
 
 #[test]

@@ -21,7 +21,7 @@ const MAX_REDIRECTS: usize = 10;
 ///
 /// # Errors
 ///
-/// Fails only if the run was inconclusive. Any other failure is a result with the status `Critical`.
+/// Fails if the instance gave no response that has a status, or if the run was inconclusive.
 pub(crate) async fn run_check(
     check: &Check,
     options: &CheckOptions,
@@ -31,19 +31,11 @@ pub(crate) async fn run_check(
         skip_verify: options.tls_skip_verify,
         server_name: options.tls_server_name.clone(),
     });
-    let result = match (&options.grpc, &check.kind) {
+    match (&options.grpc, &check.kind) {
         (Some(target), _) => check_grpc(target, tls.as_ref(), pinned, check.limit).await,
         (None, CheckKind::Tcp(address)) => check_tcp(address, tls.as_ref(), pinned, check.limit).await,
         (None, CheckKind::Http(definition)) => check_http(definition, options, pinned, check.limit).await,
         (None, CheckKind::Ttl) => Ok((check.status, check.output.clone())),
-    };
-    match result {
-        Ok(outcome) => Ok(outcome),
-        Err(error) if error.is_inconclusive() => {
-            tracing::debug!(check = check.id, fault = %error, "the agent could not run a Consul health check");
-            Err(error)
-        }
-        Err(error) => Ok((Status::Critical, error.to_string())),
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
 
-use super::{CheckDeadline, CheckError, CheckErrorKind, PinnedHost, is_local_resource_error};
+use super::{
+    CheckDeadline, CheckError, CheckErrorKind, PinnedHost, explain_lookup_error, is_local_resource_error,
+};
 
 /// Passes if `host_port` accepts a TCP connection within `timeout`.
 pub(super) async fn run_tcp_check(
@@ -35,15 +36,8 @@ async fn resolve(host_port: &str, pinned: Option<&PinnedHost>) -> Result<Vec<Soc
         return Ok(vec![SocketAddr::new(pinned.ip, port)]);
     }
     let addresses = lookup_host(host_port).await.map_err(|error| {
-        // Without a free file descriptor, the system's resolver may claim that the name does not exist.
-        let resource_error = UnixDatagram::unbound().err().filter(is_local_resource_error);
         let reason = "the host of its check is not found";
-        CheckError::from_io_error(
-            CheckErrorKind::Unhealthy,
-            reason,
-            host_port,
-            &resource_error.unwrap_or(error),
-        )
+        CheckError::from_io_error(CheckErrorKind::Unhealthy, reason, host_port, &explain_lookup_error(error))
     })?;
     Ok(addresses.collect())
 }

@@ -103,7 +103,6 @@ fn parse_server_name(name: &str) -> Result<ServerName<'static>, CheckError> {
 }
 
 /// Passes if `host_port` completes a TLS handshake within `timeout`.
-#[cfg_attr(not(feature = "consul"), allow(dead_code))]
 pub(super) async fn run_handshake_check(
     host_port: &str,
     options: &TlsOptions,

@@ -1,93 +1,264 @@
-//! Applies changes from the Consul API, such as check results, to instances in the registry.
+//! Applies the writes of Consul clients, which name instances and checks by their Consul IDs.
 //!
-//! The caller says whether a change needs to be saved or published, so that routine results cause neither
-//! disk writes nor gossip.
+//! Both kinds of ID are unique on a node, so one write can change several instances. Each write holds the
+//! registry for all of them, and returns the keys that it has published or deleted.
 
 use std::sync::Arc;
 
 use tidings::Error;
-use tidings::services::Label;
-use tidings_consul::{Instance, Status};
+use tidings_consul::{Instance, RequestError, Status, parse_check_id, parse_check_service_id};
 
-use crate::services::definition::LocalInstance;
-use crate::services::registry::ServiceRegistry;
+use super::ServiceRegistry;
+use super::change::{Change, IfRefused};
+use crate::services::instance::{Effects, InstanceState};
+use crate::services::local_instance::{CheckDefinitions, InstanceKey, LocalInstance};
+use crate::services::scheduler::now;
 
-/// Whether a change to an instance has to be saved, and whether it has to be published.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UpdatePersistence {
-    /// The change is kept only in this agent's memory.
-    MemoryOnly,
-    /// The change is saved to disk, so that it survives a restart.
-    Save,
-    /// The change is saved to disk and gossiped to all nodes.
-    SaveAndPublish,
+/// The ID of the check that shows an instance's maintenance mode is this prefix and the service ID.
+const MAINTENANCE_CHECK_PREFIX: &str = "_service_maintenance:";
+
+/// A write of a Consul client.
+#[derive(Debug)]
+pub(crate) enum ConsulWrite {
+    /// Registers an instance, which inherits the check results and the maintenance mode of the one that it
+    /// replaces. Unlike in Consul, `replaces_checks` does not end maintenance mode.
+    Register {
+        instance: Box<LocalInstance>,
+        replaces_checks: bool,
+        published_key: Option<InstanceKey>,
+    },
+    /// Deregisters an instance. Here and above, `published_key` is the gossiped key that has the same Consul
+    /// ID. It matters if that key has no instance in the registry, as after the loss of a saved check.
+    Deregister {
+        id: String,
+        published_key: Option<InstanceKey>,
+    },
+    /// Deregisters the instances that came from definition files and are not among these any more.
+    RetainDefined(Vec<Instance>),
+    /// Turns an instance's maintenance mode on with a reason, or off with `None`.
+    SetMaintenance {
+        id: String,
+        reason: Option<String>,
+    },
+    /// Adds the check in this body of `PUT /v1/agent/check/register`.
+    RegisterCheck(Vec<u8>),
+    DeregisterCheck(String),
+    Heartbeat {
+        check_id: String,
+        status: Status,
+        output: String,
+    },
 }
 
+/// Why a [`ConsulWrite`] failed.
+#[derive(Debug)]
+pub(crate) enum ConsulWriteError {
+    /// The request is invalid, or names an unknown instance or check.
+    Request(RequestError),
+    /// The node refused the change.
+    Node(Error),
+}
+
+impl From<RequestError> for ConsulWriteError {
+    fn from(error: RequestError) -> Self {
+        Self::Request(error)
+    }
+}
+
+impl From<Error> for ConsulWriteError {
+    fn from(error: Error) -> Self {
+        Self::Node(error)
+    }
+}
+
+type WriteResult = Result<Vec<InstanceKey>, ConsulWriteError>;
+
 impl ServiceRegistry {
-    /// Returns the local instances that were registered through the Consul API.
+    /// Returns the instances that were registered through the Consul API, with their checks as Consul clients
+    /// see them.
     pub(crate) async fn consul_instances(&self) -> Vec<LocalInstance> {
-        let entries = self.entries.lock().await;
-        entries
-            .values()
-            .filter(|entry| entry.instance.consul_instance.is_some())
-            .map(|entry| entry.instance.clone())
-            .collect()
+        self.entries.lock().await.iter().filter_map(|(_, state)| state.to_visible_consul_instance()).collect()
     }
 
-    /// Applies `change` to the Consul state of an instance, and then saves and publishes the instance as the
-    /// returned [`UpdatePersistence`] requires.
-    ///
-    /// Returns the output of `change`, or `None` if there is no such Consul instance.
-    pub(crate) async fn update_consul_instance<T>(
-        self: &Arc<Self>,
-        instance_key: &(Label, Label),
-        change: impl FnOnce(&mut Instance) -> (UpdatePersistence, T),
-    ) -> Option<T> {
-        let mut entries = self.entries.lock().await;
-        let entry = entries.get_mut(instance_key)?;
-        let was_down = entry.instance.is_failing_consul_check();
-        let consul = entry.instance.consul_instance.as_mut()?;
-        let (mut effect, output) = change(consul);
-        let is_passing = consul.checks().iter().all(|check| check.status != Status::Critical);
-        // If a drained instance starts to fail, its process has exited. The first passing check returns it to
-        // service.
-        let has_ended = !was_down
-            && entry.instance.is_failing_consul_check()
-            && entry.instance.drain_state.take().is_some();
-        if has_ended || (is_passing && entry.instance.end_drain_if_restarted()) {
-            entry.drained_since = None;
-            effect = UpdatePersistence::SaveAndPublish;
-        }
-        // Also publish if an earlier attempt failed.
-        if effect == UpdatePersistence::SaveAndPublish || entry.publish_error.is_some() {
-            // Set an error first, because the calling task is aborted if its check is replaced. The next
-            // result then retries the update.
-            entry.publish_error = Some("the update was interrupted".to_owned());
-            let publish_result = self
-                .publish_registration(
-                    &instance_key.0,
-                    &instance_key.1,
-                    &entry.instance.to_registration(&entry.health_state),
-                )
-                .await;
-            if let Err(error) = &publish_result {
-                let service = instance_key.0.as_str();
-                let id = instance_key.1.as_str();
-                tracing::warn!(
-                    service,
-                    id,
-                    %error,
-                    "cannot publish a service instance's health status to other nodes"
-                );
+    /// Applies `write` and waits until it is saved. The write completes even if the caller is dropped.
+    pub(crate) async fn apply_consul_write(self: &Arc<Self>, mut write: ConsulWrite) -> WriteResult {
+        let registry = Arc::clone(self);
+        let apply = async move {
+            if let ConsulWrite::Register { instance, .. } = &mut write {
+                registry.resolve_hostname(instance).await;
             }
-            entry.publish_error = publish_result.err().map(|error: Error| error.to_string());
-        } else if effect == UpdatePersistence::MemoryOnly {
-            return Some(output);
+            let mut change = registry.begin_change().await;
+            let result = change.apply_consul_write(write).await;
+            change.finish().await;
+            result
+        };
+        self.detached_tasks.run_to_completion(apply).await
+    }
+}
+
+impl Change<'_> {
+    async fn apply_consul_write(&mut self, write: ConsulWrite) -> WriteResult {
+        match write {
+            ConsulWrite::Register { instance, replaces_checks, published_key } => {
+                self.register_consul_instance(*instance, replaces_checks, published_key).await
+            }
+            ConsulWrite::Deregister { id, published_key } => match self.find_key(&id, published_key) {
+                Some(key) if self.remove(&key).await? => Ok(vec![key]),
+                Some(_) | None => Err(RequestError::unknown_service(&id).into()),
+            },
+            ConsulWrite::RetainDefined(defined) => {
+                let removed = self.entries.keys_where(|state| {
+                    state.consul_instance().is_some_and(|instance| instance.is_removed_from_files(&defined))
+                });
+                for key in &removed {
+                    self.remove(key).await?;
+                }
+                Ok(removed)
+            }
+            ConsulWrite::SetMaintenance { id, reason } => {
+                self.set_consul_maintenance(&id, reason.as_deref()).await
+            }
+            ConsulWrite::RegisterCheck(body) => self.register_check(&body).await,
+            ConsulWrite::DeregisterCheck(check_id) => self.deregister_check(&check_id).await,
+            ConsulWrite::Heartbeat { check_id, status, output } => {
+                self.record_heartbeat(&check_id, status, &output).await
+            }
         }
-        let pending_save = self.save_instance(&entries, instance_key);
-        self.update_warnings(&entries).await;
-        drop(entries);
-        pending_save.await;
-        Some(output)
+    }
+
+    /// Returns the key of the instance with the Consul ID `id`. The registry knows better than
+    /// `published_key`, which may be out of date.
+    fn find_key(&self, id: &str, published_key: Option<InstanceKey>) -> Option<InstanceKey> {
+        self.entries.find_by_consul_id(id).or(published_key.filter(|key| self.entries.get(key).is_none()))
+    }
+
+    async fn register_consul_instance(
+        &mut self,
+        mut local: LocalInstance,
+        replaces_checks: bool,
+        published_key: Option<InstanceKey>,
+    ) -> WriteResult {
+        let key = local.key();
+        let CheckDefinitions::Consul(instance) = &mut local.checks else { return Ok(Vec::new()) };
+        let previous_key = self.find_key(instance.id(), published_key);
+        let check_ids: Vec<_> = instance.checks().iter().map(|check| check.id.clone()).collect();
+        for check_id in &check_ids {
+            self.inherit_moved_check_result(instance, check_id);
+        }
+        if let Some(previous) = previous_key.as_ref().and_then(|previous_key| self.entries.get(previous_key))
+        {
+            previous.hand_over_consul_results(&mut local, replaces_checks, now().unix_ms);
+        }
+        self.commit_consul_instance(local, previous_key.as_ref()).await?;
+        let mut changed_keys = vec![key.clone()];
+        // Consul identifies an instance by its ID alone, so the entry under an old service name must go.
+        if let Some(previous_key) = previous_key.filter(|previous_key| *previous_key != key) {
+            self.remove(&previous_key).await?;
+            changed_keys.push(previous_key);
+        }
+        for check_id in &check_ids {
+            changed_keys.extend(self.remove_check(check_id, Some(&key)).await?);
+        }
+        Ok(changed_keys)
+    }
+
+    async fn commit_consul_instance(
+        &mut self,
+        mut local: LocalInstance,
+        replaced: Option<&InstanceKey>,
+    ) -> Result<(), Error> {
+        if let CheckDefinitions::Consul(instance) = &mut local.checks {
+            instance.start_ttls(now().unix_ms);
+        }
+        let state = self.prepare_registration(local, replaced).await?;
+        self.commit_registration(state, Effects::default()).await.map(drop)
+    }
+
+    async fn register_check(&mut self, body: &[u8]) -> WriteResult {
+        let check_id = parse_check_id(body)?;
+        let service_id = parse_check_service_id(body)?;
+        let unknown_service = || RequestError::unknown_service(&service_id);
+        let key = self.find_key(&service_id, None).ok_or_else(unknown_service)?;
+        let mut local = self.entries.get(&key).ok_or_else(unknown_service)?.to_replacement();
+        let CheckDefinitions::Consul(instance) = &mut local.checks else {
+            return Err(unknown_service().into());
+        };
+        let is_new_to_instance = instance.find_check(&check_id).is_none();
+        instance.add_check(body)?;
+        if is_new_to_instance {
+            self.inherit_moved_check_result(instance, &check_id);
+        }
+        self.commit_consul_instance(local, None).await?;
+        let mut changed_keys = self.remove_check(&check_id, Some(&key)).await?;
+        changed_keys.push(key);
+        Ok(changed_keys)
+    }
+
+    /// Gives `instance` the latest result of `check_id`, if another instance has had that check so far.
+    fn inherit_moved_check_result(&self, instance: &mut Instance, check_id: &str) {
+        for key in self.entries.holders_of_check(check_id) {
+            let holder = self.entries.get(&key).and_then(InstanceState::consul_instance);
+            let other_holder = holder.filter(|holder| holder.id() != instance.id());
+            if let Some(check) = other_holder.and_then(|holder| holder.find_check(check_id)) {
+                instance.inherit_check_result(check);
+            }
+        }
+    }
+
+    /// Removes a check from every instance other than `new_holder`, and returns the instances that had it.
+    async fn remove_check(&mut self, check_id: &str, new_holder: Option<&InstanceKey>) -> WriteResult {
+        let mut holders = self.entries.holders_of_check(check_id);
+        holders.retain(|key| Some(key) != new_holder);
+        for key in &holders {
+            self.update(key, IfRefused::Retry, |state| state.remove_consul_check(check_id, now())).await?;
+        }
+        Ok(holders)
+    }
+
+    async fn deregister_check(&mut self, check_id: &str) -> WriteResult {
+        let mut changed_keys = self.remove_check(check_id, None).await?;
+        // Removing this check ends maintenance, but not a drain.
+        if let Some(id) = check_id.strip_prefix(MAINTENANCE_CHECK_PREFIX)
+            && let Some(key) = self.find_key(id, None)
+            && self.entries.get(&key).is_some_and(InstanceState::is_in_maintenance)
+        {
+            changed_keys.extend(self.set_consul_maintenance(id, None).await?);
+        }
+        if changed_keys.is_empty() {
+            Err(RequestError::unknown_check(check_id).into())
+        } else {
+            Ok(changed_keys)
+        }
+    }
+
+    async fn set_consul_maintenance(&mut self, id: &str, reason: Option<&str>) -> WriteResult {
+        let key = self.find_key(id, None).ok_or_else(|| RequestError::unknown_service(id))?;
+        self.update(&key, IfRefused::Fail, |state| state.set_consul_maintenance(reason, now())).await?;
+        Ok(vec![key])
+    }
+
+    /// Records a heartbeat for every instance that has a TTL check with the ID `check_id`.
+    async fn record_heartbeat(&mut self, check_id: &str, status: Status, output: &str) -> WriteResult {
+        let mut holders = self.entries.holders_of_check(check_id);
+        if holders.is_empty() {
+            return Err(RequestError::unknown_check(check_id).into());
+        }
+        holders.retain(|key| {
+            let check = self.entries.get(key).and_then(|state| state.consul_instance()?.find_check(check_id));
+            check.is_some_and(tidings_consul::Check::is_ttl)
+        });
+        if holders.is_empty() {
+            return Err(RequestError::not_a_ttl_check(check_id).into());
+        }
+        let mut published_keys = Vec::new();
+        for key in holders {
+            let heartbeat = |state: &mut InstanceState| {
+                let effects = state.on_consul_heartbeat(check_id, status, output, now());
+                published_keys.extend(effects.should_publish.then(|| state.key()));
+                effects
+            };
+            self.update(&key, IfRefused::Retry, heartbeat).await?;
+        }
+        Ok(published_keys)
     }
 }

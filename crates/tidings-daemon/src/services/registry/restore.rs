@@ -4,7 +4,6 @@
 //! saved instances are damaged, they are corrected from those registrations. A warning reports each published
 //! instance whose health check definition was lost.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,20 +11,26 @@ use tidings::diagnostics::DiskHealth;
 use tidings::services::{Health, Registration};
 use tidings::{Error, Lifetime, Node};
 use tidings_api::text_format::format_truncated_list;
-use tidings_api::timestamps::unix_time_ms;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::{InstanceKey, RegistryEntries, ServiceRegistry};
+use super::ServiceRegistry;
+use super::change::{Change, IfRefused};
 use crate::services::background_saver::BackgroundSaver;
-use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached_tasks::DetachedTasks;
+use crate::services::instance::{Effects, InstanceState};
+use crate::services::local_instance::{InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::remote_check_results::serve_check_queries;
+use crate::services::scheduler::{Scheduler, now};
 use crate::services::startup_instances::StartupInstances;
 
 /// How often to poll the gossiped registration of an instance whose health check definition was lost from
 /// disk. The status warning about the loss is withdrawn once that registration is deleted or replaced.
 const LOST_CHECK_DEFINITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay between starting the Consul checks of one restored instance and those of the next. The delay is
+/// shortened if necessary, so that all checks start within [`STARTUP_STAGGER_WINDOW`].
+const STARTUP_STAGGER_STEP: Duration = Duration::from_millis(5);
+const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
 
 impl ServiceRegistry {
     /// Creates the registry, starts the health checks of the instances in `startup`, and deregisters the
@@ -38,6 +43,7 @@ impl ServiceRegistry {
             disk_health,
             damage_reports,
             is_publishing_deferred,
+            are_consul_checks_suspended,
         } = startup;
         report_damaged_files(&node, disk_health, &damage_reports).await?;
         // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
@@ -50,26 +56,19 @@ impl ServiceRegistry {
         let registry = Arc::new(Self {
             saver: files
                 .map(|files| BackgroundSaver::spawn(files, disk_health == DiskHealth::Damaged, node.clone())),
+            scheduler: Scheduler::new(node.clone()),
             node,
             disk_health_at_start: disk_health,
             entries: Mutex::default(),
-            instances_missing_check_definition: Mutex::default(),
             detached_tasks: DetachedTasks::default(),
-            is_leaving: false.into(),
         });
-        let mut entries = registry.entries.lock().await;
-        for instance in instances {
-            registry.restore_instance(&mut entries, instance, is_publishing_deferred).await;
+        registry.follow_node_maintenance().await?;
+        let mut change = registry.begin_change().await;
+        change.restore_instances(instances, is_publishing_deferred, are_consul_checks_suspended).await?;
+        if change.record_missing_check_definitions(&registry.node).await? {
+            tokio::spawn(poll_instances_missing_checks(Arc::downgrade(&registry)));
         }
-        registry.record_missing_check_definitions(&entries).await?;
-        let changes = entries
-            .iter()
-            .map(|(instance_key, entry)| (instance_key.clone(), Some(entry.instance.clone())))
-            .collect();
-        let pending_save = registry.save_changes(changes);
-        registry.update_warnings(&entries).await;
-        drop(entries);
-        pending_save.await;
+        change.finish().await;
         tokio::spawn(serve_check_queries(registry.node.clone(), Arc::downgrade(&registry)));
         Ok(registry)
     }
@@ -83,45 +82,44 @@ impl ServiceRegistry {
             .find(|health| [node_disk_health, self.disk_health_at_start].contains(health))
             .unwrap_or(node_disk_health)
     }
+}
 
-    async fn restore_instance(
-        self: &Arc<Self>,
-        entries: &mut RegistryEntries,
-        instance: LocalInstance,
-        needs_publishing: bool,
-    ) {
-        let health_state = instance.restored_health_state();
-        let publish_error = if needs_publishing {
-            let registration = instance.to_registration(&health_state);
-            self.publish_registration(&instance.service, &instance.id, &registration).await.err()
-        } else {
-            None
-        };
-        let delay = match instance
-            .ttl()
-            .zip(instance.last_ttl_heartbeat.filter(|heartbeat| !heartbeat.is_missed()))
-        {
-            Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
-            None => instance.next_check_delay(&health_state),
-        };
-        self.insert_and_start_entry(entries, instance, health_state, Some(delay)).publish_error =
-            publish_error.map(|error| error.to_string());
+impl Change<'_> {
+    async fn restore_instances(
+        &mut self,
+        instances: Vec<LocalInstance>,
+        should_publish: bool,
+        are_consul_checks_suspended: bool,
+    ) -> Result<(), Error> {
+        self.save(instances.iter().map(|instance| (instance.key(), Some(instance.clone()))).collect());
+        let consul_count = instances.iter().filter_map(LocalInstance::consul_instance).count();
+        let stagger_step = STARTUP_STAGGER_STEP
+            .min(STARTUP_STAGGER_WINDOW / u32::try_from(consul_count).unwrap_or(u32::MAX).max(1));
+        let mut consul_delay = Duration::ZERO;
+        for instance in instances {
+            let mut state = InstanceState::new(instance, self.entries.is_node_in_maintenance, now());
+            if state.consul_instance().is_some() {
+                state
+                    .start_consul_checks_after((!are_consul_checks_suspended).then_some(consul_delay), now());
+                consul_delay += stagger_step;
+            }
+            self.commit(state, Effects { should_publish, ..Effects::default() }, IfRefused::Retry).await?;
+        }
+        Ok(())
     }
 
     /// Records the instances whose health check definition was lost. Such an instance is published as having
     /// a health check, but has no entry in the registry. The node already marked these instances as failing
-    /// when it started.
-    async fn record_missing_check_definitions(
-        self: &Arc<Self>,
-        entries: &RegistryEntries,
-    ) -> Result<(), Error> {
-        let state = self.node.state_with_prefix(self.node.name().as_str(), Registration::PREFIX).await?;
-        let mut lost_checks = BTreeSet::new();
+    /// when it started. Returns whether there are any.
+    async fn record_missing_check_definitions(&mut self, node: &Node) -> Result<bool, Error> {
+        let state = node.state_with_prefix(node.name().as_str(), Registration::PREFIX).await?;
         for (key, stored) in state.into_iter().flat_map(|state| state.entries) {
             let Some(instance_key) = Registration::parse_key(key.as_str()) else { continue };
             let claims_check = Registration::from_value(&stored.value)
                 .is_some_and(|registration| registration.checked == Some(true));
-            if claims_check && stored.lifetime == Lifetime::default() && !entries.contains_key(&instance_key)
+            if claims_check
+                && stored.lifetime == Lifetime::default()
+                && self.entries.get(&instance_key).is_none()
             {
                 let service = instance_key.0.as_str();
                 let id = instance_key.1.as_str();
@@ -131,14 +129,11 @@ impl ServiceRegistry {
                     "a service instance's saved health check was lost, so the instance is failing \
                      until it is registered again"
                 );
-                lost_checks.insert(instance_key);
+                self.entries.record_lost_check(instance_key);
             }
         }
-        if !lost_checks.is_empty() {
-            *self.instances_missing_check_definition.lock().await = lost_checks;
-            tokio::spawn(poll_instances_missing_checks(Arc::downgrade(self)));
-        }
-        Ok(())
+        self.update_warnings().await;
+        Ok(!self.entries.lost_checks().is_empty())
     }
 }
 
@@ -183,10 +178,10 @@ async fn reconcile_with_published_registrations(
             let expected_registration = instance.initial_registration();
             let has_same_check =
                 published.checked.is_none() || published.checked == expected_registration.checked;
-            if !has_same_check
-                || (published.address, published.port)
-                    != (expected_registration.address, expected_registration.port)
-            {
+            // The address of a host name may have changed since the key was written.
+            let has_same_ip =
+                instance.hostname.is_some() || published.address == expected_registration.address;
+            if !has_same_check || !has_same_ip || published.port != expected_registration.port {
                 // The instance was replaced, and only the key of the replacement survived.
                 continue;
             }
@@ -199,7 +194,7 @@ async fn reconcile_with_published_registrations(
 
 /// Returns the registration that the node currently publishes for an instance, disregarding node maintenance,
 /// or `None` if the instance is not published.
-pub(super) async fn published_registration(
+async fn published_registration(
     node: &Node,
     (service, id): &InstanceKey,
 ) -> Result<Option<Registration>, Error> {
@@ -213,7 +208,7 @@ async fn poll_instances_missing_checks(registry: Weak<ServiceRegistry>) -> Resul
     loop {
         sleep(LOST_CHECK_DEFINITION_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return Ok(()) };
-        let lost_checks = registry.instances_missing_check_definition.lock().await.clone();
+        let lost_checks = registry.entries.lock().await.lost_checks().clone();
         if lost_checks.is_empty() {
             return Ok(());
         }
@@ -222,8 +217,9 @@ async fn poll_instances_missing_checks(registry: Weak<ServiceRegistry>) -> Resul
             if published.is_none_or(|published| {
                 published.checked != Some(true) || published.health == Health::Passing
             }) {
-                registry.instances_missing_check_definition.lock().await.remove(&instance_key);
-                registry.update_warnings(&*registry.entries.lock().await).await;
+                let mut change = registry.begin_change().await;
+                change.entries.forget_lost_check(&instance_key);
+                change.update_warnings().await;
             }
         }
     }

@@ -3,6 +3,7 @@
 use tidings_consul::{Check, CheckOptions, Status};
 
 /// Counts the consecutive successes and failures of one check, and decides when its status changes.
+#[derive(Debug, Clone)]
 pub(super) struct StatusThresholds {
     successes_before_passing: u16,
     failures_before_warning: u16,

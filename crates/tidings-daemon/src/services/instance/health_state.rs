@@ -1,15 +1,14 @@
 //! Derives the health of an instance from the results of its checks.
 //!
-//! To avoid flapping, the health changes only after several consecutive results agree. Inconclusive results,
-//! caused by a failure of the agent itself, leave it unchanged.
+//! To avoid flapping, the health changes only after several consecutive results agree.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidings::topics::WallClock;
-use tidings_api::timestamps::{format_timestamp, timestamp_now};
+use tidings_api::timestamps::format_timestamp;
+use tokio::time::Instant;
 
 use crate::services::health_check::CheckError;
-use crate::services::ttl_heartbeat::TtlHeartbeat;
 
 /// The number of consecutive failed checks after which a passing instance is marked as failing.
 const FAILURE_THRESHOLD: u32 = 3;
@@ -30,8 +29,6 @@ pub(super) struct HealthState {
     failure_reason: Option<String>,
     /// When this agent first saw the instance failing. `None` while it is passing.
     failing_since: Option<Instant>,
-    /// The error of the last health check, if a fault in the agent made that check inconclusive.
-    inconclusive_error: Option<CheckError>,
     last_check: Option<LastCheckResult>,
     /// The number of checks run so far, including inconclusive ones.
     check_count: u32,
@@ -63,19 +60,20 @@ struct HealthHysteresis {
 }
 
 impl HealthState {
-    /// Applies a received or missed TTL heartbeat, and records it as the last check with the heartbeat's own
-    /// timestamp.
-    pub(super) fn apply_ttl_heartbeat(&mut self, heartbeat: TtlHeartbeat, ttl: Duration) {
-        let result = heartbeat.state.to_check_result(ttl);
-        self.record_last_check(&result, None);
-        self.apply_result_ignoring_thresholds(result);
-        if let Some(last_check) = &mut self.last_check {
-            last_check.checked_at = format_timestamp(WallClock(heartbeat.at_ms));
-        }
+    /// Returns the health of an instance that is known to be passing, but not from a native check.
+    pub(super) fn passing() -> Self {
+        let mut health_state = Self::default();
+        health_state.hysteresis.set_passing(true);
+        health_state
     }
 
     /// Records `result` as the most recent check, for display. This does not change the instance's health.
-    pub(super) fn record_last_check(&mut self, result: &Result<(), CheckError>, duration: Option<Duration>) {
+    pub(super) fn record_last_check(
+        &mut self,
+        result: &Result<(), CheckError>,
+        duration: Option<Duration>,
+        at_ms: u64,
+    ) {
         self.check_count = self.check_count.saturating_add(1);
         let previous_failures =
             self.last_check.as_ref().map_or(0, |last_check| last_check.consecutive_failures);
@@ -90,7 +88,7 @@ impl HealthState {
         };
         let output = result.as_ref().err().map(CheckError::output_or_message).unwrap_or_default();
         self.last_check = Some(LastCheckResult {
-            checked_at: timestamp_now(),
+            checked_at: format_timestamp(WallClock(at_ms)),
             has_passed,
             duration,
             consecutive_failures,
@@ -102,33 +100,50 @@ impl HealthState {
         self.last_check.as_ref()
     }
 
-    /// Counts a check result towards [`FAILURE_THRESHOLD`] or [`SUCCESS_THRESHOLD`]. Returns whether the
+    /// Counts a conclusive result towards [`FAILURE_THRESHOLD`] or [`SUCCESS_THRESHOLD`]. Returns whether the
     /// health or the failure reason changed, in which case other nodes must be updated.
-    pub(super) fn apply_result(&mut self, result: Result<(), CheckError>) -> bool {
-        let Some(result) = self.discard_if_inconclusive(result) else { return false };
+    pub(super) fn apply_result(&mut self, result: Result<(), CheckError>, now: Instant) -> bool {
         let has_changed = self.hysteresis.record_result(result.is_ok());
-        self.update_failure_details(result, has_changed)
+        self.update_failure_details(result, has_changed, now)
     }
 
     /// Like [`apply_result`](Self::apply_result), but sets the health at once, ignoring the thresholds. Used
     /// for the first check, and for received and missed heartbeats.
-    pub(super) fn apply_result_ignoring_thresholds(&mut self, result: Result<(), CheckError>) -> bool {
-        let Some(result) = self.discard_if_inconclusive(result) else { return false };
+    pub(super) fn apply_result_ignoring_thresholds(
+        &mut self,
+        result: Result<(), CheckError>,
+        now: Instant,
+    ) -> bool {
         let has_changed = self.hysteresis.set_passing(result.is_ok());
-        self.update_failure_details(result, has_changed)
+        self.update_failure_details(result, has_changed, now)
     }
 
-    /// Returns `result` if it is conclusive. If the agent itself caused the check to fail, stores the error
-    /// in `inconclusive_error` and returns `None`.
-    fn discard_if_inconclusive(&mut self, result: Result<(), CheckError>) -> Option<Result<(), CheckError>> {
-        self.inconclusive_error = result.as_ref().err().filter(|error| error.is_inconclusive()).cloned();
-        self.inconclusive_error.is_none().then_some(result)
+    /// Forgets all results but the last, because they were about another process or another check. As after a
+    /// registration, one success then makes the instance pass.
+    pub(super) fn start_over(&mut self, now: Instant) {
+        let last_result = self.last_error.take().map_or(Ok(()), Err);
+        *self = Self {
+            last_check: self.last_check.take(),
+            failing_since: self.failing_since,
+            check_count: 1,
+            ..Self::default()
+        };
+        self.apply_result(last_result, now);
     }
 
-    fn update_failure_details(&mut self, result: Result<(), CheckError>, has_changed: bool) -> bool {
+    /// Counts a failure from the time at which `previous` began to fail, if that was earlier.
+    pub(super) fn keep_failing_since(&mut self, previous: &Self) {
+        self.failing_since = self.failing_since.map(|since| previous.failing_since.unwrap_or(since));
+    }
+
+    fn update_failure_details(
+        &mut self,
+        result: Result<(), CheckError>,
+        has_changed: bool,
+        now: Instant,
+    ) -> bool {
         self.last_error = result.err();
-        self.failing_since =
-            if self.is_passing() { None } else { self.failing_since.or_else(|| Some(Instant::now())) };
+        self.failing_since = (!self.is_passing()).then(|| self.failing_since.unwrap_or(now));
         let is_first_failure =
             self.failure_reason.is_none() && !self.is_passing() && self.last_error.is_some();
         let should_publish = has_changed || is_first_failure;
@@ -143,9 +158,9 @@ impl HealthState {
         self.hysteresis.is_passing
     }
 
-    /// Returns how long the instance has been failing, or zero if it is not failing.
-    pub(super) fn failing_duration(&self) -> Duration {
-        self.failing_since.map_or(Duration::ZERO, |since| since.elapsed())
+    /// Returns when the instance began to fail. Returns `None` if it is passing or has no result yet.
+    pub(super) fn failing_since(&self) -> Option<Instant> {
+        self.failing_since
     }
 
     /// Returns whether the next health check can wait for the full configured interval.
@@ -163,11 +178,6 @@ impl HealthState {
 
     pub(super) fn last_error(&self) -> Option<&CheckError> {
         self.last_error.as_ref()
-    }
-
-    /// Returns the error of the last check if that check was inconclusive, and otherwise `None`.
-    pub(super) fn inconclusive_error(&self) -> Option<&CheckError> {
-        self.inconclusive_error.as_ref()
     }
 }
 
@@ -232,15 +242,18 @@ mod tests {
     #[test]
     fn fast_startup_rechecks_end_even_if_the_check_never_passes() {
         for error in [CheckError::new("refused", ""), CheckError::inconclusive("no free file", "")] {
+            let now = Instant::now();
             let mut health_state = HealthState::default();
             let settled = [(); 7].map(|()| {
-                health_state.record_last_check(&Err(error.clone()), Some(Duration::ZERO));
-                health_state.apply_result(Err(error.clone()));
+                health_state.record_last_check(&Err(error.clone()), Some(Duration::ZERO), 0);
+                if !error.is_inconclusive() {
+                    health_state.apply_result(Err(error.clone()), now);
+                }
                 health_state.can_use_normal_check_interval()
             });
             assert_eq!(settled, [false, false, false, false, false, true, true]);
             assert!(
-                health_state.apply_result(Ok(())) && health_state.is_passing(),
+                health_state.apply_result(Ok(()), now) && health_state.is_passing(),
                 "the first success is still enough"
             );
         }
@@ -249,13 +262,20 @@ mod tests {
     #[test]
     fn later_failures_do_not_replace_the_failure_reason() {
         let failure = |reason: &str| Err(CheckError::new(reason, ""));
+        let now = Instant::now();
         let mut health_state = HealthState::default();
         assert_eq!(health_state.failure_reason(), "it was not checked yet");
-        assert!(health_state.apply_result(failure("a")) && !health_state.apply_result(failure("b")));
+        assert!(
+            health_state.apply_result(failure("a"), now) && !health_state.apply_result(failure("b"), now)
+        );
         assert_eq!(health_state.failure_reason(), "a", "another reason for the same state is no news");
-        assert!(health_state.apply_result(Ok(())) && health_state.can_use_normal_check_interval());
-        assert!(!health_state.apply_result(failure("c")) && !health_state.can_use_normal_check_interval());
-        assert!(!health_state.apply_result(failure("d")) && health_state.apply_result(failure("e")));
+        assert!(health_state.apply_result(Ok(()), now) && health_state.can_use_normal_check_interval());
+        assert!(
+            !health_state.apply_result(failure("c"), now) && !health_state.can_use_normal_check_interval()
+        );
+        assert!(
+            !health_state.apply_result(failure("d"), now) && health_state.apply_result(failure("e"), now)
+        );
         assert_eq!((health_state.failure_reason(), health_state.is_passing()), ("e", false));
     }
 }

@@ -1,0 +1,336 @@
+//! The rules of the health checks that were registered through the Consul API.
+//!
+//! Unlike a native instance, a Consul instance can have several checks, each with its own thresholds and a
+//! `warning` status. Check outputs are gossiped, so they are throttled.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tidings::services::Registration;
+use tidings::topics::WallClock;
+use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::timestamps::{format_timestamp, saturating_millis};
+use tidings_consul::{Check, Instance, Status};
+use tokio::time::Instant;
+
+use super::effects::{Effects, Transition};
+use super::probe_runs::ProbeRuns;
+use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
+use super::task::{saturating_deadline, take_if_finished};
+use crate::services::health_check::{CheckError, RECHECK_SPEEDUP};
+use crate::services::remote_check_results::{STATE_ANSWERED, STATE_NO_CHECK};
+use output_throttle::OutputThrottle;
+use status_thresholds::StatusThresholds;
+
+mod output_throttle;
+#[cfg(feature = "consul")]
+mod reregistration;
+mod status_thresholds;
+
+/// The checks of a Consul instance, with their results.
+#[derive(Debug, Clone)]
+pub(super) struct ConsulChecks {
+    /// The definitions and the latest results, which are saved.
+    instance: Instance,
+    /// The state that is not saved, by check ID. Empty while the checks are suspended.
+    progress: BTreeMap<String, CheckProgress>,
+}
+
+#[derive(Debug, Clone)]
+struct CheckProgress {
+    runs: ProbeRuns,
+    thresholds: StatusThresholds,
+    output_throttle: OutputThrottle,
+    /// When the check became critical, or `None` if it is not critical.
+    critical_since: Option<Instant>,
+    /// The output of the last heartbeat, which is repeated when the TTL expires.
+    heartbeat_output: String,
+    /// The next probe, or the expiry of the TTL. `None` once the TTL has expired.
+    timer: Option<Timer>,
+}
+
+impl CheckProgress {
+    fn new(instance: &Instance, check: &Check, now: Now) -> Self {
+        let mut runs = ProbeRuns::default();
+        runs.awaits_result = !check.is_ttl();
+        runs.has_passed = check.is_ttl() && check.status != Status::Critical;
+        let published_output = if check.awaits_recheck() { "" } else { &check.output };
+        let delay = if check.is_ttl() { check.remaining_ttl(now.unix_ms) } else { Duration::ZERO };
+        Self {
+            runs,
+            thresholds: StatusThresholds::new(check, instance.check_options(&check.id)),
+            output_throttle: OutputThrottle::new(published_output, now.instant),
+            critical_since: (check.status == Status::Critical).then_some(now.instant),
+            heartbeat_output: String::new(),
+            timer: Some(Timer::after(delay, now)),
+        }
+    }
+}
+
+impl ConsulChecks {
+    pub(super) fn new(instance: Instance, now: Now) -> Self {
+        let to_progress = |check: &Check| (check.id.clone(), CheckProgress::new(&instance, check, now));
+        let progress = instance.checks().iter().map(to_progress).collect();
+        Self { instance, progress }
+    }
+
+    /// Returns the definitions and the latest results, as they are saved.
+    pub(super) fn instance(&self) -> &Instance {
+        &self.instance
+    }
+
+    /// Takes over the progress of the checks that `previous` has too. An unchanged check keeps running, if
+    /// the instance `has_same_address`.
+    pub(super) fn inherit_from(&mut self, previous: &Self, has_same_address: bool) {
+        for check in self.instance.checks() {
+            let (Some(progress), Some(old_progress), Some(old_check)) = (
+                self.progress.get_mut(&check.id),
+                previous.progress.get(&check.id),
+                previous.instance.find_check(&check.id),
+            ) else {
+                continue;
+            };
+            let is_unchanged = has_same_address
+                && old_check.has_same_definition(check)
+                && previous.instance.check_options(&check.id) == self.instance.check_options(&check.id)
+                && (!check.is_ttl() || old_check.heard == check.heard);
+            if is_unchanged {
+                progress.clone_from(old_progress);
+            } else {
+                progress.critical_since =
+                    progress.critical_since.map(|since| old_progress.critical_since.unwrap_or(since));
+                progress.runs.doubt.clone_from(&old_progress.runs.doubt);
+            }
+        }
+    }
+
+    /// Stops all checks for good, because the Consul API is disabled.
+    pub(super) fn suspend(&mut self) {
+        self.progress.clear();
+    }
+
+    /// Postpones the first probes by `delay`.
+    pub(super) fn delay_probes(&mut self, delay: Duration, now: Now) {
+        for (_, progress) in self.probes_mut() {
+            progress.timer = Some(Timer::after(delay, now));
+        }
+    }
+
+    pub(super) fn set_resolved_address(&mut self, ip: IpAddr) {
+        // The instance remembers whether its host was found.
+        self.instance.build_registration(Ok(Some(ip)));
+    }
+
+    #[cfg(feature = "consul")]
+    pub(super) fn set_maintenance_reason(&mut self, reason: &str) {
+        self.instance.set_maintenance_reason(reason);
+    }
+
+    #[cfg(feature = "consul")]
+    pub(super) fn remove_check(&mut self, check_id: &str) {
+        self.instance.remove_check(check_id);
+        self.progress.remove(check_id);
+    }
+
+    /// Returns the ID of the check whose task is `id`. That task is then no longer expected.
+    pub(super) fn finish_task(&mut self, id: TaskId) -> Option<String> {
+        self.progress.iter_mut().find_map(|(check_id, progress)| {
+            take_if_finished(&mut progress.timer, id).then(|| check_id.clone())
+        })
+    }
+
+    /// Records a heartbeat of a TTL check, which restarts the TTL.
+    #[cfg(feature = "consul")]
+    pub(super) fn on_heartbeat(
+        &mut self,
+        check_id: &str,
+        status: Status,
+        output: &str,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        let Some(check) = self.instance.find_check(check_id).filter(|check| check.is_ttl()) else { return };
+        let Some(progress) = self.progress.get_mut(check_id) else { return };
+        progress.timer = Some(Timer::after(check.every, now));
+        output.clone_into(&mut progress.heartbeat_output);
+        self.record_ttl_result(check_id, status, output, now, effects);
+    }
+
+    pub(super) fn on_ttl_expired(&mut self, check_id: &str, now: Now, effects: &mut Effects) {
+        let output = match self.progress.get(check_id).map(|progress| progress.heartbeat_output.as_str()) {
+            None | Some("") => Check::TTL_EXPIRED.to_owned(),
+            Some(output) => format!("{} (last output before timeout follows): {output}", Check::TTL_EXPIRED),
+        };
+        self.record_ttl_result(check_id, Status::Critical, &output, now, effects);
+    }
+
+    fn record_ttl_result(
+        &mut self,
+        check_id: &str,
+        status: Status,
+        output: &str,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        let Some(progress) = self.progress.get_mut(check_id) else { return };
+        let is_critical = status == Status::Critical;
+        progress.runs.record_result(!is_critical, is_critical, effects);
+        self.record_status(check_id, status, output, now, effects);
+        // The time of the result decides how much of the TTL is left after a restart.
+        effects.should_save = true;
+    }
+
+    pub(super) fn on_probe_outcome(
+        &mut self,
+        check_id: &str,
+        outcome: ProbeOutcome,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        let Some(progress) = self.progress.get_mut(check_id) else { return };
+        let (result, output) = match outcome.result {
+            Ok(response) => response,
+            Err(error) if error.is_inconclusive() => {
+                return progress.runs.record_inconclusive(&error, effects);
+            }
+            Err(error) => (Status::Critical, error.to_string()),
+        };
+        let status = progress.thresholds.record(result);
+        progress.runs.record_result(result != Status::Critical, status == Some(Status::Critical), effects);
+        if let Some(status) = status {
+            self.record_status(check_id, status, &output, now, effects);
+        }
+    }
+
+    fn record_status(
+        &mut self,
+        check_id: &str,
+        status: Status,
+        output: &str,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        let has_changed =
+            self.instance.record_check_result(check_id, status, output, now.unix_ms) == Some(true);
+        let Some((check, progress)) = self.instance.find_check(check_id).zip(self.progress.get_mut(check_id))
+        else {
+            return;
+        };
+        progress.critical_since =
+            (status == Status::Critical).then(|| progress.critical_since.unwrap_or(now.instant));
+        // The instance keeps only the beginning of a long output.
+        if progress.output_throttle.should_publish(status, has_changed, &check.output, now.instant) {
+            effects.publish_and_save();
+        }
+        if has_changed {
+            let check_id = check_id.to_owned();
+            effects.transitions.push(Transition::ConsulStatus {
+                check_id,
+                status,
+                output: output.to_owned(),
+            });
+        }
+    }
+
+    /// Returns the checks that the agent runs, which are all but the TTL checks.
+    fn probes_mut(&mut self) -> impl Iterator<Item = (&Check, &mut CheckProgress)> {
+        let instance = &self.instance;
+        self.progress.iter_mut().filter_map(|(check_id, progress)| {
+            Some((instance.find_check(check_id).filter(|check| !check.is_ttl())?, progress))
+        })
+    }
+
+    /// Times the next probe of each check that does not expect one already.
+    pub(super) fn schedule_probes(&mut self, is_drained: bool, now: Now) {
+        for (check, progress) in self.probes_mut() {
+            let delay = if is_drained { check.every / RECHECK_SPEEDUP } else { check.every };
+            progress.timer.get_or_insert_with(|| Timer::after(delay, now));
+        }
+    }
+
+    /// Abandons the running probes, and starts others at once.
+    pub(super) fn probe_at_once(&mut self, is_new_target: bool, now: Now) {
+        for (_, progress) in self.probes_mut() {
+            progress.timer = Some(Timer::after(Duration::ZERO, now));
+            if is_new_target {
+                progress.runs.await_new_result();
+            }
+        }
+    }
+
+    pub(super) fn tasks(&self, target: &Target) -> impl Iterator<Item = Task> {
+        self.instance.checks().iter().filter_map(move |check| {
+            let timer = self.progress.get(&check.id)?.timer?;
+            if check.is_ttl() {
+                return Some(timer.task(Work::Expire));
+            }
+            let options = self.instance.check_options(&check.id).clone();
+            let probe = Probe::Consul(Box::new(check.clone()), Box::new(options));
+            Some(timer.task(Work::Probe(probe, target.clone())))
+        })
+    }
+
+    pub(super) fn runs(&self) -> impl Iterator<Item = &ProbeRuns> {
+        self.progress.values().map(|progress| &progress.runs)
+    }
+
+    /// Returns whether any check is critical, ignoring checks that are only waiting to be re-run after the
+    /// agent's restart.
+    pub(super) fn is_down(&self) -> bool {
+        has_failed_check(&self.instance)
+    }
+
+    /// Returns when the first check will have been critical for its `DeregisterCriticalServiceAfter`, counting
+    /// from `not_before` at the earliest. A check that awaits its first result does not count.
+    pub(super) fn removal_due(&self, not_before: Instant) -> Option<Instant> {
+        let due = |check: &Check| {
+            let progress = self.progress.get(&check.id).filter(|progress| !progress.runs.awaits_result)?;
+            Some(saturating_deadline(progress.critical_since?.max(not_before), check.remove_after?))
+        };
+        self.instance.checks().iter().filter_map(due).min()
+    }
+
+    /// Returns the instance as Consul clients see it. Consul has no doubtful status and its clients have no
+    /// fallback, so a check whose result is no longer trusted is critical, as it would be in Consul.
+    pub(super) fn to_visible_instance(&self) -> Instance {
+        let mut visible = self.instance.clone();
+        for check in self.instance.checks() {
+            if let Some(error) = self.doubt_of(check) {
+                let output = format!("the check cannot run: {error}");
+                visible.record_check_result(&check.id, Status::Critical, &output, check.heard.unwrap_or(0));
+            }
+        }
+        visible
+    }
+
+    fn doubt_of(&self, check: &Check) -> Option<&CheckError> {
+        self.progress.get(&check.id)?.runs.doubt.as_ref()
+    }
+
+    pub(super) fn apply_health_to(&self, registration: &mut Registration) {
+        (registration.health, registration.reason) = self.instance.health();
+    }
+
+    /// Describes the check with the worst status, which determines the instance's health.
+    pub(super) fn to_result_body(&self) -> HealthCheckResultBody {
+        let visible = self.to_visible_instance();
+        let Some(worst) = visible.checks().iter().max_by_key(|check| check.status) else {
+            return HealthCheckResultBody::with_state(STATE_NO_CHECK);
+        };
+        let last_result_ms = self.instance.find_check(&worst.id).and_then(|check| check.heard);
+        HealthCheckResultBody {
+            at: last_result_ms.map(|at_ms| format_timestamp(WallClock(at_ms))),
+            passed: self.doubt_of(worst).is_none().then_some(worst.status < Status::Critical),
+            output: Some(worst.output.clone()).filter(|output| !output.is_empty()),
+            what: Some(worst.to_string()),
+            every_ms: Some(saturating_millis(worst.every)),
+            ..HealthCheckResultBody::with_state(STATE_ANSWERED)
+        }
+    }
+}
+
+/// Returns whether a check of `instance` is critical for a reason other than the agent's restart.
+pub(in crate::services) fn has_failed_check(instance: &Instance) -> bool {
+    instance.checks().iter().any(|check| check.status == Status::Critical && !check.awaits_recheck())
+}

@@ -1,0 +1,107 @@
+//! The rules that end a drain.
+
+use super::*;
+
+#[test]
+fn drain_probes_at_once_and_then_five_times_as_often() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Http("/"));
+        web.drain();
+        assert_eq!(web.probe_task().expect("a probe").due, web.now.instant, "{api:?}");
+        web.succeed();
+        assert_eq!(web.probe_task().expect("a probe").due, web.now.instant + seconds(1), "{api:?}");
+        assert_eq!(web.shown(), Drained, "{api:?}");
+    }
+}
+
+#[test]
+fn one_refused_connection_shows_a_restart_but_one_timeout_does_not() {
+    for api in BOTH_APIS {
+        for (failure, expected) in [(refused(), Live), (timed_out(), Drained), (could_not_run(), Drained)] {
+            let mut web = Fixture::live(api, Http("/"));
+            web.drain();
+            web.probe(failure);
+            assert_eq!(web.shown(), Drained, "{api:?}");
+            web.restart_agent();
+            web.succeed();
+            assert_eq!(web.shown(), expected, "{api:?}");
+        }
+    }
+}
+
+#[test]
+fn drained_instance_returns_after_it_has_failed_and_passed() {
+    for api in BOTH_APIS {
+        for check in [Http("/"), Ttl(60)] {
+            for fails_before_the_drain in [false, true] {
+                let mut web = Fixture::live(api, check);
+                if fails_before_the_drain {
+                    web.fail();
+                }
+                web.drain();
+                web.fail();
+                assert_ne!(web.shown(), Live, "{api:?} {check:?}");
+                web.succeed();
+                assert_eq!(web.shown(), Live, "{api:?} {check:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn new_process_returns_to_service_only_once_it_was_probed() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Http("/"));
+        web.drain();
+        let probe_of_old_process = web.probe_task().expect("a probe");
+        web.see_new_process();
+        web.finish(&probe_of_old_process, passed());
+        assert_eq!(web.shown(), Drained, "{api:?}");
+        web.succeed();
+        assert_eq!(web.shown(), Live, "{api:?}");
+    }
+}
+
+#[test]
+fn second_drain_applies_to_the_new_process() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Http("/"));
+        web.drain();
+        web.probe(refused());
+        web.drain();
+        web.succeed();
+        assert_eq!(web.shown(), Drained, "{api:?}");
+    }
+}
+
+#[test]
+fn heartbeat_of_another_check_does_not_end_a_drain_while_a_probe_is_refused() {
+    let checks =
+        json!([{"TCP": "10.0.0.7:80", "Interval": "5s", "FailuresBeforeCritical": 3}, {"TTL": "60s"}]);
+    let definition = json!({"Name": "web", "ID": "1", "Port": 80, "Checks": checks});
+    let mut web = Fixture::new(Api::Consul, consul_instance(&definition));
+    let heartbeat =
+        |state: &mut InstanceState, now| state.on_consul_heartbeat("service:1:2", Status::Passing, "", now);
+    web.apply(heartbeat);
+    web.probe(passed());
+    web.drain();
+    web.probe(refused());
+    web.apply(heartbeat);
+    assert_eq!(web.shown(), Drained);
+    web.probe(passed());
+    assert_eq!(web.shown(), Live);
+}
+
+#[test]
+fn long_drain_causes_a_warning_despite_repeated_registrations() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Http("/"));
+        web.drain();
+        for _ in 0..10 {
+            assert_eq!(web.state.warnings(), [""; 0], "{api:?}");
+            web.edit(Http("/"));
+            web.advance(seconds(60));
+        }
+        assert_eq!(web.state.warnings().len(), 1, "{api:?}");
+    }
+}

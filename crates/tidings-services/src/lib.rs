@@ -7,6 +7,7 @@
 //! - An [`Instance`] is a running copy of a service. Its node publishes it as a [`Registration`] under one of
 //!   the node's own keys, and [`collect_instances`] reads the instances of all nodes.
 //! - A [`Directory`] decides which instances a lookup returns, and how requests are divided among zones.
+//! - A [`Membership`] holds the [`LookupState`]: whether the local node is starting, stopping or cut off.
 //! - A [`Ring`] assigns keys to members by rendezvous hashing, so all nodes that know the same members find
 //!   the same owners. A [`BoundedLoadRing`] also skips overloaded owners.
 //! - A [`Picker`] is a client-side load balancer, which chooses the instance for each request.
@@ -18,9 +19,11 @@ mod compat;
 mod dns_label;
 mod instance_drain;
 mod instance_index;
+mod isolation;
 pub mod limit;
 mod load_balancer;
 mod lost_health_check;
+mod membership;
 mod node_description;
 mod registration;
 mod rendezvous_ring;
@@ -34,8 +37,10 @@ pub use address_reuse::displaced_nodes;
 pub use bounded_load_ring::{Assignment, BoundedLoadRing};
 pub use dns_label::{Label, LabelError};
 pub use instance_drain::{clear_drained, mark_drained};
+pub use isolation::{ContactHistory, Isolation};
 pub use load_balancer::{BalancingStrategy, ParseStrategyError, Picker};
 pub use lost_health_check::mark_check_lost;
+pub use membership::{LookupState, MemberStatus, Membership};
 pub use node_description::NodeDescription;
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use rendezvous_ring::{Ring, RingMemberSpec};

@@ -208,21 +208,29 @@ impl Ring<NodeName> {
         Self::new(live_members.map(|member| {
             let NodeDescription { weight, zone, .. } =
                 descriptions.get(&member.name).cloned().unwrap_or_default();
-            let spec = RingMemberSpec {
-                zone,
-                ..RingMemberSpec::from_name(member.name.as_str()).with_weight(weight.unwrap_or(1))
-            };
-            (member.name.clone(), spec)
+            (member.name.clone(), node_spec(&member.name, weight, zone))
         }))
     }
+}
+
+pub(crate) fn node_spec(name: &NodeName, weight: Option<u16>, zone: Option<String>) -> RingMemberSpec {
+    RingMemberSpec { zone, ..RingMemberSpec::from_name(name.as_str()).with_weight(weight.unwrap_or(1)) }
 }
 
 impl Ring<Instance> {
     /// Creates a ring of the live `instances`, with their weights and zones. If none is live, uses the
     /// doubtful ones: those that were last known to be healthy, but cannot be confirmed.
+    ///
+    /// On a node that is cut off, only the local instances are live. For sharded data, therefore, prefer
+    /// [`Directory::ring`](crate::Directory::ring), which keeps the mapping.
     #[must_use]
     pub fn from_instances<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> Self {
-        Self::new(live_or_else_doubtful_instances(instances).map(|instance| {
+        Self::from_all_instances(live_or_else_doubtful_instances(instances))
+    }
+
+    /// Creates a ring of `instances`, whatever their health.
+    pub(crate) fn from_all_instances<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> Self {
+        Self::new(instances.into_iter().map(|instance| {
             let name = format!("{}/{}/{}", instance.node, instance.service, instance.id);
             let spec = RingMemberSpec {
                 zone: instance.zone.clone(),

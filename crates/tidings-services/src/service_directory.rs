@@ -5,18 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use tidings_core::{Member, MemberState, NodeName, NodeState, UnresponsiveNodes};
+use tidings_core::{NodeName, NodeState, UnresponsiveNodes};
 
-use crate::address_reuse::displaced_nodes;
 use crate::dns_label::Label;
 use crate::instance_index::InstanceIndex;
+use crate::isolation::Isolation;
+use crate::membership::{LookupState, Membership};
 use crate::node_description::NodeDescription;
-use crate::service_instance::{Instance, OwnerStatus, is_responsive};
-use crate::zone_routing::{
-    CallersPerZone, TrafficShare, ZonePreference, single_traffic_share, split_by_zone,
-};
+use crate::rendezvous_ring::Ring;
+use crate::service_instance::Instance;
+use crate::zone_routing::{TrafficShare, ZonePreference, single_traffic_share, split_by_zone};
 
 /// A snapshot of the service instances that a node knows, which answers lookups.
 ///
@@ -28,29 +27,6 @@ pub struct Directory {
     membership: Membership,
 }
 
-/// The part of a [`Directory`] that does not depend on any service key.
-#[derive(Debug, Clone, PartialEq, Default)]
-struct Membership {
-    has_joined: bool,
-    nodes: BTreeMap<NodeName, NodeInfo>,
-    /// The zone of the local node, if it has one.
-    own_zone: Option<String>,
-    /// The number of live, responsive nodes in each zone.
-    live_nodes_by_zone: BTreeMap<String, usize>,
-    /// The number of live, responsive nodes, including those without a zone.
-    live_node_count: usize,
-}
-
-/// The facts about a node that affect lookups of its instances.
-#[derive(Debug, Clone, PartialEq)]
-struct NodeInfo {
-    zone: Option<String>,
-    status: OwnerStatus,
-    /// Whether the local node lost contact with this node and with all other peers at the same time. That
-    /// suggests a failure of the local network.
-    was_lost_in_local_isolation: bool,
-}
-
 /// The kind of client that looks up instances, which determines the instances that [`Directory::lookup`]
 /// returns. An instance is "doubtful" if it was last known to be healthy, but that cannot be confirmed.
 ///
@@ -58,7 +34,7 @@ struct NodeInfo {
 /// |---|---|---|---|---|
 /// | is live | yes | yes | yes | yes |
 /// | is doubtful, and no other instance is live | yes | yes | yes | yes |
-/// | is doubtful, and the local node lost contact with all other nodes at once | no | yes | yes | yes |
+/// | is doubtful, because this node is [cut off](LookupState::CutOff) | if none is live | yes | yes | yes |
 /// | is doubtful, and other instances are live | no | no | yes | yes |
 /// | is failing or in maintenance | no | no | yes | yes |
 /// | belongs to a node that has left | no | no | no | yes |
@@ -80,7 +56,7 @@ pub enum ClientKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum LookupError {
-    /// The result is not known yet, so try again later. Either the local node has not joined its cluster, or
+    /// The result is not known yet, so try again later. Either the local node is starting or stopping, or
     /// the service's instances are [still being discovered](Directory::is_pending).
     #[error(
         "the service's instances are not known yet: this node has not joined its cluster, or is still \
@@ -95,18 +71,24 @@ pub enum LookupError {
     NoneLive,
 }
 
-/// If the local node's last contacts with several peers all fall within this time window, it counts as having
-/// lost those peers at the same time.
-const SIMULTANEOUS_CONTACT_LOSS_WINDOW: Duration = Duration::from_secs(30);
-/// The minimum number of peers that the local node must lose at once before it assumes that its own network
-/// has failed. A smaller number of peers could all have crashed in one zone failure.
-const MIN_LOST_NODES_FOR_ISOLATION: usize = 3;
+/// How likely an instance is to serve requests, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Confidence {
+    Unusable,
+    Doubtful,
+    /// The instance is doubtful only because the local node is cut off.
+    PresumedLive,
+    Live,
+}
 
 impl Directory {
     /// Builds a directory from the state of all `nodes`.
     ///
     /// The instances of `unresponsive` nodes are not live. `descriptions` supplies the zone of each node.
     /// `has_joined` says whether the local node has joined its cluster, and therefore knows all nodes.
+    ///
+    /// Whether the local node is cut off can only be estimated from these arguments. A caller that keeps a
+    /// [`ContactHistory`](crate::ContactHistory) should use [`with_membership`](Self::with_membership).
     #[must_use]
     pub fn new(
         nodes: &[NodeState],
@@ -114,27 +96,19 @@ impl Directory {
         descriptions: &BTreeMap<NodeName, NodeDescription>,
         has_joined: bool,
     ) -> Self {
-        let lost_in_isolation = peers_lost_in_local_isolation(nodes, unresponsive);
-        let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
-        let mut membership = Membership { has_joined, ..Membership::default() };
-        for NodeState { member, .. } in nodes {
-            let zone = descriptions.get(&member.name).and_then(|description| description.zone.clone());
-            if is_responsive(member, unresponsive) {
-                membership.live_node_count += 1;
-                if let Some(zone) = &zone {
-                    *membership.live_nodes_by_zone.entry(zone.clone()).or_default() += 1;
-                }
-            }
-            if member.is_self {
-                membership.own_zone.clone_from(&zone);
-            }
-            let status = OwnerStatus::new(member, unresponsive, &displaced);
-            let was_lost_in_isolation = lost_in_isolation.contains(&member.name);
-            membership.nodes.insert(
-                member.name.clone(),
-                NodeInfo { zone, status, was_lost_in_local_isolation: was_lost_in_isolation },
-            );
-        }
+        let members = nodes.iter().map(|state| &state.member);
+        let isolation = Isolation::estimate(members.clone(), unresponsive);
+        let membership = Membership::new(members, unresponsive, descriptions, has_joined, &isolation);
+        Self::with_membership(nodes, unresponsive, membership)
+    }
+
+    /// Builds a directory from the state of all `nodes`, and a `membership` of the same nodes.
+    #[must_use]
+    pub fn with_membership(
+        nodes: &[NodeState],
+        unresponsive: &UnresponsiveNodes,
+        membership: Membership,
+    ) -> Self {
         Self { services: InstanceIndex::new(nodes, unresponsive), membership }
     }
 
@@ -184,6 +158,12 @@ impl Directory {
         self.services.has_same_instances(&other.services)
     }
 
+    /// Returns the nodes, and the [`LookupState`] of the local node.
+    #[must_use]
+    pub fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
     /// Returns whether the node has joined its cluster. Until then, instances may be missing from the
     /// directory.
     #[must_use]
@@ -205,13 +185,13 @@ impl Directory {
     }
 
     fn has_left(&self, node: &NodeName) -> bool {
-        self.membership.nodes.get(node).is_some_and(|node_info| node_info.status.has_left)
+        self.membership.nodes().get(node).is_some_and(|status| status.has_left)
     }
 
     /// Returns the zone of `instance`, falling back to the zone of its node.
     #[must_use]
     pub fn instance_zone<'a>(&'a self, instance: &'a Instance) -> Option<&'a str> {
-        let node_zone = || self.membership.nodes.get(&instance.node)?.zone.as_deref();
+        let node_zone = || self.membership.nodes().get(&instance.node)?.zone.as_deref();
         instance.zone.as_deref().or_else(node_zone)
     }
 
@@ -230,7 +210,7 @@ impl Directory {
     ///
     /// # Errors
     /// Returns a [`LookupError`] that says why there are no such instances. A [`ClientKind::Monitor`] always
-    /// gets [`LookupError::Unknown`] until the node has joined its cluster.
+    /// gets [`LookupError::Unknown`] while the node is starting or stopping.
     pub fn lookup(
         &self,
         client_kind: ClientKind,
@@ -241,38 +221,65 @@ impl Directory {
             Some(service) => self.instances_of(service).iter().collect(),
             None => self.services.iter().collect(),
         };
+        let is_partial = matches!(self.membership.state(), LookupState::Starting | LookupState::Stopping);
         // A monitor would conclude from a partial list that the missing instances are gone.
-        if !self.membership.has_joined && client_kind == ClientKind::Monitor {
+        if is_partial && client_kind == ClientKind::Monitor {
             return Err(LookupError::Unknown);
         }
         let mut selected: Vec<_> =
             service_instances.iter().copied().filter(|instance| filter(instance)).collect();
-        let services_with_live_instances: BTreeSet<_> =
-            selected.iter().filter(|instance| instance.is_live).map(|instance| &instance.service).collect();
+        let mut best_by_service = BTreeMap::new();
+        for instance in &selected {
+            let best = best_by_service.entry(&instance.service).or_insert(Confidence::Unusable);
+            *best = self.confidence(instance).max(*best);
+        }
         selected.retain(|instance| {
-            let node_info = self.membership.nodes.get(&instance.node);
-            let is_fallback =
-                instance.is_doubtful && !services_with_live_instances.contains(&instance.service);
+            let confidence = self.confidence(instance);
+            let is_best =
+                confidence != Confidence::Unusable && confidence == best_by_service[&instance.service];
             match client_kind {
-                ClientKind::Caller => instance.is_live || is_fallback,
-                ClientKind::Balancer => {
-                    let was_lost_in_isolation =
-                        node_info.is_some_and(|node_info| node_info.was_lost_in_local_isolation);
-                    instance.is_live || is_fallback || instance.is_doubtful && was_lost_in_isolation
-                }
+                ClientKind::Caller => is_best,
+                ClientKind::Balancer => is_best || confidence == Confidence::PresumedLive,
                 ClientKind::Monitor => !instance.is_node_address_reused && !self.has_left(&instance.node),
                 ClientKind::Reader => true,
             }
         });
         if !selected.is_empty() {
             Ok(selected)
-        } else if !self.membership.has_joined || service.is_some_and(|service| self.is_pending(service)) {
+        } else if is_partial || service.is_some_and(|service| self.is_pending(service)) {
             Err(LookupError::Unknown)
         } else if service_instances.is_empty() {
             Err(LookupError::NoSuchService)
         } else {
             Err(LookupError::NoneLive)
         }
+    }
+
+    fn confidence(&self, instance: &Instance) -> Confidence {
+        if instance.is_live {
+            Confidence::Live
+        } else if !instance.is_doubtful {
+            Confidence::Unusable
+        } else if self.membership.is_cut_off_from(&instance.node) {
+            Confidence::PresumedLive
+        } else {
+            Confidence::Doubtful
+        }
+    }
+
+    /// Returns a ring that assigns keys to the instances of `service` that pass `filter`.
+    ///
+    /// The ring has the instances that a [`ClientKind::Balancer`] gets, so a node that is
+    /// [cut off](LookupState::CutOff) keeps its last mapping.
+    ///
+    /// # Errors
+    /// Returns a [`LookupError`] if no matching instance can take requests.
+    pub fn ring(
+        &self,
+        service: &Label,
+        filter: impl Fn(&Instance) -> bool,
+    ) -> Result<Ring<Instance>, LookupError> {
+        self.lookup(ClientKind::Balancer, Some(service), filter).map(Ring::from_all_instances)
     }
 
     /// Divides this node's requests for `service` among groups of instances, according to the zone
@@ -291,42 +298,13 @@ impl Directory {
         let zone_and_filter =
             |instance: &Instance| self.matches_zone(instance, preference) && filter(instance);
         let selected = self.lookup(ClientKind::Caller, Some(service), zone_and_filter)?;
+        let callers = self.membership.callers_per_zone();
         if *preference != ZonePreference::Near {
-            return Ok(vec![single_traffic_share(selected, self.membership.live_node_count)]);
+            return Ok(vec![single_traffic_share(selected, callers.total_callers)]);
         }
-        let callers = CallersPerZone {
-            own_zone: self.membership.own_zone.as_deref(),
-            by_zone: &self.membership.live_nodes_by_zone,
-            total_callers: self.membership.live_node_count,
-        };
         Ok(split_by_zone(
             selected.into_iter().map(|instance| (self.instance_zone(instance), instance)).collect(),
             callers,
         ))
     }
-}
-
-/// If the local node has contact with no peer at all, returns the peers that it lost at the same time. The
-/// result is empty if it lost fewer than [`MIN_LOST_NODES_FOR_ISOLATION`] peers at once.
-///
-/// When many peers disappear together, the local network is the more likely cause, and the peers are probably
-/// still running.
-fn peers_lost_in_local_isolation(
-    nodes: &[NodeState],
-    unresponsive: &UnresponsiveNodes,
-) -> BTreeSet<NodeName> {
-    let peers = || nodes.iter().map(|state| &state.member).filter(|member| !member.is_self);
-    if peers().any(|member| is_responsive(member, unresponsive)) {
-        return BTreeSet::new();
-    }
-    let lost_peers = || peers().filter(|member| member.standing != MemberState::Departed);
-    // The time until a node is forgotten shows how recent its last contact was. A node that still counts as
-    // live has no such deadline, and ranks as the most recent.
-    let time_until_forgotten = |member: &Member| member.forgotten_in.unwrap_or(Duration::MAX);
-    let longest_remaining = lost_peers().map(time_until_forgotten).max().unwrap_or_default();
-    let lost_together = lost_peers().filter(|member| {
-        time_until_forgotten(member).saturating_add(SIMULTANEOUS_CONTACT_LOSS_WINDOW) >= longest_remaining
-    });
-    let names: BTreeSet<_> = lost_together.map(|member| member.name.clone()).collect();
-    if names.len() >= MIN_LOST_NODES_FOR_ISOLATION { names } else { BTreeSet::new() }
 }

@@ -22,9 +22,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{
-    Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Moment, NameConflict, NodeName,
-    PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request, RequestId, RequestOutcome, Revision,
-    StreamEnd, StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
+    Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Moment, NameConflict, NodeId,
+    NodeName, PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request, RequestId, RequestOutcome,
+    Revision, StreamEnd, StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -473,7 +473,7 @@ impl Driver {
                 Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, event),
                 Some(result) = self.port_checks.join_next() => {
                     if let Ok(Some(check)) = result {
-                        self.core.handle_ports_closed(self.clock.now(), check);
+                        self.on_ports_closed(check);
                     }
                 }
                 command = self.commands.recv() => match command {
@@ -597,8 +597,36 @@ impl Driver {
         }
     }
 
+    fn on_ports_closed(&mut self, check: PortCheck) {
+        let now = self.clock.now();
+        // The core wants a second node to confirm a crash, which none can if all peers crash together. That
+        // this node is not cut off needs no confirmation.
+        let members = self.core.members(now.moment);
+        for member in members.iter().filter(|member| member.address == check.address) {
+            self.stats.contact_history.record_closed_ports(member.name.id());
+        }
+        self.core.handle_ports_closed(now, check);
+    }
+
+    /// Records a datagram from `sender`, unless that is this node itself or a stranger such as `tidings
+    /// doctor`.
+    fn record_contact(&mut self, sender: NodeId, now: Moment) {
+        if sender != self.core.name().id() && self.core.member_state(sender).is_some() {
+            let [(_, live_count), ..] = self.core.member_counts();
+            let interval = self.core.config().interval;
+            self.stats.contact_history.record_contact(sender, live_count.saturating_sub(1), now, interval);
+        }
+    }
+
     fn emit_events(&mut self) {
         while let Some(event) = self.core.poll_event() {
+            self.stats.contact_history.record_event(&event, self.clock.now().moment);
+            // A datagram that was still in flight may have cancelled the record of the closed ports.
+            if matches!(event.kind, EventKind::Unreachable { .. })
+                && self.core.crash_evidence(&event.node).is_some()
+            {
+                self.stats.contact_history.record_closed_ports(event.node.id());
+            }
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
             self.stats.service_change_log.send_if_modified(|log| log.record(&event));
             if self.needs_maintenance_sync(&event) {
@@ -790,10 +818,15 @@ impl Driver {
                 }
                 let source = MessageSource::Datagram { from, len };
                 let answered_exchange = contact_attempts::answered_exchange_id(&message);
-                if let Err(rejected) = self.core.handle_message(self.clock.now(), source, message) {
+                let sender = message.sender.id;
+                let now = self.clock.now();
+                if let Err(rejected) = self.core.handle_message(now, source, message) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "rejected a gossip message");
-                } else if let Some(exchange) = answered_exchange {
+                    return;
+                }
+                self.record_contact(sender, now.moment);
+                if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
                 }
             }

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::NodeState;
-use tidings_services::NodeDescription;
+use tidings_core::{Member, NodeName, NodeState, UnresponsiveNodes, Value};
+use tidings_services::{Isolation, NodeDescription};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -28,7 +28,8 @@ use crate::status_builder::DriverStateView;
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
-    LookupError, ParseStrategyError, Registration, TrafficShare, ZonePreference,
+    LookupError, LookupState, MemberStatus, Membership, ParseStrategyError, Registration, TrafficShare,
+    ZonePreference,
 };
 
 pub use crate::balancer::{Balancer, PickedInstance};
@@ -101,25 +102,52 @@ impl Node {
     /// `had_joined` is true if the node had already joined its cluster when an earlier directory was built.
     /// The node then still counts as joined, even if its seeds have changed since.
     async fn fetch_directory(&self, since: Option<u64>, had_joined: bool) -> Result<FetchedDirectory, Error> {
-        let (nodes, unresponsive, descriptions, has_joined, changes, log_position) = self
+        let (nodes, inputs, changes, log_position) = self
             .inspect_state(move |view| {
-                let now = view.now.moment;
                 let log = view.stats.service_change_log.borrow();
                 let changes = since.and_then(|position| log.changes_since(position));
                 let nodes = match &changes {
                     Some(changes) => read_changed_services(view, changes),
-                    None => view.core.snapshot_with_prefix(Registration::PREFIX, now).nodes,
+                    None => view.core.snapshot_with_prefix(Registration::PREFIX, view.now.moment).nodes,
                 };
-                let unresponsive = view.core.unresponsive_nodes(now);
-                (nodes, unresponsive, view.core.descriptions(), view.has_joined(), changes, log.position())
+                let mut inputs = MembershipInputs::read(view, nodes.iter().map(|state| &state.member));
+                inputs.has_joined |= had_joined;
+                (nodes, inputs, changes, log.position())
             })
             .await?;
-        let descriptions = descriptions
-            .into_iter()
-            .map(|(name, value)| (name, NodeDescription::from_value(&value)))
-            .collect();
-        let directory = Directory::new(&nodes, &unresponsive, &descriptions, had_joined || has_joined);
+        let membership = inputs.build(nodes.iter().map(|state| &state.member));
+        let directory = Directory::with_membership(&nodes, &inputs.unresponsive, membership);
         Ok(FetchedDirectory { directory, changes, log_position })
+    }
+}
+
+/// What a [`Membership`] needs besides the members. The driver only copies it, and the caller's task builds
+/// the snapshot.
+pub(crate) struct MembershipInputs {
+    unresponsive: UnresponsiveNodes,
+    encoded_descriptions: BTreeMap<NodeName, Value>,
+    has_joined: bool,
+    isolation: Isolation,
+}
+
+impl MembershipInputs {
+    pub(crate) fn read<'a>(view: &DriverStateView<'_>, members: impl Iterator<Item = &'a Member>) -> Self {
+        let now = view.now.moment;
+        let unresponsive = view.core.unresponsive_nodes(now);
+        let interval = view.core.config().interval;
+        Self {
+            isolation: view.stats.contact_history.isolation(members, &unresponsive, now, interval),
+            unresponsive,
+            encoded_descriptions: view.core.descriptions(),
+            has_joined: view.has_joined(),
+        }
+    }
+
+    pub(crate) fn build<'a>(&self, members: impl Iterator<Item = &'a Member> + Clone) -> Membership {
+        let encoded = self.encoded_descriptions.iter();
+        let descriptions =
+            encoded.map(|(name, value)| (name.clone(), NodeDescription::from_value(value))).collect();
+        Membership::new(members, &self.unresponsive, &descriptions, self.has_joined, &self.isolation)
     }
 }
 

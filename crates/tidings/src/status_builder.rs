@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{Event, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
+use tidings_services::ContactHistory;
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
@@ -54,6 +55,8 @@ pub(crate) struct DriverStats {
     pub(crate) received: Traffic,
     /// The recent events that may affect service instances. Readers are notified of each.
     pub(crate) service_change_log: watch::Sender<ServiceChangeLog>,
+    /// The order of contacts and verdicts, which tells lookups whether this node is cut off.
+    pub(crate) contact_history: ContactHistory,
     /// The number of datagrams and streams that the driver dropped, by reason.
     pub(crate) drop_counts: BTreeMap<&'static str, u64>,
     /// The damaged files that were moved aside at startup.

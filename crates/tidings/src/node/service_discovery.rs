@@ -18,7 +18,7 @@ use crate::live_service::LiveService;
 use crate::maintenance_mask::{MaintenanceMask, unmask};
 use crate::rate_limit::RateLimit;
 use crate::service_drain::DrainReport;
-use crate::services::Services;
+use crate::services::{Membership, MembershipInputs, Services};
 
 /// # Services
 ///
@@ -291,8 +291,28 @@ impl Node {
         self.record_load(load_key(&Label::new(service)?, &Label::new(instance_id)?), requests).await
     }
 
+    /// Returns the cluster's nodes as lookups see them, and whether this node is starting, stopping or cut
+    /// off.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn membership(&self) -> Result<Membership, Error> {
+        let (members, inputs) = self
+            .inspect_state(|view| {
+                let members = view.core.members(view.now.moment);
+                let inputs = MembershipInputs::read(view, members.iter());
+                (members, inputs)
+            })
+            .await?;
+        Ok(inputs.build(members.iter()))
+    }
+
     /// Returns a rendezvous hashing ring of the currently live nodes, which assigns any key to one or more of
-    /// them.
+    /// them. A node that is [cut off](crate::services::LookupState::CutOff) keeps its last ring. To find out
+    /// whether that is the case, take the ring from [`membership`](Self::membership).
     ///
     /// The ring uses each node's [`Builder::weight`](crate::Builder::weight) and
     /// [`Builder::zone`](crate::Builder::zone). It is a snapshot, and does not follow later membership
@@ -304,13 +324,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn ring(&self) -> Result<Ring<NodeName>, Error> {
-        let descriptions = self.descriptions().await?;
-        let (members, unresponsive) = self
-            .inspect_state(|view| {
-                (view.core.members(view.now.moment), view.core.unresponsive_nodes(view.now.moment))
-            })
-            .await?;
-        Ok(Ring::from_nodes(&members, &descriptions, &unresponsive))
+        Ok(self.membership().await?.ring())
     }
 
     /// Returns a limit of `per_second` requests per second, shared by all nodes that use the same `name`. See

@@ -11,6 +11,7 @@ mod encryption;
 mod example_programs;
 mod face;
 mod fault_injection;
+mod isolation;
 mod join_and_replication;
 mod live_nodes;
 mod load_balancing;

@@ -210,3 +210,30 @@ fn shard_over_instances(instances: &[Instance]) {
     gives::<Ring<Instance>>(Ring::of_instances(instances));
     gives::<Ring<Instance>>(Ring::of_instances(instances.iter().filter(|one| one.weight > 1)));
 }
+
+fn follow_lookup_state(node: &Node, directory: &Directory, web: &Label) {
+    use tidings::services::{LookupError, LookupState, MemberStatus, Membership};
+
+    tries::<Membership>(node.membership());
+    gives::<Result<Ring<Instance>, LookupError>>(directory.ring(web, |_| true));
+    let membership: &Membership = directory.membership();
+    gives::<Ring<NodeName>>(membership.ring());
+    gives::<bool>(membership.is_presumed_running(node.name()));
+    gives::<bool>(matches!(
+        membership.state(),
+        LookupState::Starting
+            | LookupState::Normal
+            | LookupState::LastPeerLost
+            | LookupState::CutOff
+            | LookupState::Stopping
+    ));
+    let status: &MemberStatus = &membership.nodes()[node.name()];
+    gives::<SocketAddr>(status.address);
+    gives::<[bool; 5]>([
+        status.has_left,
+        status.is_responsive,
+        status.is_displaced,
+        status.is_stale,
+        status.is_lost_in_isolation,
+    ]);
+}

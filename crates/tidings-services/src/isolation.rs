@@ -1,0 +1,187 @@
+//! Decides whether the local node, rather than its peers, may be the cause of their silence.
+//!
+//! The failure detector gives up on peers one at a time, and its verdicts look the same whether the peers
+//! failed or the local network did. The order of events tells the two apart: a peer's failure is confirmed if
+//! the local node still heard from another peer afterwards, or if the peer's ports turned out to be closed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_core::{Event, EventKind, Member, MemberState, Moment, NodeId, NodeName, UnresponsiveNodes};
+
+use crate::service_instance::is_responsive;
+
+/// The shortest gap between messages that counts as silence, in gossip intervals. A connected node gets a
+/// reply in every round. The gap must be below the default `patience` of two intervals, so that the silence
+/// is known before lookups drop the first peer.
+const MIN_SILENCE_INTERVALS: f64 = 1.5;
+/// The longest time that peers get to reappear after a silence, in gossip intervals. Contact resumes with one
+/// peer first, which says nothing about the others.
+const MAX_RECOVERY_INTERVALS: u32 = 10;
+/// Without a [`ContactHistory`], peers whose last heartbeats fall within this window count as lost together.
+const ESTIMATED_LOSS_WINDOW: Duration = Duration::from_secs(30);
+
+/// The peers that the local node lost while it heard from nobody, and that may therefore still be running.
+///
+/// The default value describes a node that is not isolated.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Isolation {
+    /// The lost peers that are unresponsive now, or whose latest updates have yet to arrive.
+    pub(crate) lost_peers: BTreeSet<NodeName>,
+    /// The number of peers that fell silent together, including those that the failure detector has not given
+    /// up on yet, and those that are back already.
+    pub(crate) silent_peer_count: usize,
+}
+
+/// The order in which the local node heard from its peers and lost them, from which [`Isolation`] follows.
+#[derive(Debug, Default)]
+pub struct ContactHistory {
+    last_contact: Option<Contact>,
+    last_silence: Option<EndedSilence>,
+    /// When each unreachable peer was marked as such.
+    convicted_at: BTreeMap<NodeId, Moment>,
+    /// The peers whose gossip ports were found closed since they were last heard from.
+    crashed_peers: BTreeSet<NodeId>,
+}
+
+/// The arrival of a message from any peer.
+#[derive(Debug, Clone, Copy)]
+struct Contact {
+    at: Moment,
+    live_peer_count: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct EndedSilence {
+    began_after: Contact,
+    recovery_ends_at: Moment,
+}
+
+impl ContactHistory {
+    /// Records a datagram from the peer `sender`, after which the local node has `live_peer_count` live
+    /// peers. `interval` is the gossip interval.
+    pub fn record_contact(
+        &mut self,
+        sender: NodeId,
+        live_peer_count: usize,
+        now: Moment,
+        interval: Duration,
+    ) {
+        if let Some(previous) = self.last_contact
+            && is_silence(now.since(previous.at), interval)
+        {
+            // A short gap is usually packet loss, and must not cast doubt on verdicts for long.
+            let recovery = (2 * now.since(previous.at)).min(MAX_RECOVERY_INTERVALS * interval);
+            let unfinished = self.silence_in_recovery(previous.at);
+            self.last_silence = Some(EndedSilence {
+                began_after: unfinished.map_or(previous, |silence| silence.began_after),
+                recovery_ends_at: unfinished
+                    .map_or(now, |silence| silence.recovery_ends_at)
+                    .max(now + recovery),
+            });
+        }
+        self.last_contact = Some(Contact { at: now, live_peer_count });
+        self.crashed_peers.remove(&sender);
+    }
+
+    /// Records that the machine of `peer` refuses traffic to the gossip ports, so the process has ended.
+    pub fn record_closed_ports(&mut self, peer: NodeId) {
+        self.crashed_peers.insert(peer);
+    }
+
+    /// Records `event` if it changes the state of a member.
+    pub fn record_event(&mut self, event: &Event, now: Moment) {
+        match event.kind {
+            EventKind::Unreachable { .. } => {
+                self.convicted_at.insert(event.node.id(), now);
+            }
+            EventKind::Live | EventKind::Departed | EventKind::Forgotten { .. } => {
+                self.convicted_at.remove(&event.node.id());
+                self.crashed_peers.remove(&event.node.id());
+            }
+            EventKind::Restarted => {
+                self.crashed_peers.remove(&event.node.id());
+            }
+            EventKind::Joined
+            | EventKind::Set { .. }
+            | EventKind::Deleted { .. }
+            | EventKind::StreamFailed { .. } => {}
+        }
+    }
+
+    /// Returns which of the `members` the local node has lost in isolation. `interval` is the gossip
+    /// interval.
+    #[must_use]
+    pub fn isolation<'a>(
+        &self,
+        members: impl IntoIterator<Item = &'a Member>,
+        unresponsive: &UnresponsiveNodes,
+        now: Moment,
+        interval: Duration,
+    ) -> Isolation {
+        let Some(began_after) = self.contact_before_silence(now, interval) else {
+            return Isolation::default();
+        };
+        let mut isolation =
+            Isolation { lost_peers: BTreeSet::new(), silent_peer_count: began_after.live_peer_count };
+        for peer in members.into_iter().filter(|member| is_remaining_peer(member)) {
+            let id = peer.name.id();
+            if self.convicted_at.get(&id).is_some_and(|convicted_at| *convicted_at < began_after.at) {
+                continue;
+            }
+            if self.crashed_peers.contains(&id) {
+                isolation.silent_peer_count = isolation.silent_peer_count.saturating_sub(1);
+            } else if !is_responsive(peer, unresponsive) || unresponsive.outdated.contains(&peer.name) {
+                isolation.lost_peers.insert(peer.name.clone());
+            }
+        }
+        isolation
+    }
+
+    /// Returns the last contact before the silence that the local node is in or is recovering from, if any.
+    fn contact_before_silence(&self, now: Moment, interval: Duration) -> Option<Contact> {
+        let last_contact = self.last_contact?;
+        if is_silence(now.since(last_contact.at), interval) {
+            Some(
+                self.silence_in_recovery(last_contact.at).map_or(last_contact, |silence| silence.began_after),
+            )
+        } else {
+            self.silence_in_recovery(now).map(|silence| silence.began_after)
+        }
+    }
+
+    fn silence_in_recovery(&self, at: Moment) -> Option<EndedSilence> {
+        self.last_silence.filter(|silence| at < silence.recovery_ends_at)
+    }
+}
+
+impl Isolation {
+    /// Estimates the isolation from one snapshot, for callers that keep no [`ContactHistory`]. The estimate
+    /// begins only when the last peer is unresponsive, ends when the first is back, and knows of no crashes.
+    pub(crate) fn estimate<'a>(
+        members: impl Iterator<Item = &'a Member> + Clone,
+        unresponsive: &UnresponsiveNodes,
+    ) -> Self {
+        let peers = members.filter(|member| is_remaining_peer(member));
+        if peers.clone().any(|peer| is_responsive(peer, unresponsive)) {
+            return Self::default();
+        }
+        // The time until a node is forgotten shows how recent its last contact was. A node that still counts
+        // as live has no such deadline, and ranks as the most recent.
+        let recency = |peer: &Member| peer.forgotten_in.unwrap_or(Duration::MAX);
+        let latest = peers.clone().map(recency).max().unwrap_or_default();
+        let lost_peers: BTreeSet<_> = peers
+            .filter(|peer| recency(peer).saturating_add(ESTIMATED_LOSS_WINDOW) >= latest)
+            .map(|peer| peer.name.clone())
+            .collect();
+        Self { silent_peer_count: lost_peers.len(), lost_peers }
+    }
+}
+
+fn is_silence(gap: Duration, interval: Duration) -> bool {
+    gap >= interval.mul_f64(MIN_SILENCE_INTERVALS)
+}
+
+fn is_remaining_peer(member: &Member) -> bool {
+    !member.is_self && member.standing != MemberState::Departed
+}

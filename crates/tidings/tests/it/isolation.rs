@@ -1,0 +1,133 @@
+//! Tests what lookups return at every moment while a node loses its peers and finds them again. The nodes run
+//! on virtual time, so each scenario is repeated with the cut at many points of a gossip round.
+
+use std::time::Duration;
+
+use tidings::Node;
+use tidings::services::{Label, LookupState, Registration, Services};
+use tidings::testing::Network;
+use tokio::time::sleep;
+
+const STEP: Duration = Duration::from_millis(100);
+const STEPS_PER_SECOND: usize = 10;
+
+/// A cluster in which every node has an instance of `web`, seen from the node `n0`.
+struct Cluster {
+    network: Network,
+    names: Vec<String>,
+    nodes: Vec<Node>,
+    services: Services,
+}
+
+/// The state of `n0`, and the sizes of its rings of nodes and of instances.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Observation {
+    state: LookupState,
+    nodes: usize,
+    instances: usize,
+}
+
+impl Cluster {
+    async fn start(size: u64, seed: u64) -> Self {
+        let network = Network::new();
+        let names: Vec<_> = (0..size).map(|number| format!("n{number}")).collect();
+        let mut nodes = Vec::new();
+        for (name, number) in names.iter().zip(0..) {
+            let builder = Node::builder(name).network(&network).seeds(["n0"]).rng_seed(100 * seed + number);
+            nodes.push(builder.register("web", "1", Registration::new(80)).start().await.unwrap());
+        }
+        sleep(Duration::from_millis(30_000 + 137 * seed)).await;
+        let services = nodes[0].services().await.unwrap();
+        Self { network, names, nodes, services }
+    }
+
+    fn cut_off(&self, index: usize) {
+        self.network.cut([&self.names[index]], self.names.iter().filter(|name| **name != self.names[index]));
+    }
+
+    /// Observes `n0` for the given time, and returns the observations without repetitions.
+    async fn observe(&mut self, seconds: usize) -> Vec<Observation> {
+        let web = Label::new("web").unwrap();
+        let mut observations = Vec::new();
+        for _ in 0..seconds * STEPS_PER_SECOND {
+            sleep(STEP).await;
+            let directory = self.services.directory().await.unwrap();
+            observations.push(Observation {
+                state: self.nodes[0].membership().await.unwrap().state(),
+                nodes: self.nodes[0].ring().await.unwrap().members().len(),
+                instances: directory.ring(&web, |_| true).unwrap().members().len(),
+            });
+        }
+        observations.dedup();
+        observations
+    }
+}
+
+fn observation(state: LookupState, ring_size: usize) -> Observation {
+    Observation { state, nodes: ring_size, instances: ring_size }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_off_node_keeps_its_rings_from_the_cut_until_after_the_healing() {
+    for (size, seed) in [3, 4, 8].into_iter().flat_map(|size| (0..8).map(move |seed| (size, seed))) {
+        // The shorter cut ends before the verdicts.
+        for seconds in [6, 20] {
+            let mut cluster = Cluster::start(size, seed).await;
+            let [normal, cut_off] = [LookupState::Normal, LookupState::CutOff]
+                .map(|state| observation(state, cluster.nodes.len()));
+            let case = format!("{size} nodes, seed {seed}, {seconds} s");
+            cluster.cut_off(0);
+            assert_eq!(cluster.observe(seconds).await, [normal, cut_off], "{case}");
+            cluster.network.heal();
+            let healing = cluster.observe(15).await;
+            assert!(healing.iter().all(|seen| [normal, cut_off].contains(seen)), "{case}: {healing:?}");
+            assert_eq!(healing.last(), Some(&normal), "{case}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_loses_one_of_two_peers_is_never_cut_off() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::start(3, seed).await;
+        cluster.cut_off(2);
+        let observations = cluster.observe(20).await;
+        assert!(
+            observations.iter().all(|seen| seen.state == LookupState::Normal),
+            "{seed}: {observations:?}"
+        );
+        assert_eq!(observations.last(), Some(&observation(LookupState::Normal, 2)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_that_failed_before_the_cut_does_not_return_to_the_rings() {
+    for (size, expected) in
+        [(3, observation(LookupState::LastPeerLost, 1)), (4, observation(LookupState::CutOff, 3))]
+    {
+        let mut cluster = Cluster::start(size, 0).await;
+        cluster.cut_off(1);
+        cluster.observe(8).await;
+        cluster.cut_off(0);
+        assert_eq!(cluster.observe(20).await.last(), Some(&expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_that_failed_during_the_cut_leaves_the_rings_after_the_healing() {
+    let mut cluster = Cluster::start(3, 0).await;
+    cluster.cut_off(0);
+    cluster.observe(20).await;
+    cluster.nodes[2].stop().await;
+    cluster.network.heal();
+    assert_eq!(cluster.observe(20).await.last(), Some(&observation(LookupState::Normal, 2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_not_cut_off_when_its_last_peer_leaves_after_another_has_failed() {
+    let mut cluster = Cluster::start(3, 0).await;
+    cluster.cut_off(1);
+    cluster.observe(8).await;
+    cluster.nodes[2].leave().await.unwrap();
+    assert_eq!(cluster.observe(20).await, [observation(LookupState::Normal, 1)]);
+}

@@ -197,6 +197,13 @@ pub struct KeyAssigneeBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub address: SocketAddr,
+    /// Whether the agent cannot confirm that the node or instance is running. Present only if true.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub doubtful: bool,
+    /// Why other nodes may map the key differently, for example because the agent is cut off from them. All
+    /// items of a response have the same warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 impl From<&Instance> for InstanceBody {
@@ -231,7 +238,7 @@ impl From<&Instance> for KeyAssigneeBody {
     fn from(instance: &Instance) -> Self {
         let name = instance.node.to_string();
         let id = Some(instance.id.to_string());
-        Self { name, id, address: instance.address }
+        Self { name, id, address: instance.address, doubtful: instance.is_doubtful, warning: None }
     }
 }
 

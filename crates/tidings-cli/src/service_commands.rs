@@ -460,6 +460,11 @@ pub fn run_route(
     let service = service.map_or_else(String::new, |service| format!("&service={}", percent_encode(service)));
     let body = new_client(client_args)?
         .get(&format!("/v1/route/{}?n={node_count}{service}", percent_encode(key)))?;
+    let assignees: Vec<KeyAssigneeBody> = output::parse_response(&body)?;
+    if let Some(warning) = assignees.iter().find_map(|assignee| assignee.warning.as_deref()) {
+        // The warning is best effort, because stderr may be closed.
+        let _ = writeln!(io::stderr(), "warning: {}", escape_for_terminal(warning));
+    }
     output::print_list(client_args.output_args.output, &body, |assigned_nodes: Vec<KeyAssigneeBody>| {
         let columns =
             [Column::LeftAligned("NODE"), Column::LeftAligned("ID"), Column::LeftAligned("ADDRESS")];

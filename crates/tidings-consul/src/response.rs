@@ -4,6 +4,7 @@
 //! as the Serf port, hold fixed values.
 
 mod agent_info;
+mod isolation;
 mod local_services;
 mod read_response;
 

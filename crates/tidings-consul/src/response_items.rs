@@ -128,7 +128,7 @@ pub(crate) struct CheckItem<'a> {
     notes: &'a str,
     pub(crate) output: &'a str,
     #[serde(rename = "ServiceID")]
-    service_id: &'a str,
+    pub(crate) service_id: &'a str,
     service_name: &'a str,
     service_tags: &'a [String],
     pub(crate) status: Status,

@@ -51,6 +51,8 @@ pub struct Directory {
     pub(crate) local_node: String,
     pub(crate) datacenter: String,
     pub(crate) hosts: BTreeMap<String, CatalogNode>,
+    /// The nodes that are down only as far as this agent can tell while it is isolated.
+    pub(crate) hosts_lost_in_isolation: BTreeSet<String>,
     /// The nodes in maintenance. `hosts` has copies, but a node's keys may arrive before it is listed there.
     node_maintenance: BTreeMap<String, NodeMaintenance>,
     /// Each instance, with the version of the write that it was parsed from.
@@ -94,6 +96,7 @@ impl Directory {
             local_node: local_node.to_owned(),
             datacenter: datacenter.to_owned(),
             hosts: BTreeMap::new(),
+            hosts_lost_in_isolation: BTreeSet::new(),
             node_maintenance: BTreeMap::new(),
             instances: BTreeMap::new(),
             services: BTreeMap::new(),

@@ -34,6 +34,7 @@ mod fallback_handlers;
 pub mod gossip_exchanges;
 mod instance_drain_handler;
 mod join_handler;
+mod key_routing_handler;
 mod keyring_handlers;
 mod kv_read;
 mod kv_write;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, HttpResponse, http_request};
+use crate::harness::{Agent, HttpResponse, http_request, sleep_between_polls};
 use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
 
 mod definition_files;
@@ -57,15 +57,25 @@ fn consul_get(agent: &Agent, path: &str) -> Value {
 #[track_caller]
 fn repeat_blocking_query_until(agent: &Agent, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let started_at = Instant::now();
+    let separator = if path.contains('?') { '&' } else { '?' };
     let mut index = 0;
     loop {
-        let response = consul_request(agent, "GET", &format!("{path}?index={index}&wait=10s"), &Value::Null);
-        let body = response.json();
-        if condition(&body) {
-            return body;
+        let response =
+            consul_request(agent, "GET", &format!("{path}{separator}index={index}&wait=10s"), &Value::Null);
+        // An agent that hears from no peer for a while has no answer, which a busy machine can bring about.
+        if response.body.starts_with("No cluster leader") {
+            sleep_between_polls();
+            index = 0;
+        } else if condition(&response.json()) {
+            return response.json();
+        } else {
+            index = consul_index(&response);
         }
-        assert!(started_at.elapsed() < Duration::from_secs(30), "{path} never did what it should: {body}");
-        index = consul_index(&response);
+        assert!(
+            started_at.elapsed() < Duration::from_secs(30),
+            "{path} never did what it should: {}",
+            response.body
+        );
     }
 }
 
@@ -222,6 +232,9 @@ fn service_instance_is_critical_until_the_crashed_node_restarts() {
     let dir = TempDir::new().expect("a directory");
     let dir = dir.path().to_str().expect("a path in UTF-8");
     let agent_a = Agent::start("a", &CONSUL_FLAGS);
+    // Without a second peer, `a` could not rule out that it is the one that has lost its network.
+    let _witness = Agent::start_with_seed("c", &agent_a, &[]);
+    agent_a.wait_for_live_members(2);
     let seed = agent_a.gossip_address.to_string();
     let flags = [&CONSUL_FLAGS[..], &["--seed", &seed, "--data-dir", dir]].concat();
     let agent_b = Agent::start("b", &flags);
@@ -236,7 +249,7 @@ fn service_instance_is_critical_until_the_crashed_node_restarts() {
     drop(agent_b);
     let has_node_status = |status: &'static str| move |body: &Value| body[0]["Checks"][0]["Status"] == status;
     repeat_blocking_query_until(&agent_a, "health/service/Web", has_node_status("critical"));
-    assert_eq!(consul_get(&agent_a, "health/service/Web?passing"), json!([]));
+    repeat_blocking_query_until(&agent_a, "health/service/Web?passing", |body| *body == json!([]));
 
     let agent_b = Agent::start("b", &flags);
     repeat_blocking_query_until(&agent_a, "health/service/Web", has_node_status("passing"));

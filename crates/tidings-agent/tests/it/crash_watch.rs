@@ -16,7 +16,7 @@ fn wait_for_watched_nodes(agent: &Agent, count: usize) {
 }
 
 /// Waits until each of the `agents` watches all the others, and would reach a verdict on them.
-fn wait_until_crashes_are_detectable(agents: &[&Agent]) {
+pub(crate) fn wait_until_crashes_are_detectable(agents: &[&Agent]) {
     for agent in agents {
         wait_for_watched_nodes(agent, agents.len() - 1);
     }

@@ -248,8 +248,13 @@ impl Agent {
 
     /// Sends the agent a signal, given by its name, for example `HUP`.
     pub(crate) fn signal(&self, signal_name: &str) {
-        let pid = self.child.id().to_string();
-        let status = Command::new("kill").args(["-s", signal_name, &pid]).status().expect("kill runs");
+        Self::signal_all(std::slice::from_ref(self), signal_name);
+    }
+
+    /// Sends all `agents` a signal at practically the same moment.
+    pub(crate) fn signal_all(agents: &[Self], signal_name: &str) {
+        let pids = agents.iter().map(|agent| agent.child.id().to_string());
+        let status = Command::new("kill").args(["-s", signal_name]).args(pids).status().expect("kill runs");
         assert!(status.success());
     }
 

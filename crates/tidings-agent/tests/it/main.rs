@@ -36,6 +36,8 @@ mod join_and_reload;
 mod keyring;
 mod large_state;
 mod logs;
+#[cfg(feature = "consul")]
+mod lookup_states;
 mod lookups_after_crash;
 mod metrics;
 mod multiple_hosts;

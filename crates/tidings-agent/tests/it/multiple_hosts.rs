@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 mod connection_resets;
+#[cfg(feature = "consul")]
+mod dropped_gossip;
 mod first_time_setup;
 mod socket_bind_sysctls;
 

@@ -25,10 +25,13 @@ pub struct ServiceEndpoint {
     pub status: Status,
     /// The instance's weight for its current status, which is 0 if it is critical.
     pub weight: u16,
+    /// Whether the instance is critical only because this agent has
+    /// [lost its node in isolation](Directory::set_hosts_lost_in_isolation).
+    pub is_lost_in_isolation: bool,
 }
 
 impl ServiceEndpoint {
-    fn new((node, host, instance): InstanceRef<'_>) -> Self {
+    fn new((node, host, instance): InstanceRef<'_>, directory: &Directory) -> Self {
         let service = &instance.service;
         let status = if host.is_passing() { instance.status() } else { Status::Critical };
         let weight = match status {
@@ -49,6 +52,9 @@ impl ServiceEndpoint {
             tags: service.tags.clone(),
             status,
             weight,
+            is_lost_in_isolation: directory.hosts_lost_in_isolation.contains(node)
+                && host.maintenance.is_none()
+                && instance.status() != Status::Critical,
         }
     }
 }
@@ -57,7 +63,8 @@ impl Directory {
     /// Returns all instances of the service `name`, whatever their health. The name's case is ignored.
     #[must_use]
     pub fn service_endpoints(&self, name: &str) -> Vec<ServiceEndpoint> {
-        self.instances_on_known_hosts(Some(name)).into_iter().map(ServiceEndpoint::new).collect()
+        let instances = self.instances_on_known_hosts(Some(name)).into_iter();
+        instances.map(|instance| ServiceEndpoint::new(instance, self)).collect()
     }
 
     /// Finds a node by name, ignoring case. Returns the node's own spelling of its name, and its address.

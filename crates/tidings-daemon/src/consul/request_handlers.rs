@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use tidings::services::Label;
+use tidings::services::{Directory, Label, LookupState};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_consul::{
     AgentCommand, ApiRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
@@ -23,9 +23,12 @@ use tidings_consul::{
 
 use crate::consul::ConsulApi;
 use crate::http::consul_server::plain_text_error_response;
+use crate::services::NotReadyError;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.
 const MAX_BODY_BYTES: usize = 256 << 10;
+const NOT_JOINED_REASON: &str = "this node has not joined its cluster yet";
+const ISOLATED_REASON: &str = "this node has lost contact with the other nodes, so their health is unknown";
 
 pub(super) fn router(consul: Arc<ConsulApi>) -> Router {
     Router::new().fallback(handle_request).with_state(consul)
@@ -93,33 +96,45 @@ impl ConsulApi {
         if read_request.is_host_request() {
             return Ok(json_response(host_info::collect().to_string(), read_request.is_pretty));
         }
-        if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
+        if read_request.is_leader_request() && !self.has_leader().await? {
             return Ok(json_response(Value::from("").to_string(), false));
         }
         let reads_cluster = read_request.subject.as_ref().is_some_and(|scope| *scope != WatchScope::Nothing);
-        let is_complete = !reads_cluster || self.is_catalog_complete().await?;
+        if reads_cluster && read_request.blocking_scope().is_some() {
+            // A starting agent refuses a blocking query at once, instead of after the wait.
+            self.is_catalog_complete().await?;
+        }
         self.wait_for_catalog_change(read_request).await?;
+        let is_complete = !reads_cluster || self.is_catalog_complete().await?;
         let outputs = if read_request.shows_local_checks() {
             self.latest_check_outputs().await
         } else {
             LatestCheckOutputs::default()
         };
-        let (index, answer) = self.catalog_view.read_directory(|directory| {
-            (directory.request_index(read_request), directory.respond(read_request, &outputs))
-        });
+        let answer = self.catalog_view.respond(read_request, &outputs);
+        // This comes after the read, because the view drops a node that leaves, even the local one.
+        let directory = self.catalog.directory_unless_stopping().await.map_err(not_ready_response)?;
+        let (index, answer) = answer.ok_or_else(|| no_leader_response(ISOLATED_REASON))?;
         let is_empty = matches!(answer.body.as_str(), "[]" | "null" | r#"{"Node":null,"Services":null}"#);
         if !is_complete && is_empty {
             // Only a node that has joined its cluster can be sure that the result is really empty.
-            return Err(no_leader_response());
+            return Err(no_leader_response(NOT_JOINED_REASON));
         }
-        if is_empty && let Some(WatchScope::Service(name)) = &read_request.subject {
-            self.refuse_if_service_pending(name).await?;
+        if is_empty
+            && let Some(WatchScope::Service(name)) = &read_request.subject
+            && let Ok(service) = Label::new(name)
+            && directory.is_pending(&service)
+        {
+            return Err(not_ready_response(NotReadyError::ServiceDiscoveryPending(service)));
         }
         let mut response = http_response(answer, read_request.is_pretty);
         if read_request.subject.is_some() {
             let headers = response.headers_mut();
             headers.insert("x-consul-index", index.into());
-            headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));
+            headers.insert(
+                "x-consul-knownleader",
+                HeaderValue::from_static(if is_cut_off(&directory) { "false" } else { "true" }),
+            );
             headers.insert("x-consul-lastcontact", 0.into());
         }
         Ok(response)
@@ -140,24 +155,17 @@ impl ConsulApi {
     /// Returns whether the [`CatalogView`](super::CatalogView) contains the instances of the whole cluster.
     /// Fails with Consul's "No cluster leader" error if the node is not yet ready to answer lookups.
     async fn is_catalog_complete(&self) -> Result<bool, Response> {
-        let directory = self.catalog.directory_if_ready().await.map_err(|_| no_leader_response())?;
+        let directory = self.catalog.directory_if_ready().await.map_err(not_ready_response)?;
         Ok(directory.has_joined() && self.catalog_view.resync_once_after_join().await)
     }
 
-    /// Returns an error if the service `name` is pending, which means that some node is still discovering the
-    /// service's instances.
-    async fn refuse_if_service_pending(&self, name: &str) -> Result<(), Response> {
-        let (Ok(service), Ok(directory)) = (Label::new(name), self.catalog.current_directory().await) else {
-            return Ok(());
-        };
-        if directory.is_pending(&service) {
-            let message = format!(
-                "the instances of service {service} are still being discovered. Run `tidings \
-                     status` for details"
-            );
-            return Err(request_error_response(RequestError::new(500, message)));
+    /// Returns whether the agent names itself as the leader, which tells clients that the cluster is usable.
+    async fn has_leader(&self) -> Result<bool, Response> {
+        match self.catalog.directory_if_ready().await {
+            Ok(directory) => Ok(!is_cut_off(&directory)),
+            Err(NotReadyError::NotJoined) => Ok(false),
+            Err(error) => Err(not_ready_response(error)),
         }
-        Ok(())
     }
 
     async fn wait_for_catalog_change(&self, read_request: &ReadRequest) -> Result<(), Response> {
@@ -196,10 +204,27 @@ fn http_response(answer: ReadResponse, is_pretty: bool) -> Response {
     response
 }
 
+fn is_cut_off(directory: &Directory) -> bool {
+    directory.membership().state() == LookupState::CutOff
+}
+
+fn not_ready_response(error: NotReadyError) -> Response {
+    match error {
+        NotReadyError::NotJoined => no_leader_response(NOT_JOINED_REASON),
+        NotReadyError::ServiceDiscoveryPending(service) => {
+            let message = format!(
+                "the instances of service {service} are still being discovered. Run `tidings status` for \
+                 details"
+            );
+            request_error_response(RequestError::new(500, message))
+        }
+        NotReadyError::Leaving | NotReadyError::NodeFailed(_) => plain_text_error_response(error.into()),
+    }
+}
+
 /// Builds the "No cluster leader" error, which Consul clients treat as a temporary failure.
-fn no_leader_response() -> Response {
-    let message =
-        "No cluster leader: this node has not joined its cluster yet. Run `tidings status` to find out why";
+fn no_leader_response(reason: &str) -> Response {
+    let message = format!("No cluster leader: {reason}. Run `tidings status` to find out why");
     request_error_response(RequestError::new(500, message))
 }
 

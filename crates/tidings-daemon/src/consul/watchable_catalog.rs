@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidings::services::{Label, Registration};
-use tidings::{Event, EventKind, MemberState, Node, Notice, Watch};
+use tidings::{Event, EventKind, Node, Notice, Watch};
 use tidings_api::timestamps::unix_time_ms;
-use tidings_consul::{Directory, Host, ReadRequest, WatchScope};
+use tidings_consul::{Directory, Host, LatestCheckOutputs, ReadRequest, ReadResponse, WatchScope};
 use tokio::sync::{OnceCell, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
@@ -118,6 +118,19 @@ impl CatalogView {
         read(&self.lock().directory)
     }
 
+    /// Returns the index and the response for `request`, or `None` if isolation has emptied the response.
+    pub(super) fn respond(
+        &self,
+        request: &ReadRequest,
+        outputs: &LatestCheckOutputs,
+    ) -> Option<(u64, ReadResponse)> {
+        let directory = &mut self.lock().directory;
+        if directory.is_emptied_by_isolation(request) {
+            return None;
+        }
+        Some((directory.request_index(request), directory.respond(request, outputs)))
+    }
+
     /// Waits until the response to the blocking query `request` has changed, or its wait time is over.
     /// `scope` is the part of the catalog that the query reads.
     pub(super) async fn wait_for_new_response(&self, scope: &WatchScope, request: &ReadRequest) {
@@ -215,17 +228,20 @@ impl CatalogView {
 
     /// Updates the directory's list of nodes, and whether each of them is up.
     async fn refresh_node_liveness(&self) -> Result<(), tidings::Error> {
-        let members = self.node.members().await?;
-        let unresponsive = self.node.unresponsive_nodes().await?;
-        let current_members = members.into_iter().filter(|member| member.standing != MemberState::Departed);
-        let to_host = |member: tidings::Member| {
-            let is_silent = !member.is_self && unresponsive.excludes(&member.name);
-            let is_up =
-                member.standing == MemberState::Live && !is_silent && !unresponsive.is_stale(&member.name);
-            (member.name.to_string(), Host { address: member.address.ip(), is_up })
-        };
-        let hosts = current_members.map(to_host).collect();
-        self.update_directory(|directory, now_ms| directory.set_hosts(hosts, now_ms));
+        let membership = self.node.membership().await?;
+        let mut hosts = BTreeMap::new();
+        let mut lost_hosts = BTreeSet::new();
+        for (name, status) in membership.nodes().iter().filter(|(_, status)| !status.has_left) {
+            let is_up = status.is_responsive && !status.is_stale;
+            hosts.insert(name.to_string(), Host { address: status.address.ip(), is_up });
+            if status.is_lost_in_isolation {
+                lost_hosts.insert(name.to_string());
+            }
+        }
+        self.update_directory(|directory, now_ms| {
+            directory.set_hosts(hosts, now_ms);
+            directory.set_hosts_lost_in_isolation(lost_hosts);
+        });
         Ok(())
     }
 }

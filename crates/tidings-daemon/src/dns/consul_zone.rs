@@ -7,7 +7,6 @@ use std::net::IpAddr;
 
 use domain::base::iana::Rtype;
 use tidings::services::Label;
-use tidings::{Error, MemberState};
 use tidings_consul::{ServiceEndpoint, Status};
 
 use super::consul_names::ConsulName;
@@ -15,6 +14,7 @@ use super::name_resolution::{is_subdomain_of, resolve_hex_address, shuffle};
 use super::records::{DnsLookupResult, DnsName, DnsRecord, Target, Zone, deduplicate, lowercase_labels};
 use super::{DnsServer, name_resolution};
 use crate::consul::DnsCatalog;
+use crate::services::NotReadyError;
 
 pub(super) const DOMAIN: &str = "consul";
 
@@ -55,7 +55,7 @@ impl ConsulResolver<'_> {
         DnsLookupResult::NotReady
     }
 
-    async fn resolve_once(&self, name: &DnsName) -> Result<DnsLookupResult, Error> {
+    async fn resolve_once(&self, name: &DnsName) -> Result<DnsLookupResult, NotReadyError> {
         let labels = lowercase_labels(name);
         let labels: Vec<_> = labels.iter().map(String::as_str).collect();
         let subdomain = match labels.as_slice() {
@@ -79,16 +79,18 @@ impl ConsulResolver<'_> {
         })
     }
 
-    async fn resolve_node(&self, node: &str) -> Result<DnsLookupResult, Error> {
+    async fn resolve_node(&self, node: &str) -> Result<DnsLookupResult, NotReadyError> {
         let is_complete = self.catalog.is_complete().await;
-        if let Some(address) = self.catalog.node_address(node) {
+        let address = self.catalog.node_address(node);
+        let directory = self.server.catalog.directory_unless_stopping().await?;
+        if let Some(address) = address {
             return Ok(DnsLookupResult::Records(vec![DnsRecord::Address(address)]));
         }
         if !is_complete {
             return Ok(DnsLookupResult::NotReady);
         }
-        let members = self.server.node.members().await?;
-        let has_subdomains = members.iter().any(|member| is_subdomain_of(member.name.as_str(), node));
+        let has_subdomains =
+            directory.membership().nodes().keys().any(|name| is_subdomain_of(name.as_str(), node));
         Ok(DnsLookupResult::without_records(has_subdomains))
     }
 
@@ -98,13 +100,16 @@ impl ConsulResolver<'_> {
         name: &DnsName,
         service: &str,
         tag: Option<&str>,
-    ) -> Result<DnsLookupResult, Error> {
-        let Ok(directory) = self.server.catalog.directory_if_ready().await else {
-            return Ok(DnsLookupResult::NotReady);
-        };
-        let is_pending = Label::new(service).is_ok_and(|service| directory.is_pending(&service));
-        let is_complete = self.catalog.is_complete().await && !is_pending;
+    ) -> Result<DnsLookupResult, NotReadyError> {
+        let covers_cluster = self.catalog.is_complete().await;
         let endpoints = self.catalog.service_endpoints(service);
+        let directory = self.server.catalog.directory_if_ready().await?;
+        if !covers_cluster && directory.has_joined() {
+            // The node joined after the endpoints were read, so they may be only some of the service's.
+            return Err(NotReadyError::NotJoined);
+        }
+        let is_pending = Label::new(service).is_ok_and(|service| directory.is_pending(&service));
+        let is_complete = covers_cluster && !is_pending;
         if endpoints.is_empty() && service == "consul" && tag.is_none() {
             // Clients use this name to find the Consul API, which this agent serves.
             return self.resolve_node(self.server.node.name().as_str()).await;
@@ -124,10 +129,7 @@ impl ConsulResolver<'_> {
             return Ok(DnsLookupResult::NO_DATA);
         }
 
-        // To an agent that is cut off, the instances of all other nodes look critical.
-        let has_remote_instances =
-            critical.iter().any(|endpoint| endpoint.node != self.server.node.name().as_str());
-        if !is_complete || has_remote_instances && self.is_isolated().await? {
+        if !is_complete || critical.iter().any(|endpoint| endpoint.is_lost_in_isolation) {
             return Ok(DnsLookupResult::NotReady);
         }
         let mut all_tags = endpoints.iter().flat_map(|endpoint| &endpoint.tags);
@@ -137,15 +139,6 @@ impl ConsulResolver<'_> {
             None => service.starts_with('_'),
         };
         Ok(DnsLookupResult::without_records(has_subdomains))
-    }
-
-    /// Returns whether this agent has current state from no other node.
-    async fn is_isolated(&self) -> Result<bool, Error> {
-        let members = self.server.node.members().await?;
-        let unresponsive = self.server.node.unresponsive_nodes().await?;
-        let mut peers =
-            members.iter().filter(|member| !member.is_self && member.standing == MemberState::Live);
-        Ok(peers.all(|peer| unresponsive.excludes(&peer.name) || unresponsive.is_stale(&peer.name)))
     }
 
     /// Returns the records of the queried type for `endpoints`.

@@ -3,13 +3,12 @@
 
 use domain::base::iana::Rtype;
 use tidings::services::{ClientKind, Instance, Label, LookupError, TrafficShare, ZonePreference};
-use tidings::{Error, MemberState};
-use tidings_services::displaced_nodes;
 
 use super::DnsServer;
 use super::records::{
     DnsLookupResult, DnsName, DnsRecord, Zone, deduplicate, lowercase_labels, parse_hex_ip_label,
 };
+use crate::services::NotReadyError;
 
 pub(super) const DOMAIN: &str = "tidings";
 pub(super) const ZONE: Zone<'static> = Zone { domain: DOMAIN, datacenter: None };
@@ -111,31 +110,27 @@ impl DnsServer {
 
     /// Resolves a node name to the node's address. The name has no records if the node has left, or if
     /// another node has taken over its address.
-    async fn resolve_node(&self, name: &str) -> Result<DnsLookupResult, Error> {
-        // This is checked first, because a member list from before the node joined may be incomplete.
-        let has_joined = self.catalog.ensure_joined().await.is_ok();
-        let members = self.node.members().await?;
-        let found_member = members.iter().find(|member| member.name.as_str().eq_ignore_ascii_case(name));
-        let Some(member) = found_member else {
-            return Ok(if members.iter().any(|member| is_subdomain_of(member.name.as_str(), name)) {
+    async fn resolve_node(&self, name: &str) -> Result<DnsLookupResult, NotReadyError> {
+        let directory = self.catalog.directory_unless_stopping().await?;
+        let nodes = directory.membership().nodes();
+        let Some((_, status)) = nodes.iter().find(|(node, _)| node.as_str().eq_ignore_ascii_case(name))
+        else {
+            return Ok(if nodes.keys().any(|node| is_subdomain_of(node.as_str(), name)) {
                 DnsLookupResult::NO_DATA
-            } else if has_joined {
+            } else if directory.has_joined() {
                 DnsLookupResult::NoSuchName
             } else {
                 DnsLookupResult::NotReady
             });
         };
-        let address = vec![DnsRecord::Address(member.address.ip())];
-        let unresponsive = self.node.unresponsive_nodes().await?;
-        if displaced_nodes(members.iter(), &unresponsive).contains(&member.name) {
-            return Ok(DnsLookupResult::NO_DATA);
-        }
-        let is_silent = unresponsive.excludes(&member.name);
-        Ok(match member.standing {
-            MemberState::Departed => DnsLookupResult::NO_DATA,
-            MemberState::Live if !is_silent => DnsLookupResult::Records(address),
+        let address = vec![DnsRecord::Address(status.address.ip())];
+        Ok(if status.has_left || status.is_displaced {
+            DnsLookupResult::NO_DATA
+        } else if status.is_responsive {
+            DnsLookupResult::Records(address)
+        } else {
             // The node may still be running, and there is no other address to offer for its name.
-            MemberState::Live | MemberState::Unreachable => DnsLookupResult::PossiblyStaleRecords(address),
+            DnsLookupResult::PossiblyStaleRecords(address)
         })
     }
 }

@@ -1,7 +1,6 @@
 //! Defines [`AppState`], the state that all HTTP handlers share.
 //!
-//! It holds the node, the event log, the service registry and the API's settings. It also tracks whether the
-//! agent is ready or leaving.
+//! It holds the node, the event log, the service registry and the API's settings.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -46,15 +45,9 @@ pub struct AppState {
     /// The permits for event streams and blocking queries, one per client. There are `max_watchers` in total.
     pub(super) watcher_permits: Arc<Semaphore>,
     pub(super) max_watchers: usize,
-    /// Whether the node has been asked to leave. Blocking requests watch this flag, so that they can end
-    /// early.
-    is_leaving: watch::Sender<bool>,
     pub(super) started_at: Instant,
     /// The agent's start time on the wall clock, in RFC 3339 format.
     pub(super) started_at_rfc3339: String,
-    /// How long after startup the node reports itself ready even though no seed has answered. If `None`, the
-    /// node keeps waiting for a seed.
-    ready_without_join_after: Option<Duration>,
     /// The source of the seeds: a flag, an environment variable or a file. `None` if no seeds are configured.
     pub(super) seeds_setting_origin: Mutex<Option<String>>,
     /// The settings that determine the gossip address. `None` in `tidings demo`, because other machines are
@@ -98,7 +91,6 @@ impl AppState {
             gossip_address_settings: gossip_settings,
         } = config;
         let reader_permits = Arc::new(Semaphore::new(max_readers));
-        let is_leaving = watch::Sender::new(false);
         let started_at = Instant::now();
         if let Some(ready_alone_at) = ready_alone_after.and_then(|delay| started_at.checked_add(delay)) {
             catalog.set_ready_without_join_at(ready_alone_at);
@@ -118,10 +110,8 @@ impl AppState {
             is_ui_enabled,
             watcher_permits: reader_permits,
             max_watchers: max_readers,
-            is_leaving,
             started_at,
             started_at_rfc3339: timestamps::timestamp_now(),
-            ready_without_join_after: ready_alone_after,
             seeds_setting_origin: Mutex::new(seeds_source),
             gossip_address_settings: gossip_settings,
             reload_sender: None,
@@ -142,10 +132,7 @@ impl AppState {
     /// Returns whether the node is ready. It is ready once it has joined its cluster, or has searched for the
     /// cluster for `ready_without_join_after` without finding it.
     pub(crate) async fn is_ready(&self) -> Result<bool, tidings::Error> {
-        let has_waited_long_enough =
-            self.ready_without_join_after.is_some_and(|delay| self.started_at.elapsed() >= delay);
-        let status = self.node.status().await?;
-        Ok(status.joined || has_waited_long_enough && !status.joining)
+        self.catalog.is_ready().await
     }
 
     /// Waits until the node is ready or has stopped.
@@ -188,16 +175,15 @@ impl AppState {
 
     /// Returns whether the node has been asked to leave.
     pub(crate) fn is_leaving(&self) -> bool {
-        *self.is_leaving.borrow()
+        self.catalog.is_leaving()
     }
 
     /// Waits until the node is asked to leave or stops, and returns the error with which blocking requests
     /// should end.
     pub(crate) async fn wait_for_shutdown(&self) -> Problem {
-        let mut leaving = self.is_leaving.subscribe();
         tokio::select! {
             biased;
-            _ = leaving.wait_for(|is_leaving| *is_leaving) => Problem::node_leaving(),
+            () = self.catalog.wait_until_leaving() => Problem::node_leaving(),
             () = self.node.stopped() => tidings::Error::Stopped.into(),
         }
     }
@@ -205,7 +191,7 @@ impl AppState {
     /// Leaves the cluster, and returns once the node has left. Also succeeds if another request started the
     /// leave first.
     pub(crate) async fn leave(&self) -> Result<(), tidings::Error> {
-        let was_already_leaving = self.is_leaving.send_replace(true);
+        let was_already_leaving = self.catalog.begin_leaving();
         self.registry.freeze_instance_health().await;
         match self.node.leave().await {
             Err(tidings::Error::Stopped) if was_already_leaving => Ok(()),

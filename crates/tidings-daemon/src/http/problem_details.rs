@@ -359,6 +359,7 @@ impl From<NotReadyError> for Problem {
                 "try again shortly, or run `tidings status` on the agent that discovers this \
                  service's instances",
             ),
+            NotReadyError::Leaving => Self::node_leaving(),
             NotReadyError::NodeFailed(error) => error.into(),
         }
     }

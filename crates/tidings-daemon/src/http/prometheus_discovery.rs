@@ -13,8 +13,8 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidings::services::{ClientKind, Directory, Health, Instance, Label, LookupError};
-use tidings::{Member, MemberState};
+use tidings::NodeName;
+use tidings::services::{ClientKind, Directory, Health, Instance, Label, LookupError, MemberStatus};
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::expand_bare_query_flags;
@@ -77,11 +77,10 @@ pub(super) async fn list_targets(
     let params = PrometheusSdParams::from_uri(&uri)?;
     state.wait_for_initial_join().await;
     // A node that has not joined may know only some of the targets.
-    state.catalog.ensure_joined().await?;
+    let directory = state.catalog.directory_if_joined().await?;
     let Some(service) = &params.service else {
         return Ok(Json(agent_target_groups(&state, params.live_only).await?));
     };
-    let directory = state.catalog.directory_if_ready().await?;
     let client_kind = if params.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
     match directory.lookup(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
         Ok(instances) => {
@@ -133,22 +132,21 @@ fn tags_to_labels(tags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
 }
 
 /// Returns a target for the agent of each node that advertises an API address and has not left. With
-/// `live_only`, only live nodes are included.
-async fn agent_target_groups(state: &AppState, live_only: bool) -> Result<Vec<TargetGroup>, tidings::Error> {
-    let members = state.node.members().await?;
+/// `live_only`, only the nodes that are presumed to be running are included.
+async fn agent_target_groups(state: &AppState, live_only: bool) -> Result<Vec<TargetGroup>, Problem> {
+    let membership = state.catalog.membership_if_ready().await?;
     let descriptions = state.node.descriptions().await?;
-    let members = members.iter().filter(|member| member.standing != MemberState::Departed);
-    let to_target_group = |member: &Member| {
-        let description = descriptions.get(&member.name)?;
-        let is_live = member.standing == MemberState::Live;
+    let members = membership.nodes().iter().filter(|(_, status)| !status.has_left);
+    let to_target_group = |(name, status): (&NodeName, &MemberStatus)| {
+        let description = descriptions.get(name)?;
         let mut labels = BTreeMap::from([
-            ("node".to_owned(), member.name.to_string()),
-            ("live".to_owned(), is_live.to_string()),
+            ("node".to_owned(), name.to_string()),
+            ("live".to_owned(), status.is_responsive.to_string()),
         ]);
         labels.extend(description.zone.clone().map(|zone| ("zone".to_owned(), zone)));
         let group =
             TargetGroup { targets: [description.api?.to_string()], labels: add_meta_label_prefix(labels) };
-        (is_live || !live_only).then_some(group)
+        (!live_only || membership.is_presumed_running(name)).then_some(group)
     };
     Ok(members.filter_map(to_target_group).collect())
 }

@@ -30,10 +30,10 @@ use crate::http::problem_details::ProblemKind::{
 };
 use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
 use crate::http::{
-    auth_exempt_paths, event_stream_handler, instance_drain_handler, join_handler, keyring_handlers, kv_read,
-    kv_write, member_diagnostics_handlers, member_handlers, metrics, node_maintenance_handlers, openapi,
-    prometheus_discovery, propagation_trace, reload_handler, service_handlers, timeline_handler,
-    topic_handlers, ui,
+    auth_exempt_paths, event_stream_handler, instance_drain_handler, join_handler, key_routing_handler,
+    keyring_handlers, kv_read, kv_write, member_diagnostics_handlers, member_handlers, metrics,
+    node_maintenance_handlers, openapi, prometheus_discovery, propagation_trace, reload_handler,
+    service_handlers, timeline_handler, topic_handlers, ui,
 };
 use crate::services::ServiceDefinition;
 
@@ -300,15 +300,15 @@ fn service_routes() -> Vec<Route> {
         .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
         get(
             "/v1/route/{key}",
-            service_handlers::list_rendezvous_nodes,
+            key_routing_handler::list_key_assignees,
             "Lists the nodes that rendezvous hashing assigns to a key, such as a cache key, in \
-             order of preference",
+             order of preference. An agent that is cut off keeps its last mapping, and adds a `warning`",
         )
         .mounted_at(&["/v1/route/{*key}"])
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["n", "service", "live", "tag", "node", "zone"])
         .returns_json::<Vec<KeyAssigneeBody>>()
-        .may_fail_with(&[InvalidService, NoSuchService]),
+        .may_fail_with(&[InvalidService, NoSuchService, NodeLeaving]),
         get(
             "/v1/sd/prometheus",
             prometheus_discovery::list_targets,
@@ -316,7 +316,8 @@ fn service_routes() -> Vec<Route> {
         )
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["service", "tag", "live"])
-        .returns_json::<Vec<prometheus_discovery::TargetGroup>>(),
+        .returns_json::<Vec<prometheus_discovery::TargetGroup>>()
+        .may_fail_with(&[NodeLeaving]),
         documentation_only_route(
             "/v1/services/{name}/pick",
             "Uses load balancing to pick the service instance that should receive the next request",
@@ -324,7 +325,7 @@ fn service_routes() -> Vec<Route> {
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["by", "tag", "node", "zone"])
         .returns_json::<InstanceBody>()
-        .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance]),
+        .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance, NodeLeaving]),
     ]
 }
 

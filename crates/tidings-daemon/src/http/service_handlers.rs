@@ -1,8 +1,8 @@
-//! Handlers for `/v1/services` and `/v1/route`.
+//! Handlers for `/v1/services`.
 //!
 //! The handlers list the service instances of all nodes, register and update this node's instances, and pick
-//! an instance for load balancing. They also find the nodes that rendezvous hashing assigns to a key. Lookups
-//! are answered from the local catalog; only `?checks=true` contacts other nodes.
+//! an instance for load balancing. Lookups are answered from the local catalog; only `?checks=true` contacts
+//! other nodes.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -15,21 +15,20 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use tidings::Error;
-use tidings::routing::Ring;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
     ZonePreference,
 };
 use tidings_api::health_check::InstanceWithHealthCheck;
 use tidings_api::instance_address::InstanceDefinitionError;
-use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
+use tidings_api::json_bodies::{InstanceBody, InstanceName};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::matches_if_none_match;
-use crate::http::extractors::{PathParams, SELF_ALIAS, decode_path_suffix, expand_bare_query_flags};
+use crate::http::extractors::{PathParams, SELF_ALIAS, expand_bare_query_flags};
 use crate::http::not_found_errors::no_live_instance_problem;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::services::{
@@ -43,9 +42,6 @@ const PICK_PATH_SEGMENT: &str = "pick";
 const MAX_BODY_BYTES: usize = 64 << 10;
 /// How long after the agent's start a lookup waits for the node to join its cluster. Most nodes join at once.
 const INITIAL_JOIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many nodes `GET /v1/route/{key}` returns by default, out of those that rendezvous hashing ranks
-/// highest for the key.
-const DEFAULT_RENDEZVOUS_NODE_COUNT: usize = 3;
 
 /// The query parameters of the service routes. Each route uses a subset.
 #[derive(Default, JsonSchema)]
@@ -72,17 +68,17 @@ pub(super) struct ServiceParams {
     by: BalancingStrategy,
     /// Considers only the instances of this service.
     #[schemars(with = "Option<String>")]
-    service: Option<Label>,
+    pub(super) service: Option<Label>,
     /// Whether to fetch the latest health check result of each instance from its node.
     #[schemars(with = "Option<bool>")]
     checks: bool,
     /// The maximum number of assigned nodes to return. The default is 3.
     #[schemars(rename = "n")]
-    max_nodes: Option<usize>,
+    pub(super) max_nodes: Option<usize>,
 }
 
 impl ServiceParams {
-    fn from_uri(uri: &Uri) -> Result<Self, Problem> {
+    pub(super) fn from_uri(uri: &Uri) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
             .map_err(|error| bad_request(error.body_text(), QUERY_USAGE_HINT))?;
@@ -138,9 +134,7 @@ impl ServiceParams {
         local_name: &str,
     ) -> Result<Vec<&'a Instance>, NotReadyError> {
         let filter = self.instance_filter(local_name);
-        let is_selected =
-            |instance: &Instance| filter.matches(instance) && directory.matches_zone(instance, &self.zone);
-        match directory.lookup(client_kind, service, is_selected) {
+        match directory.lookup(client_kind, service, |instance| filter.matches_in(directory, instance)) {
             Ok(instances) => Ok(instances),
             Err(LookupError::Unknown) => Err(NotReadyError::from_directory(directory, service)),
             Err(_) => Ok(Vec::new()),
@@ -148,7 +142,7 @@ impl ServiceParams {
     }
 
     /// Builds the filter for the tag, node and zone parameters, with `@self` resolved to `local_name`.
-    fn instance_filter(&self, local_name: &str) -> InstanceFilter {
+    pub(super) fn instance_filter(&self, local_name: &str) -> InstanceFilter {
         let node = self.node.as_deref().map(|node| if node == SELF_ALIAS { local_name } else { node });
         InstanceFilter {
             tags: self.tags.clone(),
@@ -205,7 +199,7 @@ async fn list_instances(
     let mut subscription = None;
     loop {
         let directory = if is_local_query {
-            state.catalog.current_directory().await?
+            state.catalog.directory_unless_stopping().await?
         } else {
             state.service_directory().await?
         };
@@ -313,7 +307,12 @@ async fn pick_instance(
 ) -> Result<Json<InstanceBody>, Problem> {
     let directory = state.service_directory().await?;
     let filter = params.instance_filter(state.node.name().as_str());
-    match state.catalog.cached_balancer(service, params.by, filter.clone()).await?.choose().await {
+    let choice = state.catalog.cached_balancer(service, params.by, filter.clone()).await?.choose().await;
+    if choice.is_err() {
+        // The balancer has its own directory, which a leave may have emptied since the one above was read.
+        state.catalog.directory_unless_stopping().await?;
+    }
+    match choice {
         Ok(picked) => {
             let load = picked.load.map(|load| load.requests);
             Ok(Json(InstanceBody { load, ..instance_body(&directory, &picked) }))
@@ -424,44 +423,10 @@ pub(super) async fn report_load(
     Ok(state.instance_name_body(&service, &id))
 }
 
-/// Handles `GET /v1/route/{key}`: lists the nodes that rendezvous hashing assigns to the key, in order of
-/// preference.
-pub(super) async fn list_rendezvous_nodes(
-    State(state): State<Arc<AppState>>,
-    uri: Uri,
-) -> Result<Json<Vec<KeyAssigneeBody>>, Problem> {
-    let key = decode_path_suffix(uri.path(), "/v1/route/")?;
-    let params = ServiceParams::from_uri(&uri)?;
-    let max_nodes = params.max_nodes.unwrap_or(DEFAULT_RENDEZVOUS_NODE_COUNT);
-    // This fails until the node is ready, because a node that has not joined would assign every key to
-    // itself.
-    let directory = state.service_directory().await?;
-    if let Some(service) = &params.service {
-        let instances = params.select_instances(
-            &directory,
-            ClientKind::Caller,
-            Some(service),
-            state.node.name().as_str(),
-        )?;
-        if directory.instances_of(service).is_empty() {
-            return Err(state.service_not_found(service).await);
-        }
-        let ring = Ring::from_instances(instances);
-        return Ok(Json(ring.owners(&key, max_nodes).into_iter().map(KeyAssigneeBody::from).collect()));
-    }
-    let ring = state.node.ring().await?;
-    let members = state.node.members().await?;
-    let to_assigned_node = |name: &tidings::NodeName| {
-        let member = members.iter().find(|member| member.name == *name)?;
-        Some(KeyAssigneeBody { name: name.to_string(), id: None, address: member.address })
-    };
-    Ok(Json(ring.owners(&key, max_nodes).into_iter().filter_map(to_assigned_node).collect()))
-}
-
 impl AppState {
     /// Returns the service directory, or an error response if the node is not ready for lookups. A node that
     /// has just started is first given some time to join its cluster.
-    async fn service_directory(&self) -> Result<Arc<Directory>, Problem> {
+    pub(super) async fn service_directory(&self) -> Result<Arc<Directory>, Problem> {
         self.wait_for_initial_join().await;
         Ok(self.catalog.directory_if_ready().await?)
     }

@@ -236,22 +236,6 @@ fn denies_nothing_before_joining() {
 }
 
 #[test]
-fn denies_the_service_of_a_lost_node_only_while_it_reaches_other_nodes() {
-    let agent = Agent::start("n1", &FLAGS);
-    let [owner, bystander] = ["n2", "n3"].map(|name| Agent::start_with_seed(name, &agent, &[]));
-    agent.wait_for_live_members(3);
-    owner.run_cli_ok(&["service", "register", "web", "--address", "127.0.0.2:80"]);
-    let wait_for = |answer: &str| {
-        wait_until(answer, || answer_summary(dns_address(&agent), "web.service.consul A") == answer);
-    };
-    wait_for("A 127.0.0.2");
-    drop(owner);
-    wait_for("NXDOMAIN");
-    drop(bystander);
-    wait_for("SERVFAIL");
-}
-
-#[test]
 fn large_answers_are_truncated_to_the_client_buffer() {
     let agent = Agent::start("n1", &FLAGS);
     for port in 1..=40 {

@@ -10,6 +10,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use crate::crash_watch::wait_until_crashes_are_detectable;
 use crate::harness::{Agent, http_request, sleep_between_polls};
 use crate::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
@@ -293,4 +295,21 @@ fn agent_whose_peers_have_left_is_not_cut_off() {
     let (agent, peers) = start_cluster(["b", "c"]);
     Agent::signal_all(&peers, "TERM");
     wait_for_answers(&agent, SURVIVOR_ANSWERS, "left");
+}
+
+#[test]
+fn doubtful_instance_is_no_fallback_for_a_live_one_of_the_other_ip_version() {
+    let agent = Agent::start("a", &FLAGS);
+    let peer = Agent::start_with_seed("b", &agent, &FLAGS);
+    register(&agent, "dual");
+    peer.run_cli_ok(&["service", "register", "dual", "--address", "[::1]:80"]);
+    agent.run_cli_ok(&["wait", "--service", "dual=2"]);
+    assert_eq!(ask(&agent, "dns dual.service.tidings AAAA"), "::1");
+    drop(peer);
+    agent.poll_json_until("/v1/services/dual?node=b", |instances: &Value| instances[0]["doubtful"] == true);
+    assert_eq!(ask(&agent, "dns dual.service.tidings A"), "a");
+    assert_eq!(ask(&agent, "dns dual.service.tidings AAAA"), "-");
+
+    agent.run_cli_ok(&["service", "maintenance", "dual", "on"]);
+    assert_eq!(ask(&agent, "dns dual.service.tidings AAAA"), "::1 !", "now no instance is live");
 }

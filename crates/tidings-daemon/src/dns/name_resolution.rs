@@ -1,6 +1,8 @@
 //! Resolves names under `tidings.` to DNS records, from the service catalog and the member list. The parent
 //! module lists the supported names.
 
+use std::collections::BTreeSet;
+
 use domain::base::iana::Rtype;
 use tidings::services::{ClientKind, Instance, Label, LookupError, TrafficShare, ZonePreference};
 
@@ -59,13 +61,20 @@ impl DnsServer {
         let lookup = if query_type == Rtype::SRV {
             directory.lookup(ClientKind::Balancer, Some(&name), matches_tag)
         } else {
+            // A doubtful instance is no fallback for a live one of the other IP version, because a dual-stack
+            // client asks for both, and may prefer the dead address.
+            let usable = directory.lookup(ClientKind::Caller, Some(&name), matches_tag).unwrap_or_default();
+            let usable: BTreeSet<_> =
+                usable.into_iter().map(|instance| (&instance.node, &instance.id)).collect();
             // An IPv4 client has no use for a zone that has only IPv6 instances, and vice versa.
             let has_queried_ip_version = |instance: &Instance| match query_type {
                 Rtype::A => instance.address.is_ipv4(),
                 Rtype::AAAA => instance.address.is_ipv6(),
                 _ => true,
             };
-            let filter = |instance: &Instance| matches_tag(instance) && has_queried_ip_version(instance);
+            let filter = |instance: &Instance| {
+                usable.contains(&(&instance.node, &instance.id)) && has_queried_ip_version(instance)
+            };
             let traffic_shares = directory.traffic_shares(&name, &ZonePreference::Near, filter);
             traffic_shares.map(|shares| {
                 TrafficShare::choose_weighted(&shares, random_u64())
@@ -182,7 +191,7 @@ mod tests {
 
     #[test]
     fn shuffle_produces_every_permutation() {
-        let permutations: std::collections::BTreeSet<_> = (0..500)
+        let permutations: BTreeSet<_> = (0..500)
             .map(|_| {
                 let mut items = [1, 2, 3];
                 shuffle(&mut items);

@@ -1,7 +1,6 @@
 //! Two nodes as a program drives them that was written for a released `tidings-core`: it matches all that the drive loop
 //! tells it, without `_` and without `..`. A variant or a field more of [`Transmit`], [`Peer`], [`Event`] or [`Persist`] would
-//! break it, and then this does not compile. [`Message`], [`Rejected`] and [`Config`] may grow: it names none of their parts
-//! but what it sets.
+//! break it, and then this does not compile.
 //!
 //! What these two nodes do not need is called at the end, with its types, by functions that never run. A release adds
 //! lines there, and changes none.

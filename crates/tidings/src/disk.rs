@@ -34,7 +34,7 @@ mod damage_report;
 mod fake_disk;
 mod file_formats;
 mod file_system;
-pub(crate) mod fsync;
+pub mod fsync;
 mod journal;
 mod preflight_check;
 #[cfg(test)]

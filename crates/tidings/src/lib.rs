@@ -121,6 +121,8 @@ pub use tidings_core::{
 pub use builder::Builder;
 #[doc(hidden)]
 pub use compat::*;
+#[doc(hidden)]
+pub use disk::fsync;
 pub use error::Error;
 pub use event_reader::{Events, Notice};
 pub use node::{KeyRecord, Node};

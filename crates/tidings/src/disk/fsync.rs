@@ -1,11 +1,13 @@
 //! Flushes files and directories to stable storage, also on file systems that lack some of the calls for it.
+//!
+//! These functions are public only so that the agent can share them, and are not part of the library's API.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
 /// Flushes the contents of `file`.
-pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+pub fn sync_data(file: &File) -> io::Result<()> {
     fall_back_to_fsync(file.sync_data(), file)
 }
 
@@ -19,7 +21,7 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
 /// Succeeds without flushing where there is no way to do it: some network and FUSE file systems can't sync a
 /// directory, and a process may be allowed to write to a directory but not to open it. PostgreSQL ignores the
 /// same errors.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
     // `File::open` cannot open a directory on Windows.
     if cfg!(windows) {
         return Ok(());
@@ -81,7 +83,9 @@ mod tests {
     #[test]
     fn falls_back_to_fsync_only_when_full_sync_is_unsupported() {
         let file = tempfile::tempfile().unwrap();
-        fall_back_to_fsync(Err(Errno::NOTSUP.into()), &file).unwrap();
+        for errno in [Errno::NOTSUP, Errno::NOSYS] {
+            fall_back_to_fsync(Err(errno.into()), &file).unwrap();
+        }
         assert!(fall_back_to_fsync(Err(Errno::IO.into()), &file).is_err());
     }
 }

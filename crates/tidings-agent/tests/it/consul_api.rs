@@ -23,7 +23,9 @@ mod migration;
 mod node_maintenance;
 mod read_endpoints;
 mod real_consul_command;
+mod real_tls_servers;
 mod registrations;
+mod server_compatibility;
 mod tls_and_grpc_checks;
 
 const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];

@@ -535,6 +535,30 @@ mod tests {
         assert!(paused_result.expect_err("it never ends").is_inconclusive());
     }
 
+    /// The resolver rejects the empty label in the name without asking a name server.
+    #[tokio::test]
+    async fn pinned_name_is_not_resolved() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("an address");
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        for scheme in ["tcp", "http", "https", "grpc", "grpcs"] {
+            let options = if scheme.ends_with('s') { "skip_verify server_name=web" } else { "" };
+            let text = format!("{scheme}://Web..invalid:{} {options}", address.port());
+            let schedule = CheckSchedule {
+                check: HealthCheck::parse(&text).expect("a valid check"),
+                interval: Duration::from_secs(60),
+                timeout: Duration::from_secs(60),
+                deregister_after_failing_for: None,
+            };
+            for (name, is_pinned) in [("web..INVALID.", true), ("other..invalid", false)] {
+                let pinned = PinnedHost { name: name.to_owned(), ip: address.ip() };
+                let result = schedule.run(address, Some(&pinned)).await;
+                let is_unresolved = result.is_err_and(|error| error.gossiped_reason.contains("is not found"));
+                assert_eq!(is_unresolved, !is_pinned, "{text} with {name}");
+            }
+        }
+    }
+
     #[test]
     fn adds_brackets_to_a_bare_ipv6_host() {
         let instance_address = SocketAddr::from(([127, 0, 0, 1], 1));

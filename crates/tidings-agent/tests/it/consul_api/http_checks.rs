@@ -32,7 +32,7 @@ pub(super) struct RecordingServer {
 impl RecordingServer {
     /// Starts a plain HTTP server. `respond` maps a request target, such as `/health?full=1`, to the raw
     /// response.
-    fn start(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> Self {
+    pub(super) fn start(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> Self {
         Self::start_with_tls(None, respond)
     }
 
@@ -40,7 +40,14 @@ impl RecordingServer {
         tls: Option<Arc<ServerConfig>>,
         respond: impl Fn(&str) -> String + Send + Sync + 'static,
     ) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        Self::start_on(TcpListener::bind("127.0.0.1:0").expect("a free port"), tls, respond)
+    }
+
+    pub(super) fn start_on(
+        listener: TcpListener,
+        tls: Option<Arc<ServerConfig>>,
+        respond: impl Fn(&str) -> String + Send + Sync + 'static,
+    ) -> Self {
         let address = listener.local_addr().expect("an address");
         let (sender, requests) = channel();
         let handle_request = Arc::new(move |request: String| {
@@ -66,8 +73,12 @@ impl RecordingServer {
     }
 
     /// Waits for the next recorded request, and returns its text in lower case.
-    fn next_request(&self) -> String {
-        self.requests.recv_timeout(Duration::from_secs(30)).expect("a request").to_lowercase()
+    pub(super) fn next_request(&self) -> String {
+        self.next_raw_request().to_lowercase()
+    }
+
+    pub(super) fn next_raw_request(&self) -> String {
+        self.requests.recv_timeout(Duration::from_secs(30)).expect("a request")
     }
 }
 
@@ -82,7 +93,7 @@ fn serve_one_request(
             return Ok(());
         }
     }
-    let content_length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let content_length = request.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
     stream.by_ref().take(content_length.unwrap_or(0)).read_to_string(&mut request)?;
     stream.get_mut().write_all(handle_request(request).as_bytes())?;
     stream.get_mut().flush()?;

@@ -12,7 +12,10 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, Request, Response};
 use h2::RecvStream;
 use h2::server::SendResponse;
-use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    Issuer, KeyPair, NameConstraints,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedProtocolVersion};
@@ -53,8 +56,21 @@ impl Identity {
     }
 
     fn issue_leaf(&self) -> Self {
+        self.issue("leaf", |_| {})
+    }
+
+    /// Issues a certificate with `CA:TRUE`, as `openssl req -x509 -CA` does.
+    fn issue_ca(&self, common_name: &str, edit: impl FnOnce(&mut CertificateParams)) -> Self {
+        self.issue(common_name, |params| {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            edit(params);
+        })
+    }
+
+    fn issue(&self, common_name: &str, edit: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut params = CertificateParams::new([SERVER_NAME.to_owned()]).expect("a valid name");
-        params.distinguished_name.push(DnType::CommonName, "leaf");
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        edit(&mut params);
         let key = KeyPair::generate().expect("a key");
         let issuer = Issuer::from_params(&self.params, &self.key);
         let certificate = params.signed_by(&key, &issuer).expect("a certificate");
@@ -73,14 +89,14 @@ fn server_config(
     version: &'static SupportedProtocolVersion,
 ) -> ServerConfig {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).expect("a certificate");
+    let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes()).flatten().collect();
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).expect("a key");
     let key = provider.key_provider.load_private_key(key).expect("a supported key");
     ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .expect("a supported version")
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key))))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
 }
 
 fn start_https_server(config: ServerConfig) -> SocketAddr {
@@ -97,7 +113,7 @@ fn start_agent_trusting(identities: &[&Identity]) -> (Agent, TempDir) {
     (Agent::start_via_shell(&script, "a", &CONSUL_FLAGS), dir)
 }
 
-fn register_native(agent: &Agent, name: &str, check: &str) {
+pub(super) fn register_native(agent: &Agent, name: &str, check: &str) {
     agent.run_cli_ok(&[
         "service",
         "register",
@@ -112,7 +128,7 @@ fn register_native(agent: &Agent, name: &str, check: &str) {
 }
 
 /// Waits until the native instance fails with `expected_error`, or passes if that is `None`.
-fn wait_for_native(agent: &Agent, name: &str, expected_error: Option<&str>) {
+pub(super) fn wait_for_native(agent: &Agent, name: &str, expected_error: Option<&str>) {
     agent.poll_json_until(&format!("/v1/services/{name}/1"), |instance| match expected_error {
         Some(text) => instance["health"] == "failing" && instance["error"].to_string().contains(text),
         None => instance["health"] == "passing",
@@ -121,6 +137,98 @@ fn wait_for_native(agent: &Agent, name: &str, expected_error: Option<&str>) {
 
 fn consul_status(expected_error: Option<&str>) -> &'static str {
     if expected_error.is_some() { "critical" } else { "passing" }
+}
+
+/// Asserts that on both APIs, an HTTPS check of `address` for [`SERVER_NAME`] fails with `expected_error`, or
+/// passes if that is `None`.
+pub(super) fn assert_https_result(
+    agent: &Agent,
+    name: &str,
+    address: SocketAddr,
+    skip_verify: bool,
+    expected_error: Option<&str>,
+) {
+    let url = format!("https://{address}/");
+    let check = json!({"HTTP": url, "TLSServerName": SERVER_NAME, "TLSSkipVerify": skip_verify});
+    let output = run_check_once(agent, &format!("consul-{name}"), check, consul_status(expected_error));
+    assert!(expected_error.is_none_or(|error| output.contains(error)), "{name}: {output}");
+    let option = if skip_verify { "skip_verify" } else { "" };
+    register_native(agent, name, &format!("{url} server_name={SERVER_NAME} {option}"));
+    wait_for_native(agent, name, expected_error);
+}
+
+#[test]
+fn certificate_with_the_ca_flag_is_verified_like_any_other() {
+    let root = Identity::self_signed_ca(4000);
+    let impostor = Identity::self_signed_ca(4000);
+    let (agent, _dir) = start_agent_trusting(&[&root]);
+    let intermediate = root.issue_ca("intermediate", |_| {});
+    let not_a_ca = root.issue("intermediate", |_| {});
+    let constrained = root.issue_ca("intermediate", |params| {
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("other.test".to_owned())];
+        params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+    });
+    let unchanged: fn(&mut CertificateParams) = |_| {};
+    let expire: fn(&mut CertificateParams) = |params| params.not_after = rcgen::date_time_ymd(2000, 1, 1);
+    let for_clients: fn(&mut CertificateParams) =
+        |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    for (name, issuer, edit, error) in [
+        ("direct", &root, unchanged, None),
+        ("indirect", &intermediate, unchanged, None),
+        ("forged", &impostor, unchanged, Some("UnknownIssuer")),
+        (
+            "unknown",
+            &impostor.issue_ca("other", unchanged).issue_ca("intermediate", unchanged),
+            unchanged,
+            Some("UnknownIssuer"),
+        ),
+        ("not-a-ca", &not_a_ca, unchanged, Some("EndEntityUsedAsCa")),
+        ("constrained", &constrained, unchanged, Some("NameConstraintViolation")),
+        ("expired", &root, expire, Some("expired")),
+        ("client", &root, for_clients, Some("server authentication")),
+    ] {
+        let leaf = issuer.issue_ca("leaf", edit);
+        let chain = leaf.certificate.pem() + &issuer.certificate.pem();
+        let address = start_https_server(server_config(&chain, &leaf.key.serialize_pem(), &TLS13));
+        assert_https_result(&agent, name, address, false, error);
+    }
+}
+
+#[test]
+fn trusted_certificate_needs_no_trusted_issuer() {
+    let authority = Identity::self_signed_ca(4000);
+    let trusted = authority.issue_leaf();
+    let (agent, _dir) = start_agent_trusting(&[&trusted]);
+    assert_https_result(&agent, "trusted", start_https_server(trusted.server_config()), false, None);
+    let sibling = start_https_server(authority.issue_leaf().server_config());
+    assert_https_result(&agent, "sibling", sibling, false, Some("UnknownIssuer"));
+}
+
+#[test]
+fn authorities_are_read_from_ssl_cert_dir() {
+    let authority = Identity::self_signed_ca(4000);
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("any name"), authority.certificate.pem()).expect("a writable file");
+    fs::write(dir.path().join("README"), "not a certificate").expect("a writable file");
+    fs::create_dir(dir.path().join("subdirectory")).expect("a directory");
+    let setup = format!("mkfifo '{0}/pipe'; export SSL_CERT_DIR='{0}/missing::{0}'", dir.path().display());
+    let agent = Agent::start_via_shell(&agent_launch_script(&setup), "a", &CONSUL_FLAGS);
+    let address = start_https_server(authority.issue_leaf().server_config());
+    assert_https_result(&agent, "web", address, false, None);
+}
+
+#[test]
+fn https_check_passes_on_a_server_with_http2_only() {
+    let identity = Identity::self_signed_ca(4000);
+    let (agent, _dir) = start_agent_trusting(&[&identity]);
+    let runtime = Runtime::new().expect("a runtime");
+    let address = start_grpc_server(&runtime, Some(identity.server_config()));
+    assert_https_result(&agent, "web", address, false, None);
+
+    let check = json!({"HTTP": format!("https://{address}/moved"), "TLSSkipVerify": true, "Method": "POST",
+                       "Body": "ping", "Header": {"Host": ["site.test"], "Connection": ["keep-alive"]}});
+    let output = run_check_once(&agent, "post", check, "passing");
+    assert!(output.ends_with("Output: POST https://site.test/ ping"), "{output}");
 }
 
 #[test]
@@ -149,7 +257,7 @@ fn certificate_must_be_trusted_unexpired_and_valid_for_the_server_name() {
         ("misnamed-leaf", &trusted.issue_leaf(), "::1", Some("not valid for name")),
         ("expired-ca", &expired, SERVER_NAME, Some("expired")),
         ("untrusted-ca", &untrusted, SERVER_NAME, Some("UnknownIssuer")),
-        ("untrusted-leaf", &untrusted.issue_leaf(), SERVER_NAME, Some("invalid peer certificate")),
+        ("untrusted-leaf", &untrusted.issue_leaf(), SERVER_NAME, Some("UnknownIssuer")),
     ] {
         let address = start_https_server(identity.server_config());
         let https = json!({"HTTP": format!("https://{address}/"), "TLSServerName": server_name});
@@ -180,7 +288,7 @@ fn tls_and_grpc_checks_fail_on_a_port_with_another_protocol() {
     assert!(output.contains("not valid gRPC"), "{output}");
 }
 
-/// Starts a mock gRPC server, which runs until `runtime` is dropped.
+/// Starts a mock gRPC server, which runs until `runtime` is dropped. It also answers plain HTTP/2 requests.
 fn start_grpc_server(runtime: &Runtime, tls: Option<ServerConfig>) -> SocketAddr {
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let address = listener.local_addr().expect("an address");
@@ -205,9 +313,27 @@ fn start_grpc_server(runtime: &Runtime, tls: Option<ServerConfig>) -> SocketAddr
 async fn serve_grpc(stream: impl AsyncRead + AsyncWrite + Unpin) -> ServerResult {
     let mut connection = h2::server::handshake(stream).await?;
     while let Some((request, responder)) = connection.accept().await.transpose()? {
-        tokio::spawn(answer_grpc_call(request, responder));
+        if request.headers().contains_key("content-type") {
+            tokio::spawn(answer_grpc_call(request, responder));
+        } else {
+            tokio::spawn(echo_http2_request(request, responder));
+        }
     }
     Ok(())
+}
+
+/// Redirects to `/`, and there responds with the request's method, URI and body.
+async fn echo_http2_request(
+    mut request: Request<RecvStream>,
+    mut responder: SendResponse<Bytes>,
+) -> ServerResult {
+    if request.uri().path() != "/" {
+        responder.send_response(Response::builder().status(307).header("location", "/").body(())?, true)?;
+        return Ok(());
+    }
+    let body = request.body_mut().data().await.transpose()?.unwrap_or_default();
+    let echo = format!("{} {} {}", request.method(), request.uri(), String::from_utf8_lossy(&body));
+    Ok(responder.send_response(Response::new(()), false)?.send_data(echo.into(), true)?)
 }
 
 /// Sends the response that the request's service name selects.

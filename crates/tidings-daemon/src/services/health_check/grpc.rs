@@ -37,7 +37,7 @@ pub(super) async fn run_grpc_check(
     let check = async {
         match tls {
             Some(tls) => {
-                check_over(tls::connect(host_port, tls, Some("h2"), pinned).await?, request, body).await
+                check_over(tls::connect(host_port, tls, &["h2"], pinned).await?, request, body).await
             }
             None => check_over(tcp::connect(host_port, pinned).await?, request, body).await,
         }

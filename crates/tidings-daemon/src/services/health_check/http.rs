@@ -1,4 +1,4 @@
-//! HTTP and HTTPS health checks, built on hyper-util's client.
+//! HTTP and HTTPS health checks.
 //!
 //! Every request gets a new connection, so that a check also shows that the instance still accepts
 //! connections. The client connects directly, and ignores proxy environment variables.
@@ -6,32 +6,30 @@
 //! This module follows redirects itself. HTTP client libraries remove only well-known credential headers on a
 //! redirect, but a check may carry a secret in any header.
 
-use std::error::Error;
-use std::fmt;
-use std::iter::successors;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+mod exchange;
+mod http1;
+mod http2;
 
-use axum::http::uri::Scheme;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use std::error::Error;
+use std::time::Duration;
+use std::{fmt, io};
+
+use axum::http::uri::{Authority, Scheme};
+use axum::http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper::rt::Executor;
-use hyper_rustls::{FixedServerNameResolver, HttpsConnector};
-use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::TokioIo;
+use hyper::body::Bytes;
 use percent_encoding::percent_decode_str;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::{Position, Url};
 
-use super::tls::{HANDSHAKE_FAILED_REASON, TlsOptions};
+use self::exchange::{Connection, ResponseHead};
+use super::tls::{self, TlsOptions};
 use super::{CheckDeadline, CheckError, PinnedHost, tcp};
 
-/// The maximum number of bytes read from a response body.
-const MAX_BODY_BYTES: usize = 4 << 10;
+/// The protocols offered in a TLS handshake. HTTP/1.1 comes first, because a single request gains nothing
+/// from HTTP/2.
+const ALPN_PROTOCOLS: [&str; 2] = ["http/1.1", "h2"];
 /// How long to wait for the body. The status alone decides the check, so a body that stays open must not
 /// delay the result.
 const BODY_READ_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,7 +53,7 @@ pub(super) struct CheckRequest {
 #[derive(Debug)]
 pub(super) struct CheckResponse {
     pub(super) status: StatusCode,
-    /// The beginning of the response body, up to [`MAX_BODY_BYTES`].
+    /// The beginning of the response body, up to [`exchange::MAX_BODY_BYTES`].
     pub(super) body: Vec<u8>,
 }
 
@@ -67,17 +65,12 @@ pub(super) async fn run_http_check(
     time_limit: Duration,
 ) -> Result<CheckResponse, CheckError> {
     let deadline = CheckDeadline::after(time_limit);
-    let tasks = ConnectionTasks::default();
-    let response = deadline.run(follow_redirects(request, pinned, &tasks)).await?;
-    let status = response.status();
+    // Unboxed, this large future would be part of every check's task, whatever the kind of check.
+    let (head, unread_body) = deadline.run(Box::pin(follow_redirects(request, pinned))).await?;
     let mut body = Vec::new();
-    // If this times out, the part of the body that has arrived is used as the output.
-    let _ = timeout(
-        deadline.remaining().min(BODY_READ_TIMEOUT),
-        read_body_prefix(response.into_body(), &mut body),
-    )
-    .await;
-    Ok(CheckResponse { status, body })
+    // If this fails or times out, the part of the body that has arrived is used as the output.
+    let _ = timeout(deadline.remaining().min(BODY_READ_TIMEOUT), unread_body.read_prefix(&mut body)).await;
+    Ok(CheckResponse { status: head.status, body })
 }
 
 /// Returns the error for a check whose definition does not yield a valid HTTP request.
@@ -88,26 +81,31 @@ pub(super) fn invalid_request_error(error: impl fmt::Display) -> CheckError {
 async fn follow_redirects(
     mut request: CheckRequest,
     pinned: Option<&PinnedHost>,
-    tasks: &ConnectionTasks,
-) -> Result<hyper::Response<Incoming>, CheckError> {
+) -> Result<(ResponseHead, UnreadBody), CheckError> {
     for _ in 0..=request.max_redirects {
-        let response = request.send(pinned, tasks).await?;
-        let should_follow = request.max_redirects > 0 && response.status().is_redirection();
-        let Some(location) = response.headers().get(header::LOCATION).filter(|_| should_follow) else {
-            return Ok(response);
+        let (head, body) = request.send(pinned).await?;
+        let should_follow = request.max_redirects > 0 && head.status.is_redirection();
+        let Some(location) = head.location.as_ref().filter(|_| should_follow) else {
+            return Ok((head, body));
         };
         request
-            .apply_redirect(response.status(), &String::from_utf8_lossy(location.as_bytes()))
+            .apply_redirect(head.status, location)
             .map_err(|error| CheckError::new("it redirects to an invalid URL", error))?;
     }
     Err(CheckError::new(format!("it redirects more than {} times", request.max_redirects), ""))
 }
 
-async fn read_body_prefix(mut body: Incoming, prefix: &mut Vec<u8>) {
-    while prefix.len() < MAX_BODY_BYTES {
-        let Some(Ok(frame)) = body.frame().await else { return };
-        let remaining_capacity = MAX_BODY_BYTES - prefix.len();
-        prefix.extend(frame.data_ref().into_iter().flatten().take(remaining_capacity));
+enum UnreadBody {
+    Http1(http1::Body),
+    Http2(http2::Body),
+}
+
+impl UnreadBody {
+    async fn read_prefix(self, prefix: &mut Vec<u8>) -> io::Result<()> {
+        match self {
+            Self::Http1(body) => body.read_prefix(prefix).await,
+            Self::Http2(body) => body.read_prefix(prefix).await,
+        }
     }
 }
 
@@ -167,52 +165,57 @@ impl CheckRequest {
 
     fn remove_body(&mut self) {
         self.body.clear();
-        for name in [header::CONTENT_LENGTH, header::CONTENT_TYPE, header::TRANSFER_ENCODING] {
-            self.headers.remove(name);
-        }
+        self.headers.remove(header::CONTENT_TYPE);
     }
 
-    async fn send(
-        &self,
-        pinned: Option<&PinnedHost>,
-        tasks: &ConnectionTasks,
-    ) -> Result<hyper::Response<Incoming>, CheckError> {
-        let mut request = hyper::Request::new(Full::new(self.body.clone()));
-        *request.method_mut() = self.method.clone();
-        *request.uri_mut() = self.uri.clone();
-        *request.headers_mut() = self.headers.clone();
-        request.headers_mut().entry(header::CONNECTION).or_insert(HeaderValue::from_static("close"));
-
-        // Connect through `tcp::connect`, so that HTTP checks also distinguish agent failures from failures
-        // of the instance.
-        let pinned = pinned.cloned();
-        let connector = tower::service_fn(move |uri: Uri| {
-            let pinned = pinned.clone();
-            Box::pin(
-                async move { tcp::connect(&host_and_port(&uri), pinned.as_ref()).await.map(TokioIo::new) },
-            )
-        });
-        let mut client = Client::builder(tasks.clone());
-        client.pool_max_idle_per_host(0);
-        let response = if is_https(&self.uri) {
-            let config = self.tls.client_config()?;
-            let server_name = self.tls.server_name_for(&host_and_port(&self.uri))?;
-            let resolver = Arc::new(FixedServerNameResolver::new(server_name));
-            client.build(HttpsConnector::new(connector, config, true, resolver)).request(request)
+    async fn send(&self, pinned: Option<&PinnedHost>) -> Result<(ResponseHead, UnreadBody), CheckError> {
+        let request = self.to_message().map_err(invalid_request_error)?;
+        let host_port = host_and_port(&self.uri);
+        let mut is_http2 = false;
+        let connection: Connection = if is_https(&self.uri) {
+            let stream = tls::connect(&host_port, &self.tls, &ALPN_PROTOCOLS, pinned).await?;
+            is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+            Box::new(stream)
         } else {
-            client.build(connector).request(request)
+            Box::new(tcp::connect(&host_port, pinned).await?)
         };
-        response.await.map_err(|error| self.to_check_error(&error))
+        let response = if is_http2 {
+            http2::send(connection, request).await.map(|(head, body)| (head, UnreadBody::Http2(body)))
+        } else {
+            http1::send(connection, &request).await.map(|(head, body)| (head, UnreadBody::Http1(body)))
+        };
+        response.map_err(|error| {
+            if tls::is_alert(&error) {
+                tls::handshake_error(&host_port, &error)
+            } else {
+                CheckError::new("its answer is not HTTP", format_args!("{host_port}: {error}"))
+            }
+        })
     }
 
-    fn to_check_error(&self, error: &legacy::Error) -> CheckError {
-        let causes = || successors(error.source(), |cause| (*cause).source());
-        if let Some(check_error) = causes().find_map(|cause| cause.downcast_ref::<CheckError>()) {
-            return check_error.clone();
+    /// Builds the message to send. Its URI names the requested site, which a `Host` header may override.
+    fn to_message(&self) -> Result<Request<Bytes>, Box<dyn Error>> {
+        let mut headers = self.headers.clone();
+        let mut uri = self.uri.clone().into_parts();
+        if let Some(host) = headers.remove(header::HOST).filter(|host| !host.is_empty()) {
+            // Go drops everything from a space or a slash onwards, as in `web.example/`.
+            let host = host.as_bytes().split(|byte| b" /".contains(byte)).next().unwrap_or_default();
+            uri.authority = Some(Authority::try_from(host)?);
+        } else if self.uri.port_u16() == Some(default_port(&self.uri)) {
+            uri.authority = Some(self.uri.host().unwrap_or_default().parse()?);
         }
-        let reason = if error.is_connect() { HANDSHAKE_FAILED_REASON } else { "its answer is not HTTP" };
-        let cause = causes().last().unwrap_or(error);
-        CheckError::new(reason, format_args!("{}: {cause}", host_and_port(&self.uri)))
+        // As in Go, the body alone decides the framing. Some servers refuse an empty POST without a length
+        // (RFC 9110, section 8.6).
+        headers.remove(header::TRANSFER_ENCODING);
+        headers.remove(header::CONTENT_LENGTH);
+        if !self.body.is_empty() || matches!(self.method, Method::POST | Method::PUT | Method::PATCH) {
+            headers.try_insert(header::CONTENT_LENGTH, self.body.len().into())?;
+        }
+        let mut request = Request::new(self.body.clone());
+        *request.method_mut() = self.method.clone();
+        *request.uri_mut() = Uri::from_parts(uri)?;
+        *request.headers_mut() = headers;
+        Ok(request)
     }
 }
 
@@ -228,20 +231,12 @@ fn is_https(uri: &Uri) -> bool {
     uri.scheme() == Some(&Scheme::HTTPS)
 }
 
-fn host_and_port(uri: &Uri) -> String {
-    let default_port = if is_https(uri) { 443 } else { 80 };
-    format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(default_port))
+fn default_port(uri: &Uri) -> u16 {
+    if is_https(uri) { 443 } else { 80 }
 }
 
-/// The tasks that drive the connections of one check. They are aborted with the check, so a server that hangs
-/// cannot hold on to the agent's file descriptors.
-#[derive(Clone, Default)]
-struct ConnectionTasks(Arc<Mutex<JoinSet<()>>>);
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
-    fn execute(&self, task: F) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
-    }
+fn host_and_port(uri: &Uri) -> String {
+    format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(default_port(uri)))
 }
 
 #[cfg(test)]
@@ -281,6 +276,28 @@ mod tests {
         let error =
             request_for("http://a/").apply_redirect(StatusCode::FOUND, "ftp://a/").expect_err("not HTTP");
         assert_eq!(error.to_string(), "the scheme ftp is not supported");
+    }
+
+    #[tokio::test]
+    async fn a_redirect_to_the_pinned_name_keeps_that_name_as_the_host() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("an address");
+        let site = format!("web..invalid:{}", address.port());
+        let responses =
+            [format!("HTTP/1.1 302 Found\r\nLocation: //{site}/\r\n\r\n"), "HTTP/1.1 204\r\n\r\n".to_owned()];
+        let server = std::thread::spawn(move || {
+            responses.map(|response| {
+                let (mut stream, _) = listener.accept().expect("a connection");
+                stream.write_all(response.as_bytes()).expect("an open connection");
+                io::read_to_string(stream).expect("a request")
+            })
+        });
+        let request = CheckRequest { max_redirects: 1, ..request_for(&format!("http://{address}/")) };
+        let pinned = PinnedHost { name: "web..invalid".to_owned(), ip: address.ip() };
+        let response = run_http_check(request, Some(&pinned), Duration::from_secs(60)).await;
+        assert_eq!(response.expect("a response").status, StatusCode::NO_CONTENT);
+        let [_, redirected] = server.join().expect("no panic");
+        assert!(redirected.contains(&format!("\r\nHost: {site}\r\n")), "{redirected}");
     }
 
     #[tokio::test]

@@ -1,5 +1,9 @@
 //! TLS for health checks: the options of a check, the rustls configuration and the handshake.
 
+mod chain;
+mod der;
+mod errors;
+mod p521;
 mod trust_store;
 mod verifier;
 
@@ -17,11 +21,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use self::errors::HANDSHAKE_FAILED_REASON;
+pub(super) use self::errors::{handshake_error, is_alert};
 use self::trust_store::TrustStore;
 use self::verifier::CertificateVerifier;
 use super::{CheckDeadline, CheckError, PinnedHost, tcp};
-
-pub(super) const HANDSHAKE_FAILED_REASON: &str = "its TLS handshake fails";
 
 /// How a check verifies the server's certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,19 +64,20 @@ impl TlsOptions {
     }
 
     /// Returns the server name for a connection to `host_port`.
-    pub(super) fn server_name_for(&self, host_port: &str) -> Result<ServerName<'static>, CheckError> {
+    fn server_name_for(&self, host_port: &str) -> Result<ServerName<'static>, CheckError> {
         let host = host_port.rsplit_once(':').map_or(host_port, |(host, _)| host);
         parse_server_name(self.server_name.as_deref().unwrap_or(host))
     }
 
     /// Builds the TLS configuration for one connection.
-    pub(super) fn client_config(&self) -> Result<ClientConfig, CheckError> {
-        let provider = crypto_provider();
+    fn client_config(&self) -> Result<ClientConfig, CheckError> {
+        let mut provider = Arc::unwrap_or_clone(crypto_provider());
+        provider.kx_groups.push(&p521::P521Group);
         let verifier = CertificateVerifier {
             trust_store: if self.skip_verify { None } else { Some(TrustStore::shared()?) },
             algorithms: provider.signature_verification_algorithms,
         };
-        let mut config = ClientConfig::builder_with_provider(provider)
+        let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .expect("the provider has the usual versions")
             .dangerous()
@@ -110,7 +115,7 @@ pub(super) async fn run_handshake_check(
     timeout: Duration,
 ) -> Result<(), CheckError> {
     let handshake = async {
-        let mut stream = connect(host_port, options, None, pinned).await?;
+        let mut stream = connect(host_port, options, &[], pinned).await?;
         // Servers log an error if `close_notify` is missing. Failing to send it does not fail the check.
         let _ = stream.shutdown().await;
         Ok(())
@@ -118,19 +123,19 @@ pub(super) async fn run_handshake_check(
     CheckDeadline::after(timeout).run(Box::pin(handshake)).await
 }
 
-/// Connects to `host_port` and performs a TLS handshake, in which it offers `alpn_protocol`.
+/// Connects to `host_port` and performs a TLS handshake, in which it offers `alpn_protocols`.
 pub(super) async fn connect(
     host_port: &str,
     options: &TlsOptions,
-    alpn_protocol: Option<&str>,
+    alpn_protocols: &[&str],
     pinned: Option<&PinnedHost>,
 ) -> Result<TlsStream<TcpStream>, CheckError> {
     let server_name = options.server_name_for(host_port)?;
     let mut config = options.client_config()?;
-    config.alpn_protocols.extend(alpn_protocol.map(Vec::from));
+    config.alpn_protocols.extend(alpn_protocols.iter().copied().map(Vec::from));
     let stream = tcp::connect(host_port, pinned).await?;
     TlsConnector::from(Arc::new(config))
         .connect(server_name, stream)
         .await
-        .map_err(|error| CheckError::new(HANDSHAKE_FAILED_REASON, format_args!("{host_port}: {error}")))
+        .map_err(|error| handshake_error(host_port, &error))
 }

@@ -1,6 +1,7 @@
-//! Loads the certificates that health checks trust: the system's bundle, and the file in `SSL_CERT_FILE`.
+//! Loads the certificates that health checks trust: the system's, and those in `SSL_CERT_FILE` and
+//! `SSL_CERT_DIR`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{env, fs, io};
 
@@ -12,6 +13,8 @@ use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
 use crate::services::health_check::{CheckError, CheckErrorKind};
 
 const UNVERIFIABLE_REASON: &str = "its certificate can't be verified";
+/// The directories that Go reads unless `SSL_CERT_DIR` is set.
+const SYSTEM_CA_DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
@@ -36,6 +39,11 @@ impl TrustStore {
     fn load() -> Result<Self, CheckError> {
         let mut certificates = system_certificates()?;
         certificates.extend(extra_certificates()?);
+        certificates.extend(directory_certificates()?);
+        // The system's directory has each authority up to three times: as a file, a link and in the bundle.
+        certificates.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+        certificates.dedup();
+        certificates.shrink_to_fit();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
         if roots.is_empty() {
@@ -72,6 +80,45 @@ fn extra_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
     }
 }
 
+/// Reads the colon-separated directories in `SSL_CERT_DIR`, or else the system's.
+fn directory_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
+    let configured = env::var_os("SSL_CERT_DIR").filter(|paths| !paths.is_empty());
+    let directories: Vec<_> = match &configured {
+        Some(paths) => env::split_paths(paths).filter(|path| !path.as_os_str().is_empty()).collect(),
+        None => SYSTEM_CA_DIRECTORIES.map(PathBuf::from).into(),
+    };
+    let mut certificates = Vec::new();
+    for path in directories {
+        let found = empty_unless_inconclusive(read_directory(&path))?;
+        if found.is_empty() && configured.is_some() {
+            tracing::warn!(
+                ?path,
+                "ignoring a directory in SSL_CERT_DIR: it has no readable PEM certificates"
+            );
+        }
+        certificates.extend(found);
+    }
+    Ok(certificates)
+}
+
+fn read_directory(directory: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> {
+    let mut certificates = Vec::new();
+    for entry in fs::read_dir(directory).map_err(|error| read_error(directory, &error))? {
+        let path = entry.map_err(|error| read_error(directory, &error))?.path();
+        // Opening a named pipe would block.
+        if path.is_file() {
+            certificates.extend(empty_unless_inconclusive(read_bundle(&path))?);
+        }
+    }
+    Ok(certificates)
+}
+
+/// Skips what the agent may not read, such as a private key. A lack of file descriptors remains an error,
+/// because an incomplete trust store would be cached.
+fn empty_unless_inconclusive<T>(result: Result<Vec<T>, CheckError>) -> Result<Vec<T>, CheckError> {
+    result.or_else(|error| if error.is_inconclusive() { Err(error) } else { Ok(Vec::new()) })
+}
+
 /// Reads the certificates of a PEM file. A missing file counts as empty.
 fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> {
     match fs::read(path) {
@@ -80,11 +127,10 @@ fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> 
             Ok(CertificateDer::pem_slice_iter(pem).flatten().collect())
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(CheckError::from_io_error(
-            CheckErrorKind::Unhealthy,
-            UNVERIFIABLE_REASON,
-            path.display(),
-            &error,
-        )),
+        Err(error) => Err(read_error(path, &error)),
     }
+}
+
+fn read_error(path: &Path, error: &io::Error) -> CheckError {
+    CheckError::from_io_error(CheckErrorKind::Unhealthy, UNVERIFIABLE_REASON, path.display(), error)
 }

@@ -1,24 +1,51 @@
 //! Verifies the certificates of checked servers.
 //!
-//! Unlike rustls's default verifier, this one accepts two kinds of certificate that `openssl` creates by
-//! default and that Consul accepts: a trusted CA certificate that a server presents as its own, and, if
-//! verification is skipped, an X.509 v1 certificate.
+//! Unlike rustls's default verifier, this one follows Consul in accepting a certificate with `CA:TRUE`, a
+//! certificate that is itself in the trust store, and, if verification is skipped, an X.509 v1 certificate or
+//! a short RSA key.
+
+use std::iter::once;
+use std::ops::RangeInclusive;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use webpki::RawPublicKeyEntity;
 
+use super::chain::verify_chain;
+use super::der::CertificateFields;
+use super::errors::UnsupportedKey;
 use super::trust_store::TrustStore;
+
+/// The sizes of RSA keys with which the crypto provider verifies signatures.
+const SUPPORTED_RSA_BITS: RangeInclusive<usize> = 2_048..=8_192;
 
 #[derive(Debug)]
 pub(super) struct CertificateVerifier {
-    /// With `None`, any certificate is accepted, but the server must still hold its private key.
+    /// With `None`, any certificate is accepted.
     pub(super) trust_store: Option<&'static TrustStore>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl CertificateVerifier {
+    /// Checks with `verify` that the server holds the private key of `certificate`.
+    fn verify_handshake_signature(
+        &self,
+        certificate: &CertificateDer<'_>,
+        verify: impl FnOnce(&SubjectPublicKeyInfoDer<'_>) -> Result<HandshakeSignatureValid, Error>,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let fields = CertificateFields::parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        match unsupported_rsa_key(&fields) {
+            None => verify(&fields.public_key_info.into()),
+            // Leaving the signature unchecked gives an impostor nothing, because a certificate of its own
+            // would be accepted too.
+            Some(_) if self.trust_store.is_none() => Ok(HandshakeSignatureValid::assertion()),
+            Some(key) => Err(key.into()),
+        }
+    }
 }
 
 impl ServerCertVerifier for CertificateVerifier {
@@ -33,23 +60,24 @@ impl ServerCertVerifier for CertificateVerifier {
         let Some(TrustStore { roots, certificates }) = self.trust_store else {
             return Ok(ServerCertVerified::assertion());
         };
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        match verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        ) {
-            // webpki checks the validity period first, so an expired certificate has a different error.
-            Err(error) if is_ca_used_as_end_entity(&error) => {
-                if !certificates.contains(end_entity) {
-                    return Err(CertificateError::UnknownIssuer.into());
-                }
+        if certificates.contains(end_entity) {
+            // A trusted certificate needs no issuer. webpki looks for one only after it has checked the
+            // validity period and the key usage.
+            match verify_chain(end_entity, &[], &RootCertStore::empty(), now, self.algorithms.all) {
+                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {}
+                result => result?,
             }
-            result => result?,
+        } else {
+            match verify_chain(end_entity, intermediates, roots, now, self.algorithms.all) {
+                // Unless its key is unusable, the authority merely has the same name as the real issuer.
+                Err(Error::InvalidCertificate(CertificateError::BadSignature)) => {
+                    let key = unsupported_issuer_key(end_entity, intermediates, certificates);
+                    return Err(key.map_or(CertificateError::UnknownIssuer.into(), Error::from));
+                }
+                result => result?,
+            }
         }
-        verify_server_name(&parsed, server_name)?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -59,21 +87,21 @@ impl ServerCertVerifier for CertificateVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key_info = public_key_info(certificate)?;
-        let key = RawPublicKeyEntity::try_from(&key_info).map_err(|_| CertificateError::BadEncoding)?;
-        // In TLS 1.2, an ECDSA scheme does not name the curve, so it maps to several algorithms.
-        let is_valid = self
-            .algorithms
-            .mapping
-            .iter()
-            .filter(|(scheme, _)| *scheme == signature.scheme)
-            .flat_map(|(_, algorithms)| *algorithms)
-            .any(|algorithm| key.verify_signature(*algorithm, message, signature.signature()).is_ok());
-        if is_valid {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
+        self.verify_handshake_signature(certificate, |key_info| {
+            let key = RawPublicKeyEntity::try_from(key_info).map_err(|_| CertificateError::BadEncoding)?;
+            // In TLS 1.2, an ECDSA scheme does not name the curve, so it maps to several algorithms.
+            let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
+            for algorithm in schemes.flat_map(|(_, algorithms)| *algorithms) {
+                match key.verify_signature(*algorithm, message, signature.signature()) {
+                    Ok(()) => return Ok(HandshakeSignatureValid::assertion()),
+                    Err(webpki::Error::InvalidSignatureForPublicKey) => {
+                        return Err(CertificateError::BadSignature.into());
+                    }
+                    Err(_) => {}
+                }
+            }
+            Err(UnsupportedKey::Algorithm.into())
+        })
     }
 
     fn verify_tls13_signature(
@@ -82,12 +110,9 @@ impl ServerCertVerifier for CertificateVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(
-            message,
-            &public_key_info(certificate)?,
-            signature,
-            &self.algorithms,
-        )
+        self.verify_handshake_signature(certificate, |key_info| {
+            verify_tls13_signature_with_raw_key(message, key_info, signature, &self.algorithms)
+        })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -95,14 +120,26 @@ impl ServerCertVerifier for CertificateVerifier {
     }
 }
 
-fn is_ca_used_as_end_entity(error: &Error) -> bool {
-    let Error::InvalidCertificate(CertificateError::Other(other)) = error else { return false };
-    matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+fn unsupported_rsa_key(certificate: &CertificateFields<'_>) -> Option<UnsupportedKey> {
+    let bits = certificate.rsa_key_bits()?;
+    (!SUPPORTED_RSA_BITS.contains(&bits)).then_some(UnsupportedKey::RsaSize { bits })
 }
 
-/// Extracts a certificate's public key. This uses webpki's trust anchor parser because no other reads
-/// X.509 v1. It does not make the certificate trusted.
-fn public_key_info(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-    let anchor = webpki::anchor_from_trusted_cert(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(webpki::spki_for_anchor(&anchor))
+/// Looks for an issuer in the chain whose key has an unsupported size, which webpki reports as a bad
+/// signature.
+fn unsupported_issuer_key(
+    end_entity: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<UnsupportedKey> {
+    let issuers: Vec<_> = once(end_entity)
+        .chain(intermediates)
+        .filter_map(|certificate| Some(CertificateFields::parse(certificate)?.issuer))
+        .collect();
+    intermediates
+        .iter()
+        .chain(trusted)
+        .filter_map(|certificate| CertificateFields::parse(certificate))
+        .filter(|candidate| issuers.contains(&candidate.subject))
+        .find_map(|issuer| unsupported_rsa_key(&issuer))
 }

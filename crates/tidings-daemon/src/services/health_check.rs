@@ -486,6 +486,14 @@ async fn check_http_get(
     let url = format!("{scheme}://{host_port}{path}");
     let mut request = http::CheckRequest::get(url.parse().map_err(http::invalid_request_error)?);
     request.tls = tls.cloned().unwrap_or_default();
+    // A server with several sites chooses the certificate by SNI, but the site by `Host`.
+    if let Some(site) = request.tls.server_name.as_ref().filter(|name| is_host_name(name)) {
+        let host = match request.port() {
+            443 => site.clone(),
+            port => format!("{site}:{port}"),
+        };
+        request.headers.insert(header::HOST, host.try_into().map_err(http::invalid_request_error)?);
+    }
     request.headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
     let http::CheckResponse { status, body } = http::run_http_check(request, pinned, timeout).await?;
@@ -493,6 +501,10 @@ async fn check_http_get(
         return Ok(());
     }
     Err(CheckError::new(format!("it answers with status {status}"), url).with_output(&body))
+}
+
+fn is_host_name(name: &str) -> bool {
+    name.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
 impl fmt::Display for HealthCheck {

@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::CONSUL_FLAGS;
-use super::tls_and_grpc_checks::assert_https_result;
+use super::http_checks::run_check_once;
+use super::tls_and_grpc_checks::{assert_https_result, register_native, wait_for_native};
 use crate::harness::{Agent, reserve_address};
 use crate::resilience::agent_launch_script;
 use crate::third_party_tools::ServerProcess;
@@ -97,6 +99,24 @@ fn nginx_passes_or_the_message_names_the_tls_limit() {
         let unverified_error = error.filter(|_| !passes_unverified);
         assert_https_result(&agent, &format!("{name}-skip"), address, true, unverified_error);
     }
+}
+
+#[test]
+#[ignore = "needs nginx and openssl"]
+fn native_check_asks_nginx_for_the_site_that_it_names() {
+    let dir = create_certificates();
+    let agent = start_agent(dir.path());
+    let address = reserve_address();
+    let _nginx =
+        start_nginx(dir.path(), address, "default", &["return 200;", "server_name web.test; return 503;"]);
+    register_native(&agent, "native", &format!("https://:{}/ server_name=web.test", address.port()));
+    wait_for_native(&agent, "native", Some("503"));
+
+    // As at Consul, `TLSServerName` affects only the handshake, and a header selects the site.
+    let mut check = json!({"HTTP": format!("https://{address}/"), "TLSServerName": "web.test"});
+    run_check_once(&agent, "default-site", check.clone(), "passing");
+    check["Header"] = json!({"Host": ["web.test"]});
+    assert!(run_check_once(&agent, "named-site", check, "critical").contains("503"));
 }
 
 /// Starts the HTTPS server that `constructor` creates with the additional `options`.

@@ -218,6 +218,32 @@ fn authorities_are_read_from_ssl_cert_dir() {
 }
 
 #[test]
+fn server_name_is_the_host_header_of_native_checks_only() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let config = Arc::new(Identity::self_signed_ca(4000).server_config());
+    for (index, (server_name, native_host)) in
+        [(SERVER_NAME, SERVER_NAME), ("::1", "127.0.0.1")].into_iter().enumerate()
+    {
+        let server = RecordingServer::start_with_tls(Some(Arc::clone(&config)), |_| OK_RESPONSE.to_owned());
+        let url = format!("https://{}/", server.address);
+        let check = json!({"HTTP": url, "TLSServerName": server_name, "TLSSkipVerify": true});
+        run_check_once(&agent, &format!("consul-{index}"), check, "passing");
+        register_native(
+            &agent,
+            &format!("native-{index}"),
+            &format!("{url} skip_verify server_name={server_name}"),
+        );
+        for host in ["127.0.0.1", native_host] {
+            let request = server.next_request();
+            assert!(
+                request.contains(&format!("\r\nhost: {host}:{}\r\n", server.address.port())),
+                "{request}"
+            );
+        }
+    }
+}
+
+#[test]
 fn https_check_passes_on_a_server_with_http2_only() {
     let identity = Identity::self_signed_ca(4000);
     let (agent, _dir) = start_agent_trusting(&[&identity]);

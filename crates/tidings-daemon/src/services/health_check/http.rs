@@ -138,6 +138,10 @@ impl CheckRequest {
         Ok(request)
     }
 
+    pub(super) fn port(&self) -> u16 {
+        self.uri.port_u16().unwrap_or(default_port(&self.uri))
+    }
+
     /// Rewrites this request to follow a redirect to `location`. Credentials and the body are dropped if the
     /// redirect leads to another origin.
     fn apply_redirect(&mut self, status: StatusCode, location: &str) -> Result<(), Box<dyn Error>> {

@@ -5,19 +5,23 @@
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::agent_client;
-use crate::fault_plan::{LOW_SIZE_LIMIT_HOST, TestService};
+use crate::fault_plan::{LOW_SIZE_LIMIT_HOST, SEEDLESS_HOST, SHORT_FORGET_AFTER_SECS, SHORT_RETENTION_SECS};
 use crate::network_namespaces::Machine;
-use crate::run_history::ClusterCondition::{Healthy, LowLimits, MaybeHealthy, PreviousRelease, Running};
-use crate::run_history::{HOSTS, Node, Port, ResourceSample};
+use crate::run_history::ClusterCondition::{
+    Departed, LowLimits, MaybeOut, Out, PreviousRelease, Process, Running, Seedless,
+};
+use crate::run_history::{HOSTS, Node, Outage, Port, ResourceSample};
+use crate::service_layout::SLOW_RESPONSE_SECS;
 use crate::test_run::{TestRun, sleep_secs};
+use crate::time_set::Span;
+use crate::{agent_client, service_definitions};
 
 /// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
 /// seconds that the manual allows.
@@ -55,14 +59,22 @@ impl AgentProcess {
             "--ready-alone-after",
             "never",
         ]);
-        for host in HOSTS {
-            command.args(["--seed", &Machine::from_host(host).address().to_string()]);
+        if run.plan.has_seedless_host && node == SEEDLESS_HOST {
+            run.recorder.begin_condition(Seedless(node));
+        } else {
+            for host in HOSTS {
+                command.args(["--seed", &Machine::from_host(host).address().to_string()]);
+            }
         }
         if !node.is_pod() {
             command.arg("--data-dir").arg(data_dir(run, node));
+            command.arg("--config").arg(service_definitions::config_file(run, node));
+            command.arg("--consul-config-dir").arg(service_definitions::consul_config_dir(run, node));
         }
         if run.plan.has_short_retention {
-            command.args(["--grace", "5s", "--forget-after", "60s", "--retention", "10s"]);
+            command.args(["--grace", "5s"]);
+            command.args(["--forget-after", &format!("{SHORT_FORGET_AFTER_SECS}s")]);
+            command.args(["--retention", &format!("{SHORT_RETENTION_SECS}s")]);
         }
         if run.plan.has_unequal_size_limits && node == LOW_SIZE_LIMIT_HOST {
             command.args(["--max-bytes", "512KiB"]);
@@ -72,7 +84,8 @@ impl AgentProcess {
             File::options().create(true).append(true).open(run.output_dir.join(format!("{node}.log")))?;
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
 
-        run.recorder.begin_condition(Running(node));
+        run.recorder.end_condition(Departed(node));
+        run.recorder.begin_conditions(&[Process(node), Running(node)]);
         if previous_binary.is_some() {
             run.recorder.begin_condition(PreviousRelease(node));
         }
@@ -85,6 +98,9 @@ impl AgentProcess {
     /// Sends SIGKILL or SIGTERM, and waits for the agent to exit.
     pub(crate) fn stop(&mut self, run: &TestRun, signal: Signal) -> Result<()> {
         run.recorder.end_condition(Running(self.node));
+        if signal == Signal::TERM {
+            run.recorder.begin_condition(Departed(self.node));
+        }
         send_signal(&self.child, signal);
         let deadline = run.recorder.now() + LEAVE_TIMEOUT_SECS;
         while self.child.try_wait()?.is_none() {
@@ -95,7 +111,7 @@ impl AgentProcess {
             }
             sleep_secs(0.005);
         }
-        run.recorder.end_condition(PreviousRelease(self.node));
+        run.recorder.end_conditions(&[Process(self.node), PreviousRelease(self.node)]);
         Ok(())
     }
 }
@@ -114,12 +130,13 @@ fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
         run.recorder.lock_history().resource_samples.entry((node, pid)).or_default().push(sample);
         sleep_secs(1.0);
     }
-    let lifetime = crate::run_history::Span { start: started_at, end: run.recorder.now() };
+    let lifetime = Span { start: started_at, end: run.recorder.now() };
     // `stop` collects the exit status, so a process that is still listed was not stopped by the test.
     if Path::new(&format!("/proc/{pid}")).exists()
-        && run.recorder.lock_history().was_true_throughout(Running(node), lifetime)
+        && run.recorder.lock_history().times(Running(node)).covers(lifetime)
     {
         run.recorder.record_process_failure(node, "exited unexpectedly");
+        run.recorder.end_conditions(&[Process(node), Running(node)]);
     }
 }
 
@@ -138,65 +155,60 @@ fn sample_resources(run: &TestRun, node: Node, pid: u32) -> Option<ResourceSampl
 
 /// The HTTP server process behind one service instance on a host.
 pub(crate) struct ServiceProcess {
-    service: TestService,
-    pub(crate) port: Port,
+    port: Port,
+    is_slow: bool,
     child: Option<Child>,
 }
 
 impl ServiceProcess {
-    pub(crate) fn new(service: TestService, port: Port) -> Self {
-        Self { service, port, child: None }
+    pub(crate) fn new(port: Port, is_slow: bool) -> Self {
+        Self { port, is_slow, child: None }
     }
 
-    /// Starts the service's HTTP server in the calling thread's network namespace.
+    /// Starts the service's HTTP server in the calling thread's network namespace, and waits until it listens.
     pub(crate) fn start(&mut self, run: &TestRun) -> Result<()> {
-        self.record_instance_healthy(run);
-        self.child = Some(Command::new("/proc/self/exe").args(["--serve", &self.port.to_string()]).spawn()?);
+        run.recorder.end_condition(Out(self.port, Outage::Exit));
+        let mut command = Command::new("/proc/self/exe");
+        command.args(["--serve", &self.port.to_string()]).args(self.is_slow.then_some("--slow"));
+        let child = self.child.insert(command.spawn()?);
+        while TcpStream::connect(("127.0.0.1", self.port)).is_err() {
+            ensure!(child.try_wait()?.is_none(), "the service on port {} did not start", self.port);
+            sleep_secs(0.01);
+        }
+        run.recorder.end_condition(MaybeOut(self.port, Outage::Exit));
         Ok(())
     }
 
     pub(crate) fn kill(&mut self, run: &TestRun) -> Result<()> {
-        self.record_instance_unhealthy(run);
+        run.recorder.begin_condition(MaybeOut(self.port, Outage::Exit));
         if let Some(mut child) = self.child.take() {
             child.kill()?;
             child.wait()?;
         }
+        run.recorder.begin_condition(Out(self.port, Outage::Exit));
         Ok(())
     }
 
     pub(crate) fn pause(&self, run: &TestRun, duration_secs: f64) {
         let Some(child) = &self.child else { return };
-        self.record_instance_unhealthy(run);
-        send_signal(child, Signal::STOP);
-        sleep_secs(duration_secs);
-        self.record_instance_healthy(run);
-        send_signal(child, Signal::CONT);
-    }
-
-    /// Records that the instance is healthy from now on. Does nothing for the `job` service, which is healthy
-    /// only while the test renews its TTL check.
-    pub(crate) fn record_instance_healthy(&self, run: &TestRun) {
-        if self.service != TestService::NativeTtl {
-            run.recorder.begin_condition(MaybeHealthy(self.port));
-            run.recorder.begin_condition(Healthy(self.port));
-        }
-    }
-
-    fn record_instance_unhealthy(&self, run: &TestRun) {
-        if self.service != TestService::NativeTtl {
-            run.recorder.end_condition(Healthy(self.port));
-            run.recorder.end_condition(MaybeHealthy(self.port));
-        }
+        run.recorder.record_during(&[MaybeOut(self.port, Outage::Hang)], || {
+            send_signal(child, Signal::STOP);
+            run.recorder.record_during(&[Out(self.port, Outage::Hang)], || sleep_secs(duration_secs));
+            send_signal(child, Signal::CONT);
+        });
     }
 }
 
 /// Answers every request on `port` with 200. This is the main function of a service process.
-pub(crate) fn serve_http_ok(port: Port) -> Result<()> {
+pub(crate) fn serve_http_ok(port: Port, is_slow: bool) -> Result<()> {
     for mut stream in TcpListener::bind(("0.0.0.0", port))?.incoming().flatten() {
         // Each connection has its own thread, so that one silent client cannot make the service look
         // unhealthy.
         std::thread::spawn(move || {
             let _request_len = stream.read(&mut [0; 4096])?;
+            if is_slow {
+                sleep_secs(SLOW_RESPONSE_SECS);
+            }
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
         });
     }

@@ -13,23 +13,25 @@ use rustix::process::Signal;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
 use crate::child_processes::{AgentProcess, data_dir, send_signal};
-use crate::fault_plan::{Fault, PlannedFault, TestService};
+use crate::fault_plan::{Fault, PlannedFault};
 use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
 use crate::run_history::ClusterCondition::{
-    self, Ballast, Degraded, Healthy, Isolated, MaybeHealthy, PacketLoss, Paused, PreviousRelease, Replaced,
-    ReportedLoss,
+    Ballast, CutOff, Degraded, IncomingBlocked, Isolated, LostRegistrations, MessageBurst, OutgoingBlocked,
+    PacketLoss, Paused, Replaced, ReportedLoss,
 };
-use crate::run_history::{HOSTS, Node, Port, RequestOutcome};
+use crate::run_history::{HOSTS, Node};
+use crate::service_layout::Service;
 use crate::test_run::{TestRun, sleep_secs};
-use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
+use crate::workload::send_until_acknowledged;
+use crate::{service_polling, service_registration};
 
-/// The longest pause of an agent that must have no visible effect, in seconds. It is well below the two
-/// seconds that the failure detector waits by default (the `patience` setting).
-const MAX_HARMLESS_PAUSE_SECS: f64 = 1.5;
+mod service_faults;
+
 /// How long an agent stays paused after its connections were reset, in seconds. This is the time that the
 /// crash watch has to reach a verdict.
 const PAUSE_AFTER_RESET_SECS: f64 = 1.0;
 const MAX_SECS_BETWEEN_RESETS: f64 = 5.0;
+const BURST_MESSAGE_COUNT: u32 = 300;
 const FILLER_KEY_COUNT: u32 = 40;
 const DATA_FILES: [&str; 10] = [
     "state-0",
@@ -61,20 +63,23 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
         Fault::PauseAgent { host } => pause_agent(run, host, duration_secs, || Ok(())),
         Fault::CorruptDataFile { host } => corrupt_data_dir(run, host, duration_secs, &mut rng),
         Fault::KillService { host, service } => {
-            Machine::from_host(host).enter_namespace()?;
-            let mut service_process = run.lock_service(host, service);
-            service_process.kill(run)?;
-            wait_for_fault_end();
-            service_process.start(run)
+            service_faults::kill_service(run, host, service, duration_secs)
         }
         Fault::PauseService { host, service } => {
-            run.lock_service(host, service).pause(run, duration_secs);
+            run.service(host, service).lock_process().pause(run, duration_secs);
             Ok(())
         }
         Fault::DrainService { host, crashes_first } => {
-            drain_web_service(run, host, duration_secs, crashes_first)
+            service_faults::drain_web_service(run, host, duration_secs, crashes_first)
         }
-        Fault::ServiceMaintenance { host } => run_maintenance_window(run, host, duration_secs),
+        Fault::Maintenance { host, service, stops_services } => {
+            service_faults::run_maintenance(run, host, service, stops_services, duration_secs, &mut rng)
+        }
+        Fault::EditCheck { host, service } => service_faults::edit_check(run, host, service, duration_secs),
+        Fault::BreakNames { host, killed_service } => {
+            service_faults::break_names(run, host, killed_service, duration_secs, &mut rng)
+        }
+        Fault::MessageBurst { host } => publish_message_burst(run, host),
         Fault::PodChurn { waves, pods_per_wave } => {
             for _ in 0..waves {
                 run_short_lived_pods(run, pods_per_wave, duration_secs / f64::from(waves), &mut rng)?;
@@ -82,44 +87,57 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             Ok(())
         }
         Fault::Partition { ref hosts, blocks_outgoing, blocks_incoming } => {
-            let rules = partition_rules(hosts, blocks_outgoing, blocks_incoming);
-            record_conditions_during(run, hosts.iter().copied().map(Isolated), || {
-                with_packets_dropped(seed, &rules, wait_for_fault_end)
-            })
+            partition_network(run, hosts, blocks_outgoing, blocks_incoming, planned_fault)
         }
         Fault::PacketLoss { percent } => {
             let rule = format!("numgen random mod 100 < {percent}");
-            record_conditions_during(run, [PacketLoss], || {
-                with_packets_dropped(seed, &[rule], wait_for_fault_end)
-            })
+            run.recorder
+                .record_during(&[PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
         }
         Fault::LowMtu { host, max_packet_bytes } => {
             let address = Machine::from_host(host).address();
             let rules = ["saddr", "daddr"].map(|address_field| {
                 format!("ip {address_field} {address} meta length > {max_packet_bytes}")
             });
-            record_conditions_during(run, [Degraded(host)], || {
-                with_packets_dropped(seed, &rules, wait_for_fault_end)
-            })
+            run.recorder
+                .record_during(&[Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
         }
-        Fault::LowBandwidth { host, kbit_per_sec } => record_conditions_during(run, [Degraded(host)], || {
+        Fault::LowBandwidth { host, kbit_per_sec } => run.recorder.record_during(&[Degraded(host)], || {
             Machine::from_host(host).limit_bandwidth(Some(kbit_per_sec))?;
             wait_for_fault_end();
             Machine::from_host(host).limit_bandwidth(None)
         }),
-        Fault::ResetConnections { host } => record_conditions_during(run, [Degraded(host)], || {
+        Fault::ResetConnections { host } => run.recorder.record_during(&[Degraded(host)], || {
             reset_connections_repeatedly(run, host, duration_secs, &mut rng)
         }),
-        Fault::RejectTcp { host, pauses_agent } => record_conditions_during(run, [Degraded(host)], || {
-            reject_tcp(run, host, planned_fault, pauses_agent)
-        }),
-        Fault::OversizedState { host } => record_conditions_during(run, [Ballast(host)], || {
-            inflate_state_with_filler_keys(run, host, duration_secs)
-        }),
+        Fault::RejectTcp { host, pauses_agent } => run
+            .recorder
+            .record_during(&[Degraded(host)], || reject_tcp(run, host, planned_fault, pauses_agent)),
+        Fault::OversizedState { host } => run
+            .recorder
+            .record_during(&[Ballast(host)], || inflate_state_with_filler_keys(run, host, duration_secs)),
         Fault::StalledReaders { host, count } => {
             open_stalled_reader_connections(host, count, duration_secs, &mut rng)
         }
     }
+}
+
+fn partition_network(
+    run: &TestRun,
+    hosts: &[Node],
+    blocks_outgoing: bool,
+    blocks_incoming: bool,
+    planned_fault: &PlannedFault,
+) -> Result<()> {
+    let rules = partition_rules(hosts, blocks_outgoing, blocks_incoming);
+    let possible: Vec<_> = hosts.iter().copied().map(Isolated).collect();
+    let directions = [blocks_outgoing.then_some(OutgoingBlocked), blocks_incoming.then_some(IncomingBlocked)];
+    let certain: Vec<_> = hosts.iter().copied().map(CutOff).chain(directions.into_iter().flatten()).collect();
+    run.recorder.record_during(&possible, || {
+        with_packets_dropped(planned_fault.seed, &rules, || {
+            run.recorder.record_during(&certain, || sleep_secs(planned_fault.duration_secs));
+        })
+    })
 }
 
 /// Returns the nftables expressions that match the packets between `hosts` and all other nodes.
@@ -166,23 +184,6 @@ fn reject_tcp(run: &TestRun, host: Node, planned_fault: &PlannedFault, pauses_ag
     })
 }
 
-/// Records that `conditions` hold while `action` runs.
-fn record_conditions_during(
-    run: &TestRun,
-    conditions: impl IntoIterator<Item = ClusterCondition>,
-    action: impl FnOnce() -> Result<()>,
-) -> Result<()> {
-    let conditions: Vec<_> = conditions.into_iter().collect();
-    for &condition in &conditions {
-        run.recorder.begin_condition(condition);
-    }
-    action()?;
-    for condition in conditions {
-        run.recorder.end_condition(condition);
-    }
-    Ok(())
-}
-
 /// Stops a host's agent with `signal`, runs `while_stopped`, and starts the agent again with the binary under
 /// test.
 fn restart_agent(
@@ -193,12 +194,7 @@ fn restart_agent(
 ) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let mut agent = run.lock_agent(host);
-    let is_upgrade = run.recorder.is_condition_active(PreviousRelease(host));
     agent.stop(run, signal)?;
-    if is_upgrade {
-        // The previous release may not have saved the job's last TTL heartbeat.
-        run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
-    }
     while_stopped()?;
     *agent = AgentProcess::start(run, host, Machine::from_host(host), None)?;
     Ok(())
@@ -213,8 +209,8 @@ fn crash_agent(
     rng: &mut Rng,
 ) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    if under_load && !run.recorder.is_condition_active(PreviousRelease(host)) {
-        thread::spawn(move || workload::register_instance_burst(run, host));
+    if under_load {
+        thread::spawn(move || service_registration::register_instance_burst(run, host));
         sleep_secs(rng.f64() * 0.1);
     }
     restart_agent(run, host, Signal::KILL, || {
@@ -236,37 +232,19 @@ fn pause_agent(
     while_paused: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let agent = run.lock_agent(host);
-    let (pause_span, result) = run.recorder.run_timed(|| {
+    run.recorder.record_during(&[Paused(host)], || {
         send_signal(&agent.child, Signal::STOP);
         let result = while_paused();
         sleep_secs(duration_secs);
         send_signal(&agent.child, Signal::CONT);
         result
-    });
-    let mut history = run.recorder.lock_history();
-    if pause_span.end - pause_span.start > MAX_HARMLESS_PAUSE_SECS {
-        history.add_span(Paused(host), pause_span.start, pause_span.end);
-    }
-    // A paused agent cannot receive TTL heartbeats, so it restarts any running TTL when it resumes.
-    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::NativeTtl));
-    if history.was_true_during(job_maybe_healthy, pause_span) {
-        history.add_span(
-            job_maybe_healthy,
-            pause_span.start,
-            pause_span.end + f64::from(workload::job_service_ttl_secs(host)),
-        );
-    }
-    result
+    })
 }
 
 /// Kills a host's agent, damages one file in its data directory, and restarts it. Like an operator, the test
 /// registers the host's services again only if the agent reports the damage.
 fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: &mut Rng) -> Result<()> {
-    if run.recorder.is_condition_active(PreviousRelease(host)) {
-        // Files of the previous release have fewer checksums, so not all damage to them can be detected.
-        return crash_agent(run, host, duration_secs, false, 0, rng);
-    }
-    let web_process = run.lock_service(host, TestService::NativeHttp);
+    let _maintenance_guard = run.lock_maintenance(host);
     let file_name = DATA_FILES[rng.usize(..DATA_FILES.len())];
     let killed_at = run.recorder.now();
     restart_agent(run, host, Signal::KILL, || {
@@ -286,11 +264,12 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: 
     if file_name == "journal" {
         run.recorder.lock_history().add_span(ReportedLoss(host), killed_at, run.recorder.now());
     }
-    run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
-    for service in TestService::ALL {
-        workload::register_service(run, host, service, run.service_port(host, service));
+    for instance in run.services_on(host) {
+        service_registration::register_until_acknowledged(run, instance);
+        service_faults::set_instance_maintenance(run, instance, false);
     }
-    set_maintenance(run, host, web_process.port, "off");
+    service_faults::set_node_maintenance(run, host, false, rng);
+    run.recorder.lock_history().add_span(LostRegistrations(host), killed_at, run.recorder.now());
     expire_filler_keys(run, host);
     Ok(())
 }
@@ -322,52 +301,15 @@ fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
     Ok(damage)
 }
 
-/// Drains the host's `web` service and then restarts its process, which must put the instance back in
-/// service.
-fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_first: bool) -> Result<()> {
+fn publish_message_burst(run: &TestRun, host: Node) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let mut web_process = run.lock_service(host, TestService::NativeHttp);
-    if run.recorder.is_condition_active(PreviousRelease(host)) {
-        // The instance's own agent decides whether a drain ends by itself, so this cannot be tested on the
-        // previous release.
-        return Ok(());
-    }
-    run.recorder.end_condition(Healthy(web_process.port));
-    if crashes_first {
-        web_process.kill(run)?;
-    }
-    let path = format!("/v1/services/web/{}/drain?wait=1s", web_process.port);
-    if AgentClient::new().send_request("POST", HTTP_ADDRESS, &path, "") == RequestOutcome::Acknowledged {
-        run.recorder.end_condition(MaybeHealthy(web_process.port));
-    }
-    sleep_secs(duration_secs);
-    web_process.kill(run)?;
-    web_process.start(run)
-}
-
-fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
-    Machine::from_host(host).enter_namespace()?;
-    let web_process = run.lock_service(host, TestService::NativeHttp);
-    let ends_at = run.recorder.now() + duration_secs;
-    run.recorder.end_condition(Healthy(web_process.port));
-    set_maintenance(run, host, web_process.port, "on");
-    run.recorder.end_condition(MaybeHealthy(web_process.port));
-    sleep_secs(ends_at - run.recorder.now());
-    run.recorder.begin_condition(MaybeHealthy(web_process.port));
-    set_maintenance(run, host, web_process.port, "off");
-    web_process.record_instance_healthy(run);
+    let client = AgentClient::new();
+    run.recorder.record_during(&[MessageBurst(host)], || {
+        for _ in 0..BURST_MESSAGE_COUNT {
+            client.send_request("POST", HTTP_ADDRESS, "/v1/topics/bulk", &"x".repeat(1_000));
+        }
+    });
     Ok(())
-}
-
-fn set_maintenance(run: &TestRun, host: Node, port: Port, on_or_off: &str) {
-    send_until_acknowledged(
-        run,
-        host,
-        "PUT",
-        HTTP_ADDRESS,
-        &format!("/v1/services/web/{port}/maintenance"),
-        on_or_off,
-    );
 }
 
 /// Starts `pod_count` short-lived agents (pods) on random machines, and stops them after `lifetime_secs`.
@@ -380,7 +322,7 @@ fn run_short_lived_pods(
 ) -> Result<()> {
     let mut machines: Vec<_> = (0..Machine::COUNT).skip(HOSTS.len()).map(Machine).collect();
     rng.shuffle(&mut machines);
-    let service = POD_SERVICES[rng.usize(..POD_SERVICES.len())];
+    let service = Service::ON_PODS[rng.usize(..Service::ON_PODS.len())];
     let mut pods = run.lock_pods();
     let mut agents = Vec::new();
     let mut replaced_conditions = Vec::new();
@@ -396,13 +338,10 @@ fn run_short_lived_pods(
         agents.push(AgentProcess::start(run, pod, machine, None)?);
         run.recorder.log_event(Some(pod), format!("{pod} starts at {}", machine.address()));
         let rng = rng.fork();
-        thread::spawn(move || workload::run_service_lookups(run, pod, rng));
-        thread::spawn(move || workload::register_pod_instance(run, pod, service));
+        thread::spawn(move || service_polling::poll_pod(run, pod, rng));
+        thread::spawn(move || service_registration::register_pod_instance(run, pod, service));
     }
-    record_conditions_during(run, replaced_conditions, || {
-        sleep_secs(lifetime_secs);
-        Ok(())
-    })?;
+    run.recorder.record_during(&replaced_conditions, || sleep_secs(lifetime_secs));
     let signal = if rng.u32(..4) == 0 { Signal::TERM } else { Signal::KILL };
     for agent in &mut agents {
         agent.stop(run, signal)?;

@@ -9,7 +9,9 @@ use std::fmt;
 
 use fastrand::Rng;
 
-use crate::run_history::{ElapsedSecs, HOSTS, Node};
+use crate::run_history::{HOSTS, Node};
+use crate::service_layout::{Instance, Service};
+use crate::time_set::ElapsedSecs;
 
 /// The host that, in some test runs, has a lower limit on state size than the others. The test never loads it
 /// with large filler keys, because they would exceed its own limit.
@@ -19,29 +21,14 @@ pub(crate) const LOW_SIZE_LIMIT_HOST: Node = HOSTS[4];
 pub(crate) const PREVIOUS_RELEASE_HOST: Node = HOSTS[3];
 /// In a soak test, the agents on this host and on all hosts with a lower number are never restarted.
 const LAST_STABLE_SOAK_HOST: Node = HOSTS[1];
-
-/// The services that every host runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TestService {
-    /// A service that is registered through the native API, with an HTTP check.
-    NativeHttp,
-    /// A service that is registered through the Consul API, with an HTTP check.
-    ConsulHttp,
-    /// A service with a TTL check, which the test keeps passing by sending heartbeats.
-    NativeTtl,
-}
-
-impl TestService {
-    pub(crate) const ALL: [Self; 3] = [Self::NativeHttp, Self::ConsulHttp, Self::NativeTtl];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::NativeHttp => "web",
-            Self::ConsulHttp => "pay",
-            Self::NativeTtl => "job",
-        }
-    }
-}
+/// The host that, in some test runs, has no seeds, like the first node of many real clusters.
+pub(crate) const SEEDLESS_HOST: Node = HOSTS[2];
+/// The agents' `forget_after` in a run with short retention, in seconds.
+pub(crate) const SHORT_FORGET_AFTER_SECS: f64 = 60.0;
+/// The agents' `retention` in a run with short retention, in seconds.
+pub(crate) const SHORT_RETENTION_SECS: f64 = 10.0;
+/// The agents' `retention` in all other runs, in seconds.
+pub(crate) const DEFAULT_RETENTION_SECS: f64 = 60.0;
 
 /// A fault to inject, with its target and parameters.
 #[derive(Debug, Clone, PartialEq)]
@@ -67,11 +54,11 @@ pub(crate) enum Fault {
     },
     KillService {
         host: Node,
-        service: TestService,
+        service: Service,
     },
     PauseService {
         host: Node,
-        service: TestService,
+        service: Service,
     },
     /// Drains the host's `web` service (takes it out of rotation), and restarts its process. With
     /// `crashes_first`, the service's process is killed before the drain.
@@ -79,7 +66,25 @@ pub(crate) enum Fault {
         host: Node,
         crashes_first: bool,
     },
-    ServiceMaintenance {
+    /// Puts one instance in maintenance, or the whole node if `service` is `None`. With `stops_services`, the
+    /// processes of those instances are stopped meanwhile.
+    Maintenance {
+        host: Node,
+        service: Option<Service>,
+        stops_services: bool,
+    },
+    /// Changes an instance's check a few times, without affecting whether the check passes.
+    EditCheck {
+        host: Node,
+        service: Service,
+    },
+    /// Makes the host's resolver answer SERVFAIL. With `killed_service`, that service dies meanwhile.
+    BreakNames {
+        host: Node,
+        killed_service: Option<Service>,
+    },
+    /// Publishes a few hundred kilobytes of messages at once.
+    MessageBurst {
         host: Node,
     },
     /// Runs successive groups of short-lived agents (pods) that start, register a service and stop.
@@ -131,7 +136,11 @@ pub(crate) enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ExclusiveResource {
     Agent(Node),
-    TestService(Node, TestService),
+    Service(Node, Service),
+    Maintenance(Node),
+    Definitions(Node),
+    Resolver(Node),
+    MessageBurst,
     Link(Node),
     Pods,
     Partition,
@@ -141,11 +150,12 @@ enum ExclusiveResource {
 }
 
 impl Fault {
-    const KIND_COUNT: usize = 17;
+    const KIND_COUNT: usize = 21;
 
     fn random(kind_index: usize, rng: &mut Rng) -> Self {
         let host = HOSTS[rng.usize(..HOSTS.len())];
-        let service = TestService::ALL[rng.usize(..TestService::ALL.len())];
+        let services = Service::on_host(host);
+        let service = services[rng.usize(..services.len())];
         match kind_index {
             0 => Self::CrashAgent {
                 host,
@@ -157,8 +167,9 @@ impl Fault {
             3 => Self::CorruptDataFile { host },
             4 => Self::KillService { host, service },
             5 => Self::PauseService { host, service },
-            6 => Self::DrainService { host, crashes_first: rng.bool() },
-            7 => Self::ServiceMaintenance { host },
+            // The first host has no `web` instance.
+            6 => Self::DrainService { host: HOSTS[rng.usize(1..HOSTS.len())], crashes_first: rng.bool() },
+            7 => Self::Maintenance { host, service: Some(service), stops_services: rng.bool() },
             8 => Self::PodChurn { waves: rng.u32(1..=4), pods_per_wave: rng.usize(1..=10) },
             9 => {
                 let mut hosts = HOSTS.to_vec();
@@ -173,6 +184,10 @@ impl Fault {
             13 => Self::OversizedState { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
             14 => Self::ResetConnections { host },
             15 => Self::RejectTcp { host, pauses_agent: rng.bool() },
+            16 => Self::Maintenance { host, service: None, stops_services: rng.u32(..4) > 0 },
+            17 => Self::EditCheck { host, service },
+            18 => Self::BreakNames { host, killed_service: rng.bool().then_some(service) },
+            19 => Self::MessageBurst { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
             _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
         }
     }
@@ -186,17 +201,26 @@ impl Fault {
             }
             // Damage may undo a drain or maintenance, after which the expected health would be unknown.
             Self::CorruptDataFile { host } => {
-                vec![
-                    ExclusiveResource::Agent(host),
-                    ExclusiveResource::TestService(host, TestService::NativeHttp),
-                ]
+                vec![ExclusiveResource::Agent(host), ExclusiveResource::Maintenance(host)]
             }
             Self::KillService { host, service } | Self::PauseService { host, service } => {
-                vec![ExclusiveResource::TestService(host, service)]
+                vec![ExclusiveResource::Service(host, service)]
             }
-            Self::DrainService { host, .. } | Self::ServiceMaintenance { host } => {
-                vec![ExclusiveResource::TestService(host, TestService::NativeHttp)]
+            Self::DrainService { host, .. } => {
+                vec![ExclusiveResource::Maintenance(host), ExclusiveResource::Service(host, Service::Web)]
             }
+            Self::Maintenance { host, service, stops_services } => {
+                let services = service.map_or_else(|| Service::on_host(host), |service| vec![service]);
+                let stopped = services.into_iter().filter(|_| stops_services);
+                let processes = stopped.map(|service| ExclusiveResource::Service(host, service));
+                [ExclusiveResource::Maintenance(host)].into_iter().chain(processes).collect()
+            }
+            Self::EditCheck { host, .. } => vec![ExclusiveResource::Definitions(host)],
+            Self::BreakNames { host, killed_service } => {
+                let process = killed_service.map(|service| ExclusiveResource::Service(host, service));
+                [ExclusiveResource::Resolver(host)].into_iter().chain(process).collect()
+            }
+            Self::MessageBurst { .. } => vec![ExclusiveResource::MessageBurst],
             Self::PodChurn { .. } => vec![ExclusiveResource::Pods],
             Self::Partition { .. } => vec![ExclusiveResource::Partition],
             Self::PacketLoss { .. } => vec![ExclusiveResource::PacketLoss],
@@ -218,14 +242,25 @@ impl Fault {
     pub(crate) fn affected_host(&self) -> Option<Node> {
         match self.exclusive_resources()[0] {
             ExclusiveResource::Agent(host)
-            | ExclusiveResource::TestService(host, _)
+            | ExclusiveResource::Service(host, _)
+            | ExclusiveResource::Maintenance(host)
+            | ExclusiveResource::Definitions(host)
+            | ExclusiveResource::Resolver(host)
             | ExclusiveResource::Link(host)
             | ExclusiveResource::StalledReaders(host) => Some(host),
             ExclusiveResource::Pods
             | ExclusiveResource::Partition
             | ExclusiveResource::PacketLoss
+            | ExclusiveResource::MessageBurst
             | ExclusiveResource::OversizedState => None,
         }
+    }
+
+    /// Returns for how many seconds after this fault its resources stay reserved.
+    fn cooldown_secs(&self) -> f64 {
+        // Two retained bursts could exceed the size limit of `LOW_SIZE_LIMIT_HOST`, and two short pauses could
+        // add up to a long one.
+        if matches!(self, Self::MessageBurst { .. }) { DEFAULT_RETENTION_SECS } else { 3.0 }
     }
 
     fn restarts_agent_under_leak_check(&self) -> bool {
@@ -248,15 +283,26 @@ impl fmt::Display for Fault {
             Self::CorruptDataFile { host } => {
                 write!(f, "{host} is killed, and a file in its data directory is damaged")
             }
-            Self::KillService { host, service } => write!(f, "{} on {host} is killed", service.name()),
-            Self::PauseService { host, service } => write!(f, "{} on {host} is paused", service.name()),
+            Self::KillService { host, service } => write!(f, "{service} on {host} is killed"),
+            Self::PauseService { host, service } => write!(f, "{service} on {host} is paused"),
             Self::DrainService { host, crashes_first: false } => {
                 write!(f, "web on {host} is drained, and then restarted")
             }
             Self::DrainService { host, crashes_first: true } => {
                 write!(f, "web on {host} is killed, drained, and then restarted")
             }
-            Self::ServiceMaintenance { host } => write!(f, "web on {host} is in maintenance"),
+            Self::Maintenance { host, service, stops_services } => {
+                let subject =
+                    service.map_or_else(|| "every service".to_owned(), |service| service.to_string());
+                let stop_suffix = if *stops_services { ", and is stopped meanwhile" } else { "" };
+                write!(f, "{subject} on {host} is in maintenance{stop_suffix}")
+            }
+            Self::EditCheck { host, service } => write!(f, "the check of {service} on {host} is edited"),
+            Self::BreakNames { host, killed_service: None } => write!(f, "{host} cannot resolve names"),
+            Self::BreakNames { host, killed_service: Some(service) } => {
+                write!(f, "{host} cannot resolve names, and {service} is killed meanwhile")
+            }
+            Self::MessageBurst { host } => write!(f, "{host} publishes a burst of large messages"),
             Self::PodChurn { waves, pods_per_wave } => {
                 write!(f, "{waves} waves of {pods_per_wave} short-lived agents start and stop")
             }
@@ -309,6 +355,9 @@ pub(crate) struct FaultPlan {
     /// Whether [`PREVIOUS_RELEASE_HOST`] starts on the previous release, provided that `--previous` was
     /// given.
     pub(crate) has_mixed_releases: bool,
+    /// Whether [`SEEDLESS_HOST`] runs without seeds.
+    pub(crate) has_seedless_host: bool,
+    pub(crate) instances: Vec<Instance>,
     pub(crate) planned_faults: Vec<PlannedFault>,
 }
 
@@ -321,13 +370,15 @@ impl FaultPlan {
             has_short_retention: rng.bool() || is_soak,
             has_unequal_size_limits: rng.bool(),
             has_mixed_releases: rng.bool(),
+            has_seedless_host: rng.bool(),
+            instances: Instance::random_layout(&mut rng),
             planned_faults: Vec::new(),
         };
         // Each seed uses only some kinds of fault, so that particular combinations occur often enough.
         let mut fault_kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
         rng.shuffle(&mut fault_kinds);
         if !is_soak {
-            fault_kinds.truncate(rng.usize(5..=10));
+            fault_kinds.truncate(rng.usize(6..=12));
         }
         let mut busy_until = BTreeMap::new();
         let mut start_at = 0.0;
@@ -339,9 +390,8 @@ impl FaultPlan {
                 busy_until.get(resource).is_none_or(|&busy_until_secs| busy_until_secs < start_at)
             });
             if are_resources_free && !(is_soak && fault.restarts_agent_under_leak_check()) {
-                // The margin keeps two short pauses from adding up to a long one.
-                busy_until
-                    .extend(resources.into_iter().map(|resource| (resource, start_at + fault_secs + 3.0)));
+                let free_at = start_at + fault_secs + fault.cooldown_secs();
+                busy_until.extend(resources.into_iter().map(|resource| (resource, free_at)));
                 plan.planned_faults.push(PlannedFault {
                     start_at,
                     duration_secs: fault_secs,
@@ -388,7 +438,8 @@ mod tests {
         let steps: Vec<_> =
             (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).planned_faults).collect();
         let fault_kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
-        assert_eq!(fault_kinds.len(), Fault::KIND_COUNT);
+        // Instance maintenance and node maintenance are two kinds with one variant.
+        assert_eq!(fault_kinds.len(), Fault::KIND_COUNT - 1);
         assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));
     }
 

@@ -1,81 +1,43 @@
 //! Checks the recorded history of a test run against the guarantees in `docs/guarantees.md`.
 //!
-//! Gossip takes time, so an agent's response cannot be compared with the truth at one instant. Most rules
-//! therefore look at a time window that ends with the response. If a fact held throughout the window, and no
-//! fault kept it from reaching the agent, the response must agree with the fact. Responses without such a
-//! window are not checked.
+//! Gossip takes time, so an answer cannot be compared with the truth at one instant. For each answer,
+//! `observer_knowledge` finds the *horizon*: the time up to which the agent must have received the owner's
+//! changes. The answer must match what the owner could have published at some moment since then, which
+//! `instance_truth` works out. A fault stops the horizon from advancing but never moves it back, so an answer
+//! that was right before a fault and is right after it must also be right during it.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::run_history::ClusterCondition::{
-    Ballast, Degraded, Isolated, LowLimits, PacketLoss, Paused, Rejecting, Running, Stall,
-};
-use crate::run_history::{ElapsedSecs, History, Node, Span};
+use crate::run_history::ClusterCondition::Stall;
+use crate::run_history::{History, LookupInterface, Node};
+use crate::time_set::{ElapsedSecs, Span};
+use bounds::{REPAIR_SECS, SETTLING_SECS};
+use cluster_model::ClusterModel;
 
+pub(crate) mod bounds;
+mod cluster_model;
+mod gossip_path;
+mod instance_truth;
 mod key_reads;
+mod known_failures;
+mod lookup_availability;
+mod observer_knowledge;
 mod resource_usage;
+mod rules;
 mod service_lookups;
 #[cfg(test)]
 mod tests;
 mod topic_messages;
 
+pub(crate) use known_failures::KnownFailure;
 pub(crate) use resource_usage::resource_trends;
+pub(crate) use rules::Rule;
 
-/// The number of seconds within which an agent's responses must reflect a change. It leaves a margin over the
-/// slowest documented reaction, which is 13 s to detect a hung service.
-pub(crate) const PROPAGATION_WINDOW_SECS: f64 = 20.0;
-/// The number of seconds within which an agent's responses must reflect a change, over a link with low
-/// bandwidth or a low MTU. It is long because the agent must wait for a transfer to stall before it can fall
-/// back to another way of fetching the update.
-pub(crate) const DEGRADED_LINK_WINDOW_SECS: f64 = 60.0;
+/// The share of a run that stalls of the test machine may keep from being judged in full.
+const MAX_STALLED_SHARE: f64 = 0.25;
 
-/// A property that the checker verifies. The first seven are the numbered guarantees in `docs/guarantees.md`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Guarantee {
-    DeadNotReportedLive,
-    LiveNotReportedDead,
-    ReadyAgentHasFullState,
-    HealthyInstanceRecovers,
-    AcknowledgedWritesSurvive,
-    UpdatesPropagate,
-    BoundedResources,
-    OrderedMessageDelivery,
-    AgentKeepsRunning,
-}
-
-impl Guarantee {
-    pub(crate) const ALL: [Self; 9] = [
-        Self::DeadNotReportedLive,
-        Self::LiveNotReportedDead,
-        Self::ReadyAgentHasFullState,
-        Self::HealthyInstanceRecovers,
-        Self::AcknowledgedWritesSurvive,
-        Self::UpdatesPropagate,
-        Self::BoundedResources,
-        Self::OrderedMessageDelivery,
-        Self::AgentKeepsRunning,
-    ];
-}
-
-impl fmt::Display for Guarantee {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::DeadNotReportedLive => "1. A failed instance is not reported as live",
-            Self::LiveNotReportedDead => "2. A healthy instance is not reported as failed",
-            Self::ReadyAgentHasFullState => "3. A ready agent has the cluster's state",
-            Self::HealthyInstanceRecovers => "4. A recovered instance becomes live again automatically",
-            Self::AcknowledgedWritesSurvive => "5. Acknowledged changes survive",
-            Self::UpdatesPropagate => "6. Updates keep flowing",
-            Self::BoundedResources => "7. Memory stays bounded",
-            Self::OrderedMessageDelivery => "Messages arrive once and in order",
-            Self::AgentKeepsRunning => "Agents start and stop when told",
-        })
-    }
-}
-
-/// An agent's response or observed behaviour that contradicts a [`Guarantee`].
-#[derive(Debug)]
+/// An agent's response or observed behaviour that contradicts a [`Rule`].
+#[derive(Debug, Clone)]
 pub(crate) struct Violation {
     pub(crate) time: ElapsedSecs,
     /// The agent that gave the wrong answer.
@@ -85,132 +47,127 @@ pub(crate) struct Violation {
     pub(crate) description: String,
 }
 
-/// The result for one guarantee: how often it was checked, and the violations found.
+impl Violation {
+    /// Identifies the wrong answer, whichever rule it breaks.
+    fn answer_id(&self) -> (u64, Node, Node) {
+        (self.time.to_bits(), self.observer, self.subject)
+    }
+}
+
+/// The result for one rule: how often it was checked, and the violations found.
 #[derive(Debug, Default)]
-pub(crate) struct GuaranteeResult {
-    /// The number of times that the guarantee was checked. If this count is low, a run without violations
-    /// proves little.
+pub(crate) struct RuleResult {
+    /// The number of times that the rule was checked. If this count is low, a run without violations proves
+    /// little.
     pub(crate) check_count: usize,
     pub(crate) violations: Vec<Violation>,
 }
 
-/// The results of checking a history, by guarantee.
-#[derive(Debug, Default)]
-pub(crate) struct GuaranteeCheckResults(pub(crate) BTreeMap<Guarantee, GuaranteeResult>);
+/// The interface that gave an answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AnswerSource {
+    Lookup(LookupInterface),
+    Route,
+    KeyRead,
+    KeyEvents,
+}
 
-impl GuaranteeCheckResults {
-    /// Counts one check of `guarantee`. If `holds` is false, also records the violation that `make_violation`
+impl AnswerSource {
+    fn all() -> impl Iterator<Item = Self> {
+        let other_lookups = [LookupInterface::ConsulAgent, LookupInterface::Events];
+        let lookups = LookupInterface::CLUSTER_WIDE.into_iter().chain(other_lookups).map(Self::Lookup);
+        lookups.chain([Self::Route, Self::KeyRead, Self::KeyEvents])
+    }
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct AnswerCount {
+    pub(crate) recorded: usize,
+    /// The number of answers to which at least one rule applied.
+    pub(crate) judged: usize,
+}
+
+/// The results of checking a history.
+#[derive(Debug, Default)]
+pub(crate) struct CheckResults {
+    pub(crate) rules: BTreeMap<Rule, RuleResult>,
+    pub(crate) answers: BTreeMap<AnswerSource, AnswerCount>,
+    /// The wrong answers that each known failure explains. They are not among the violations in `rules`.
+    pub(crate) known_failures: BTreeMap<KnownFailure, Vec<Violation>>,
+    total_check_count: usize,
+}
+
+impl CheckResults {
+    /// Counts one check of `rule`. If `holds` is false, also records the violation that `make_violation`
     /// returns.
-    fn record_check(
-        &mut self,
-        guarantee: Guarantee,
-        holds: bool,
-        make_violation: impl FnOnce() -> Violation,
-    ) {
-        let result = self.0.entry(guarantee).or_default();
+    fn record_check(&mut self, rule: Rule, holds: bool, make_violation: impl FnOnce() -> Violation) {
+        self.total_check_count += 1;
+        let result = self.rules.entry(rule).or_default();
         result.check_count += 1;
         if !holds {
             result.violations.push(make_violation());
         }
     }
 
-    pub(crate) fn has_no_violations(&self) -> bool {
-        self.0.values().all(|result| result.violations.is_empty())
+    /// Counts one answer, which is judged if `check` applies any rule to it.
+    fn record_answer(&mut self, source: AnswerSource, check: impl FnOnce(&mut Self)) {
+        let checks_before = self.total_check_count;
+        check(self);
+        let count = self.answers.entry(source).or_default();
+        count.recorded += 1;
+        count.judged += usize::from(self.total_check_count > checks_before);
+    }
+
+    pub(crate) fn violations(&self) -> impl Iterator<Item = &Violation> {
+        self.rules.values().flat_map(|result| &result.violations)
     }
 }
 
-/// Checks all lookups, reads, subscriptions and resource samples of a run against the guarantees.
-pub(crate) fn check_history(history: &History) -> GuaranteeCheckResults {
-    let mut results = GuaranteeCheckResults::default();
-    service_lookups::check_lookups(history, &mut results);
-    key_reads::check_key_reads(history, &mut results);
-    topic_messages::check_subscriptions(history, &mut results);
-    resource_usage::check_resource_usage(history, &mut results);
+/// Checks all answers, subscriptions and resource samples of a run.
+///
+/// The history is first judged strictly, and then again with one more known failure excused each time. A
+/// known failure explains the wrong answers that excusing it removes.
+pub(crate) fn check_history(history: &History) -> CheckResults {
+    let mut results = check_model(&ClusterModel::new(history, &[]));
+    let mut known_failures = BTreeMap::new();
+    for (index, known_failure) in KnownFailure::ALL.into_iter().enumerate() {
+        let mut model = ClusterModel::new(history, &KnownFailure::ALL[..=index]);
+        model.only_answers_at =
+            Some(results.violations().map(|violation| violation.time.to_bits()).collect());
+        let relaxed = check_model(&model);
+        let remaining: BTreeSet<_> = relaxed.violations().map(Violation::answer_id).collect();
+        let explained = results.violations().filter(|violation| !remaining.contains(&violation.answer_id()));
+        known_failures.insert(known_failure, explained.cloned().collect());
+        results = relaxed;
+    }
+    // The counts leave out the answers that could not have failed the run because of an excuse.
+    CheckResults { known_failures, ..check_model(&ClusterModel::new(history, &KnownFailure::ALL)) }
+}
+
+fn check_model(model: &ClusterModel<'_>) -> CheckResults {
+    let mut results = CheckResults::default();
+    service_lookups::check_lookups(model, &mut results);
+    lookup_availability::check_routes(model, &mut results);
+    key_reads::check_key_reads(model, &mut results);
+    topic_messages::check_subscriptions(model, &mut results);
+    resource_usage::check_resource_usage(model.history, &mut results);
     results
 }
 
-/// Returns whether the test machine was so overloaded that no guarantee could be checked at the end of the
-/// run.
-pub(crate) fn is_inconclusive(history: &History) -> bool {
-    history.was_true_during(
-        Stall,
-        Span { start: history.ended_at - PROPAGATION_WINDOW_SECS, end: history.ended_at },
-    )
-}
-
-/// Returns the time window within which `observer` must notice that `owner` is dead. The window ends with the
-/// client request being checked, and is longer if either node's link has low bandwidth or a low MTU.
-///
-/// Returns `None` if no time bound applies. That is the case if one of the two agents was paused, if the test
-/// machine stalled, or if megabytes of filler keys (ballast) had to cross a degraded or lossy link.
-fn failure_detection_window(
-    history: &History,
-    observer: Node,
-    owner: Node,
-    request_span: Span,
-) -> Option<Span> {
-    let short_window = request_span.extend_into_past(PROPAGATION_WINDOW_SECS);
-    let long_window = request_span.extend_into_past(DEGRADED_LINK_WINDOW_SECS);
-    let is_degraded = observer != owner
-        && [observer, owner].into_iter().any(|node| history.was_true_during(Degraded(node), short_window));
-    let window = if is_degraded { long_window } else { short_window };
-    // A transfer of ballast can go on for as long as a stream lives, even after the ballast is gone.
-    let is_congested = (is_degraded || history.was_true_during(PacketLoss, short_window))
-        && history.was_true_on_any_host(Ballast, long_window);
-    (!is_congested && !was_machine_stalled_or_agent_paused(history, observer, owner, window))
-        .then_some(window)
-}
-
-/// Returns the time window within which an update of `owner` must reach `observer`, or `None` if no time
-/// bound applies. The window ends with the client request being checked.
-///
-/// It can be longer than the [`failure_detection_window`], because an update may have to wait behind a large
-/// value. Large values travel over TCP, which is slow under packet loss. Any host may also relay them, and
-/// that host's degraded link may be busy with filler keys (ballast).
-fn update_delivery_window(
-    history: &History,
-    observer: Node,
-    owner: Node,
-    request_span: Span,
-) -> Option<Span> {
-    let short_window = failure_detection_window(history, observer, owner, request_span)?;
-    let long_window = request_span.extend_into_past(DEGRADED_LINK_WINDOW_SECS);
-    let is_relay_congested = history.was_true_on_any_host(Degraded, short_window)
-        && history.was_true_on_any_host(Ballast, long_window);
-    let is_delivery_slow =
-        observer != owner && (is_relay_congested || history.was_true_during(PacketLoss, short_window));
-    let window = if is_delivery_slow { long_window } else { short_window };
-    (!was_machine_stalled_or_agent_paused(history, observer, owner, window)).then_some(window)
-}
-
-fn was_machine_stalled_or_agent_paused(history: &History, observer: Node, owner: Node, window: Span) -> bool {
-    [Stall, Paused(observer), Paused(owner)].into_iter().any(|fault| history.was_true_during(fault, window))
-}
-
-/// Returns whether `owner` ran throughout `window`, and neither a partition nor a size limit kept its updates
-/// from `observer`.
-fn was_owner_reachable(history: &History, observer: Node, owner: Node, window: Span) -> bool {
-    let is_cut_off = observer != owner
-        && [observer, owner].into_iter().any(|node| history.was_true_during(Isolated(node), window));
-    // The manual allows 30 s for a rejection to end. A rejection that lasts for the whole window excuses the
-    // observer only if its status reports the rejection.
-    let is_rejected = history.was_true_during(LowLimits(observer), window)
-        && history.was_true_during(Ballast(owner), window.extend_into_past(30.0))
-        && (history.was_true_during(Rejecting { observer, owner }, window)
-            || !history.was_true_throughout(Ballast(owner), window));
-    history.was_true_throughout(Running(owner), window) && !is_cut_off && !is_rejected
-}
-
-/// Returns the [`update_delivery_window`] if both agents ran and could reach each other throughout that
-/// window, and `None` otherwise.
-fn delivery_window_if_connected(
-    history: &History,
-    observer: Node,
-    owner: Node,
-    request_span: Span,
-) -> Option<Span> {
-    update_delivery_window(history, observer, owner, request_span).filter(|&window| {
-        history.was_true_throughout(Running(observer), window)
-            && was_owner_reachable(history, observer, owner, window)
-    })
+/// Returns the reason why a run without violations proves too little to be called clean, if there is one.
+pub(crate) fn why_inconclusive(history: &History, results: &CheckResults) -> Option<String> {
+    let stalls = history.times(Stall);
+    let stalled_secs: f64 = stalls.move_ends(REPAIR_SECS).spans().map(Span::secs).sum();
+    if stalls.overlaps(Span::at(history.ended_at).extend_into_past(SETTLING_SECS))
+        || stalled_secs > MAX_STALLED_SHARE * history.ended_at
+    {
+        return Some("the test machine kept stalling".to_owned());
+    }
+    let is_neglected = |source: &AnswerSource| {
+        let AnswerCount { recorded, judged } = results.answers.get(source).copied().unwrap_or_default();
+        2 * judged <= recorded
+    };
+    AnswerSource::all()
+        .find(is_neglected)
+        .map(|source| format!("at most half of the answers of {source:?} were judged"))
 }

@@ -4,8 +4,8 @@
 //! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces,
 //! and uses only signals, files, HTTP, DNS and the Consul API.
 //!
-//! `fault_plan` turns a random seed into a schedule of faults. `test_run` starts the cluster, `workload` runs
-//! the clients, and `fault_injection` applies the faults. All of them write to the `run_history`, which
+//! `fault_plan` turns a random seed into a schedule of faults. `test_run` starts the cluster, `workload`,
+//! `service_polling` and `event_mirror` run the clients, and `fault_injection` applies the faults. All of them write to the `run_history`, which
 //! records both the truth and the agents' answers. `guarantee_checker` is a pure function of that history.
 //! Read it to see exactly what is demanded of an agent.
 
@@ -13,24 +13,34 @@ use std::fs;
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 
 use crate::fault_plan::FaultPlan;
 use crate::report::TestRunReport;
+use crate::run_history::History;
 use crate::test_run::TestRun;
 
 mod agent_client;
 mod child_processes;
+mod event_mirror;
 mod fault_injection;
 mod fault_plan;
 mod guarantee_checker;
+mod history_file;
+mod name_resolver;
 mod network_namespaces;
 mod report;
 mod run_history;
+mod service_definitions;
+mod service_layout;
+mod service_lookup;
+mod service_polling;
+mod service_registration;
 mod test_run;
+mod time_set;
 mod workload;
 
 /// The exit code of a run that could neither confirm nor refute the guarantees. A run that finds a violation
@@ -44,7 +54,7 @@ const EXIT_INCONCLUSIVE: u8 = 2;
 #[derive(Parser)]
 struct Args {
     /// The `tidings` executable to test
-    #[arg(required_unless_present = "serve")]
+    #[arg(required_unless_present_any = ["serve", "judge"])]
     binary: Option<PathBuf>,
     /// Random seed that determines the cluster's configuration and the schedule of faults
     #[arg(long, default_value_t = 1)]
@@ -63,9 +73,15 @@ struct Args {
     /// Output directory. The agents' logs and the recorded responses go into its subdirectory `seed-N`
     #[arg(long, value_name = "DIR", default_value = "target/faults")]
     out: PathBuf,
+    /// Judge the `history.jsonl` of an earlier run again, instead of starting agents
+    #[arg(long, value_name = "FILE", conflicts_with = "binary")]
+    judge: Option<PathBuf>,
     /// Run a dummy HTTP service on this port
     #[arg(long, hide = true)]
     serve: Option<u16>,
+    /// Make the dummy service respond slowly
+    #[arg(long, hide = true)]
+    slow: bool,
     /// Run the test in this process, which already has its own namespaces
     #[arg(long, hide = true)]
     isolated: bool,
@@ -73,10 +89,14 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let result = match args.serve {
-        Some(port) => child_processes::serve_http_ok(port).map(|()| ExitCode::SUCCESS),
-        None if args.isolated => run_test(&args),
-        None => reexec_in_namespaces(&args),
+    let result = if let Some(port) = args.serve {
+        child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
+    } else if let Some(path) = &args.judge {
+        history_file::load(path).map(|history| judge_history(&history, &path.display().to_string()))
+    } else if args.isolated {
+        run_test(&args)
+    } else {
+        reexec_in_namespaces(&args)
     };
     result.unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
@@ -123,30 +143,39 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     fs::create_dir_all(&output_dir).with_context(|| format!("could not create {}", output_dir.display()))?;
 
     let plan = FaultPlan::generate(seed, args.duration.as_secs_f64(), args.soak);
-    let FaultPlan { has_short_retention, has_unequal_size_limits: has_unequal_limits, .. } = plan;
+    let FaultPlan {
+        has_short_retention, has_unequal_size_limits: has_unequal_limits, has_seedless_host, ..
+    } = plan;
     let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
     let fault_count = plan.planned_faults.len();
     println!(
-        "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}"
+        "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}, a host without seeds: {has_seedless_host}"
     );
-    let started_at = SystemTime::now();
     let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
     let history = run.execute(seed, args.previous.as_deref())?;
 
-    let results = guarantee_checker::check_history(&history);
-    let report = TestRunReport { history: &history, results: &results, started_at };
-    fs::write(output_dir.join("timeline.txt"), report.format_timeline())?;
-    history.save(&output_dir.join("history.txt"))?;
-    print!("{}", report.format_summary());
-    let (outcome, exit_code) = if !results.has_no_violations() {
-        ("FAILED", ExitCode::FAILURE)
-    } else if guarantee_checker::is_inconclusive(&history) {
-        ("inconclusive, because the test machine kept stalling", EXIT_INCONCLUSIVE.into())
-    } else {
-        ("clean", ExitCode::SUCCESS)
-    };
-    println!("\nseed {seed}: {outcome}; the logs are in {}", output_dir.display());
+    fs::write(output_dir.join("timeline.txt"), report::format_timeline(&history))?;
+    let exit_code = judge_history(&history, &format!("seed {seed}"));
+    history_file::save(history, &output_dir.join("history.jsonl"))?;
+    println!("The logs are in {}", output_dir.display());
     Ok(exit_code)
+}
+
+/// Checks a history, prints the report, and returns the exit code for its outcome.
+fn judge_history(history: &History, run_name: &str) -> ExitCode {
+    let results = guarantee_checker::check_history(history);
+    print!("{}", TestRunReport { history, results: &results }.format_summary());
+    let (outcome, exit_code) = if results.violations().next().is_some() {
+        ("FAILED".to_owned(), ExitCode::FAILURE)
+    } else if let Some(reason) = guarantee_checker::why_inconclusive(history, &results) {
+        (format!("inconclusive, because {reason}"), EXIT_INCONCLUSIVE.into())
+    } else {
+        ("clean apart from known failures".to_owned(), ExitCode::SUCCESS)
+    };
+    let judged: usize = results.answers.values().map(|count| count.judged).sum();
+    let recorded: usize = results.answers.values().map(|count| count.recorded).sum();
+    println!("\n{run_name}: {outcome}; {judged} of {recorded} answers were judged");
+    exit_code
 }
 
 /// Makes the whole process exit if the parent process closes stdin, or if any thread panics. After a panic,

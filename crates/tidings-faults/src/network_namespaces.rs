@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -86,6 +87,14 @@ pub(crate) fn create_namespaces() -> Result<()> {
              ip -n m{index} route add default via 10.0.{index}.1"
         ))?;
     }
+    Ok(())
+}
+
+/// Shows the file `replacement` at the path `target`, only to the processes of the test. The caller must be in
+/// a private mount namespace.
+pub(crate) fn shadow_file(target: &str, replacement: &Path) -> Result<()> {
+    let status = Command::new("mount").arg("--bind").arg(replacement).arg(target).status()?;
+    ensure!(status.success(), "could not mount {} on {target}", replacement.display());
     Ok(())
 }
 

@@ -1,39 +1,40 @@
-//! Formats the results of a run as a table of guarantees, followed by a timeline for each incident (a group
-//! of related violations).
+//! Formats the results of a run as tables of answers, rules and known failures, followed by a timeline for
+//! each incident (a group of related violations).
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use crate::guarantee_checker::{
-    self, DEGRADED_LINK_WINDOW_SECS, Guarantee, GuaranteeCheckResults, Violation,
+    self, AnswerCount, AnswerSource, CheckResults, KnownFailure, Rule, Violation,
 };
-use crate::run_history::{ElapsedSecs, History, TimelineEvent};
+use crate::run_history::{History, TimelineEvent};
+use crate::time_set::ElapsedSecs;
 
-/// The maximum number of incidents (groups of related violations) per guarantee for which the report prints a
+/// The maximum number of incidents (groups of related violations) per rule for which the report prints a
 /// timeline.
 const MAX_EXPLAINED_INCIDENTS: usize = 3;
 const MAX_TIMELINE_EVENTS: usize = 25;
+/// How far back the timeline of an incident goes, in seconds.
+const MAX_TIMELINE_SECS: f64 = 90.0;
 
 pub(crate) struct TestRunReport<'a> {
     pub(crate) history: &'a History,
-    pub(crate) results: &'a GuaranteeCheckResults,
-    /// The wall-clock time at which the run began. The report prints wall-clock times so that they can be
-    /// matched with the agents' logs.
-    pub(crate) started_at: SystemTime,
+    pub(crate) results: &'a CheckResults,
 }
 
 impl TestRunReport<'_> {
     pub(crate) fn format_summary(&self) -> String {
-        let mut summary = format!("{:<36}{:>8}{:>12}\n", "GUARANTEE", "JUDGED", "VIOLATIONS");
+        let mut summary = self.format_answer_counts();
+        let _ = writeln!(summary, "\n{:<48}{:>10}{:>12}", "RULE", "CHECKS", "VIOLATIONS");
         let mut explanations = String::new();
-        for guarantee in Guarantee::ALL {
-            let (check_count, violations) = match self.results.0.get(&guarantee) {
+        for rule in Rule::ALL {
+            let (check_count, violations) = match self.results.rules.get(&rule) {
                 Some(result) => (result.check_count, result.violations.as_slice()),
                 None => (0, &[][..]),
             };
-            let _ = writeln!(summary, "{guarantee:<36}{check_count:>8}{:>12}", violations.len());
+            let _ = writeln!(summary, "{rule:<48}{check_count:>10}{:>12}", violations.len());
             for incident in group_into_incidents(violations).iter().take(MAX_EXPLAINED_INCIDENTS) {
-                let _ = write!(explanations, "\nVIOLATED: {guarantee}\n{}", self.format_incident(incident));
+                let _ = write!(explanations, "\nVIOLATED: {rule}\n{}", self.format_incident(incident));
             }
         }
         for trend in guarantee_checker::resource_trends(self.history) {
@@ -43,12 +44,34 @@ impl TestRunReport<'_> {
                 trend.node, trend.resource, trend.usage_by_quarter
             );
         }
-        summary + &explanations
+        summary + &self.format_known_failures() + &explanations
     }
 
-    /// Formats every event of the run, one per line.
-    pub(crate) fn format_timeline(&self) -> String {
-        self.history.events.iter().map(|event| self.format_line(event.time, &event.text)).collect()
+    fn format_answer_counts(&self) -> String {
+        let mut table = format!("{:<48}{:>10}{:>12}\n", "INTERFACE", "ANSWERS", "JUDGED");
+        for (source, AnswerCount { recorded, judged }) in &self.results.answers {
+            let name = match source {
+                AnswerSource::Lookup(interface) => format!("{interface:?}"),
+                AnswerSource::Route | AnswerSource::KeyRead | AnswerSource::KeyEvents => {
+                    format!("{source:?}")
+                }
+            };
+            let _ = writeln!(table, "{name:<48}{recorded:>10}{judged:>12}");
+        }
+        table
+    }
+
+    /// Lists every known failure, with the first wrong answer that it explains.
+    fn format_known_failures(&self) -> String {
+        let mut table = format!("\n{:<76}{:>8}\n", "KNOWN FAILURE", "MATCHES");
+        for known_failure in KnownFailure::ALL {
+            let matches = self.results.known_failures.get(&known_failure).map_or(&[][..], Vec::as_slice);
+            let _ = writeln!(table, "{known_failure:<76}{:>8}", matches.len());
+            if let Some(first) = matches.iter().min_by(|left, right| left.time.total_cmp(&right.time)) {
+                table += &format_line(self.history, first.time, &first.description);
+            }
+        }
+        table
     }
 
     /// Formats one incident (a group of related violations): the recent events on the nodes involved,
@@ -61,28 +84,39 @@ impl TestRunReport<'_> {
                 .is_none_or(|node| node == first_violation.observer || node == first_violation.subject);
             concerns_nodes
                 && event.time <= first_violation.time
-                && event.time > first_violation.time - 2.0 * DEGRADED_LINK_WINDOW_SECS
+                && event.time > first_violation.time - MAX_TIMELINE_SECS
         };
         let events: Vec<_> = self.history.events.iter().filter(is_relevant).collect();
         let recent_events = &events[events.len().saturating_sub(MAX_TIMELINE_EVENTS)..];
         let mut text: String =
-            recent_events.iter().map(|event| self.format_line(event.time, &event.text)).collect();
-        text += &self.format_line(first_violation.time, &format!("WRONG: {}", first_violation.description));
+            recent_events.iter().map(|event| format_line(self.history, event.time, &event.text)).collect();
+        text += &format_line(
+            self.history,
+            first_violation.time,
+            &format!("WRONG: {}", first_violation.description),
+        );
         if let [_, .., last_violation] = incident {
-            text += &self.format_line(
+            text += &format_line(
+                self.history,
                 last_violation.time,
                 &format!("the last of {} wrong answers about {}", incident.len(), first_violation.subject),
             );
         }
         text
     }
+}
 
-    fn format_line(&self, time: ElapsedSecs, text: &str) -> String {
-        let timestamp =
-            humantime::format_rfc3339_millis(self.started_at + Duration::from_secs_f64(time)).to_string();
-        let time_of_day = timestamp.split_once('T').map_or("", |(_, time)| time.trim_end_matches('Z'));
-        format!("  {time_of_day} {time:>7.1} s  {text}\n")
-    }
+/// Formats every event of the run, one per line.
+pub(crate) fn format_timeline(history: &History) -> String {
+    history.events.iter().map(|event| format_line(history, event.time, &event.text)).collect()
+}
+
+fn format_line(history: &History, time: ElapsedSecs, text: &str) -> String {
+    // Wall-clock times can be matched with the agents' logs.
+    let started_at = history.started_at.unwrap_or(SystemTime::UNIX_EPOCH);
+    let timestamp = humantime::format_rfc3339_millis(started_at + Duration::from_secs_f64(time)).to_string();
+    let time_of_day = timestamp.split_once('T').map_or("", |(_, time)| time.trim_end_matches('Z'));
+    format!("  {time_of_day} {time:>7.1} s  {text}\n")
 }
 
 /// Groups violations that are about the same node and follow each other closely, since they usually have one

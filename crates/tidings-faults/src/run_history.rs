@@ -4,34 +4,19 @@
 //! workload records every request with its result. Both write through a shared [`HistoryRecorder`]. After the
 //! run, the checker compares the responses with the ground truth.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs::File;
-use std::io::{self, BufWriter, Write as _};
-use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
-/// A point in time, as the number of seconds since the start of the run.
-pub(crate) type ElapsedSecs = f64;
+use serde::{Deserialize, Serialize};
 
-/// A closed interval of time.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Span {
-    pub(crate) start: ElapsedSecs,
-    pub(crate) end: ElapsedSecs,
-}
-
-impl Span {
-    /// Returns this span, extended `seconds` into the past.
-    pub(crate) fn extend_into_past(self, seconds: f64) -> Self {
-        Self { start: self.start - seconds, end: self.end }
-    }
-}
+use crate::service_layout::{Instance, Service};
+use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
 
 /// A node of the test cluster, identified by a number from which its name is derived. The first five nodes
 /// are permanent ("hosts"). All later nodes are short-lived ("pods").
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Node(pub(crate) usize);
 
 /// The permanent nodes, which are also the seeds.
@@ -59,16 +44,32 @@ impl fmt::Display for Node {
 pub(crate) type Port = u16;
 
 /// A fact about the cluster, such as an active fault, that holds during some spans of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ClusterCondition {
+    /// The agent's process exists.
+    Process(Node),
     /// The agent has been started, and the test has not yet signalled it to stop.
     Running(Node),
+    /// The agent was told to leave the cluster, and has not been started again.
+    Departed(Node),
     /// The agent runs the previous release, so the checker ignores its answers.
     PreviousRelease(Node),
-    /// The agent is suspended with SIGSTOP for so long that other nodes may rightly declare it unreachable.
+    /// The agent is configured without seeds.
+    Seedless(Node),
+    /// The agent is suspended with SIGSTOP.
     Paused(Node),
-    /// The node is on the smaller side of a partition.
+    /// The node may be on the smaller side of a partition. This includes the time taken to change the router.
     Isolated(Node),
+    /// The node is certainly on the smaller side of a partition.
+    CutOff(Node),
+    /// The partition certainly blocks the packets from its smaller side.
+    OutgoingBlocked,
+    /// The partition certainly blocks the packets to its smaller side.
+    IncomingBlocked,
+    /// The node's resolver may be answering SERVFAIL.
+    NamesBroken(Node),
+    /// Tombstones, dead members and messages expire during the run.
+    ShortRetention,
     /// The node's link has low bandwidth, drops large packets, or resets or refuses TCP connections.
     Degraded(Node),
     /// The router drops a share of all packets at random.
@@ -78,57 +79,121 @@ pub(crate) enum ClusterCondition {
     LowLimits(Node),
     /// The node owns megabytes of extra keys (ballast), which exist only to create load.
     Ballast(Node),
+    /// The node is publishing a burst of large messages.
+    MessageBurst(Node),
     /// The `observer` node reports in its status that it rejects the updates of the `owner` node, because
     /// they exceed the observer's size limit.
     Rejecting { observer: Node, owner: Node },
     /// The node's journal was damaged and the node reported the damage, so its earlier writes may be lost.
     ReportedLoss(Node),
+    /// The node reported damage to its data directory, and the test has not yet registered its services again.
+    LostRegistrations(Node),
     /// The node is dead, and another node now runs at its address.
     Replaced(Node),
-    /// The instance on this port is known to be registered and healthy.
-    Healthy(Port),
-    /// The instance on this port may be healthy. Unlike `Healthy`, this also holds while a request that
-    /// changes the instance's health has an unknown outcome.
-    MaybeHealthy(Port),
+    /// The agent has acknowledged the registration of the instance on this port.
+    Registered(Port),
+    /// The instance certainly has this outage.
+    Out(Port, Outage),
+    /// The instance may have this outage. Unlike `Out`, this also holds while the outage is being started or
+    /// ended.
+    MaybeOut(Port, Outage),
+    /// The instance's TTL is certainly running.
+    Renewed(Port),
+    /// The instance's TTL may be running. Unlike `Renewed`, this counts heartbeats with an unknown outcome.
+    MaybeRenewed(Port),
+    /// The definition of the instance's check is being changed.
+    Editing(Port),
     /// The machine that runs the test was too busy to schedule the test's threads on time.
     Stall,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Instance {
-    pub(crate) node: Node,
-    pub(crate) service: &'static str,
+/// A reason why an instance must not be live, although its node is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Outage {
+    Exit,
+    Hang,
+    /// The instance's check names a host that cannot be resolved, so it has no results.
+    NoCheckResult,
+    Drain,
+    /// The instance or its node is in maintenance.
+    Maintenance,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A way to ask an agent about service instances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum LookupInterface {
-    Http,
+    /// `/v1/services`: the instances of all services, whatever their health.
+    HttpCatalog,
+    /// `/v1/services/NAME?live=true`.
+    HttpLive,
+    /// The SRV records of `NAME.service.tidings`.
     Dns,
-    Consul,
+    /// `/v1/health/service/NAME`.
+    ConsulHealth,
+    /// `/v1/health/service/NAME?passing`.
+    ConsulPassing,
+    /// The SRV records of `NAME.service.consul`.
+    ConsulDns,
+    /// `/v1/agent/services`: the agent's own instances, without their health.
+    ConsulAgent,
+    /// A client's copy of the service keys, maintained from `/v1/events`. It has the health that each owner
+    /// published, even if that owner is unreachable.
+    Events,
+}
+
+impl LookupInterface {
+    /// The interfaces that answer from the whole cluster's state, and only once the agent is ready.
+    pub(crate) const CLUSTER_WIDE: [Self; 6] = [
+        Self::HttpCatalog,
+        Self::HttpLive,
+        Self::Dns,
+        Self::ConsulHealth,
+        Self::ConsulPassing,
+        Self::ConsulDns,
+    ];
+
+    /// Returns whether an answer also has the instances that clients should not use.
+    pub(crate) fn lists_unusable_instances(self) -> bool {
+        matches!(self, Self::HttpCatalog | Self::ConsulHealth | Self::ConsulAgent | Self::Events)
+    }
 }
 
 /// The health of a service instance, as reported in the response to a lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ListedHealth {
     Live,
-    /// DNS returns the instance as a last resort, in an answer that marks the instance's health as uncertain.
-    Fallback,
+    /// The instance is marked as doubtful. DNS can only mark a whole answer.
+    Doubtful,
+    /// The instance is said to fail its check.
+    Failing,
+    /// The instance is not live for another reason, or the interface gives no reason.
     NotLive,
 }
 
 /// One service lookup at an agent, with its result.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Lookup {
     pub(crate) observer: Node,
     pub(crate) interface: LookupInterface,
-    pub(crate) service: &'static str,
+    /// The service that was asked for, or `None` for all services.
+    pub(crate) service: Option<Service>,
     pub(crate) time: Span,
     /// The health of each listed instance by port, or the error message if the lookup failed.
     pub(crate) answer: Result<BTreeMap<Port, ListedHealth>, String>,
 }
 
+/// One answer of `/v1/route` that lists every node to which the agent maps keys.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Route {
+    pub(crate) observer: Node,
+    pub(crate) time: Span,
+    pub(crate) hosts: BTreeSet<Node>,
+    /// Whether the answer warns that other nodes may map keys differently.
+    pub(crate) has_warning: bool,
+}
+
 /// Whether a request took effect, as far as its client can tell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RequestOutcome {
     Acknowledged,
     Refused,
@@ -137,21 +202,21 @@ pub(crate) enum RequestOutcome {
 
 /// The value of a test key: a sequence number, padded to `len` bytes. The node that owns the key never uses a
 /// number twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Value {
     pub(crate) number: u32,
     pub(crate) len: usize,
 }
 
 /// A test key, which its owner stores under the name `data/INDEX`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub(crate) owner: Node,
     pub(crate) index: u8,
 }
 
 /// One request to set or delete a test key, with its outcome.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Write {
     pub(crate) time: Span,
     /// The value that was written, or `None` for a deletion.
@@ -159,23 +224,28 @@ pub(crate) struct Write {
     pub(crate) outcome: RequestOutcome,
 }
 
-/// One read of the test keys of all hosts, as one agent returned them.
-#[derive(Debug)]
+/// One read of test keys, as one agent returned them.
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub(crate) observer: Node,
     pub(crate) time: Span,
-    pub(crate) values: BTreeMap<Key, Value>,
+    /// Whether the values come from an event stream rather than from a request.
+    pub(crate) is_from_events: bool,
+    /// The key that was read, or `None` for all keys of all hosts.
+    pub(crate) key: Option<Key>,
+    /// The keys that exist, sorted.
+    pub(crate) values: Vec<(Key, Value)>,
 }
 
 /// One request to publish a message to the test topic, with its outcome.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Publication {
     pub(crate) time: Span,
     pub(crate) outcome: RequestOutcome,
 }
 
 /// An event that a subscriber received from the test topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Delivery {
     /// A message, identified by its position in the sequence of messages that its publisher sent.
     Message(usize),
@@ -184,7 +254,7 @@ pub(crate) enum Delivery {
 }
 
 /// One measurement of an agent's memory, file descriptors and disk use.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct ResourceSample {
     pub(crate) time: ElapsedSecs,
     pub(crate) memory_kib: u64,
@@ -193,7 +263,7 @@ pub(crate) struct ResourceSample {
 }
 
 /// One line of the run's timeline. An event whose `node` is `None` concerns all nodes.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TimelineEvent {
     pub(crate) time: ElapsedSecs,
     pub(crate) node: Option<Node>,
@@ -208,6 +278,7 @@ pub(crate) struct History {
     pub(crate) instances: BTreeMap<Port, Instance>,
     pub(crate) events: Vec<TimelineEvent>,
     pub(crate) lookups: Vec<Lookup>,
+    pub(crate) routes: Vec<Route>,
     /// The writes to each key, in order. They never overlap, because each key has only one writing client.
     pub(crate) writes: BTreeMap<Key, Vec<Write>>,
     pub(crate) reads: Vec<Read>,
@@ -218,6 +289,9 @@ pub(crate) struct History {
     pub(crate) resource_samples: BTreeMap<(Node, u32), Vec<ResourceSample>>,
     /// The cases in which an agent exited unexpectedly, ignored SIGTERM, or kept refusing a request.
     pub(crate) process_failures: Vec<TimelineEvent>,
+    /// The wall-clock time at which the run began.
+    pub(crate) started_at: Option<SystemTime>,
+    /// The time after which answers are not judged, because the writes that explain them may be unrecorded.
     pub(crate) ended_at: ElapsedSecs,
 }
 
@@ -236,43 +310,14 @@ impl History {
         self.condition_spans.get(&condition).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether `condition` held at some moment of `window`.
-    pub(crate) fn was_true_during(&self, condition: ClusterCondition, window: Span) -> bool {
-        self.spans_for(condition).iter().any(|span| span.start <= window.end && window.start <= span.end)
+    /// Returns the times at which `condition` held.
+    pub(crate) fn times(&self, condition: ClusterCondition) -> TimeSet {
+        self.spans_for(condition).iter().copied().collect()
     }
 
-    /// Returns whether `condition` held throughout `window`.
-    pub(crate) fn was_true_throughout(&self, condition: ClusterCondition, window: Span) -> bool {
-        self.spans_for(condition).iter().any(|span| span.start <= window.start && window.end <= span.end)
-    }
-
-    /// Returns whether `condition` held for some host at some moment of `window`.
-    pub(crate) fn was_true_on_any_host(&self, condition: fn(Node) -> ClusterCondition, window: Span) -> bool {
-        HOSTS.into_iter().any(|host| self.was_true_during(condition(host), window))
-    }
-
-    /// Writes the history to a text file, with one record per line so that it can be searched with `grep`.
-    pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
-        fn write_records(
-            writer: &mut BufWriter<File>,
-            record_kind: &str,
-            records: impl IntoIterator<Item: fmt::Debug>,
-        ) -> io::Result<()> {
-            for record in records {
-                writeln!(writer, "{record_kind} {record:.3?}")?;
-            }
-            Ok(())
-        }
-        let mut writer = BufWriter::new(File::create(path)?);
-        write_records(&mut writer, "condition", &self.condition_spans)?;
-        write_records(&mut writer, "instance", &self.instances)?;
-        write_records(&mut writer, "lookup", &self.lookups)?;
-        write_records(&mut writer, "writes", &self.writes)?;
-        write_records(&mut writer, "read", &self.reads)?;
-        write_records(&mut writer, "publications", &self.publications)?;
-        write_records(&mut writer, "deliveries", &self.deliveries)?;
-        write_records(&mut writer, "samples", &self.resource_samples)?;
-        writer.flush()
+    /// Returns the times at which `condition` held for some host.
+    pub(crate) fn times_on_any_host(&self, condition: fn(Node) -> ClusterCondition) -> TimeSet {
+        HOSTS.into_iter().map(|host| self.times(condition(host))).collect()
     }
 }
 
@@ -284,7 +329,8 @@ pub(crate) struct HistoryRecorder {
 
 impl HistoryRecorder {
     pub(crate) fn new() -> Self {
-        Self { started_at: Instant::now(), history: Mutex::default() }
+        let history = History { started_at: Some(SystemTime::now()), ..History::default() };
+        Self { started_at: Instant::now(), history: Mutex::new(history) }
     }
 
     pub(crate) fn now(&self) -> ElapsedSecs {
@@ -304,15 +350,41 @@ impl HistoryRecorder {
 
     /// Records that `condition` holds from now until [`end_condition`](Self::end_condition) is called.
     pub(crate) fn begin_condition(&self, condition: ClusterCondition) {
-        self.lock_history().add_span(condition, self.now(), ElapsedSecs::INFINITY);
+        self.begin_conditions(&[condition]);
     }
 
     pub(crate) fn end_condition(&self, condition: ClusterCondition) {
-        if let Some(last_span) =
-            self.lock_history().condition_spans.get_mut(&condition).and_then(|spans| spans.last_mut())
-        {
-            last_span.end = last_span.end.min(self.now());
+        self.end_conditions(&[condition]);
+    }
+
+    /// Begins all of `conditions` at the same instant.
+    pub(crate) fn begin_conditions(&self, conditions: &[ClusterCondition]) {
+        let mut history = self.lock_history();
+        let now = self.now();
+        for &condition in conditions {
+            history.add_span(condition, now, DISTANT_FUTURE);
         }
+    }
+
+    /// Ends all of `conditions` at the same instant.
+    pub(crate) fn end_conditions(&self, conditions: &[ClusterCondition]) {
+        let mut history = self.lock_history();
+        let now = self.now();
+        for condition in conditions {
+            if let Some(last_span) =
+                history.condition_spans.get_mut(condition).and_then(|spans| spans.last_mut())
+            {
+                last_span.end = last_span.end.min(now);
+            }
+        }
+    }
+
+    /// Records that `conditions` hold while `action` runs.
+    pub(crate) fn record_during<T>(&self, conditions: &[ClusterCondition], action: impl FnOnce() -> T) -> T {
+        self.begin_conditions(conditions);
+        let result = action();
+        self.end_conditions(conditions);
+        result
     }
 
     pub(crate) fn is_condition_active(&self, condition: ClusterCondition) -> bool {
@@ -328,11 +400,11 @@ impl HistoryRecorder {
         self.lock_history().process_failures.push(event);
     }
 
-    /// Records a new instance of `service` on `node`, and returns the unique port allocated to it.
-    pub(crate) fn allocate_instance(&self, node: Node, service: &'static str) -> Port {
+    /// Records a new instance, and returns the unique port allocated to it.
+    pub(crate) fn allocate_instance(&self, instance: Instance) -> Port {
         let instances = &mut self.lock_history().instances;
         let port = instances.last_key_value().map_or(10_000, |(port, _)| port + 1);
-        instances.insert(port, Instance { node, service });
+        instances.insert(port, instance);
         port
     }
 }

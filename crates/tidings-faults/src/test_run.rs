@@ -4,8 +4,8 @@
 //! A background thread watches for stalls of the machine itself, so that the checker does not blame them on
 //! the agents.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use fastrand::Rng;
 use crate::agent_client::HTTP_ADDRESS;
 use crate::child_processes::{AgentProcess, ServiceProcess};
 use crate::fault_injection::inject_fault;
-use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
-use crate::guarantee_checker::{DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
+use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault};
+use crate::guarantee_checker::bounds::{SCHEDULING_SECS, SETTLING_SECS};
 use crate::network_namespaces::{self, Machine};
-use crate::run_history::ClusterCondition::Stall;
-use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port, Span};
+use crate::run_history::ClusterCondition::{Registered, ShortRetention, Stall};
+use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port};
+use crate::service_layout::{CheckKind, Instance, Service};
+use crate::time_set::Span;
 use crate::workload::{self, send_until_acknowledged};
+use crate::{event_mirror, name_resolver, service_definitions, service_polling, service_registration};
 
-/// If the test's own thread wakes up this many seconds late, the test machine counts as stalled. Agents are
-/// not blamed for delays during a stall.
-const STALL_THRESHOLD_SECS: f64 = 0.5;
 /// The CPU pressure (the percentage of time in which tasks wait for a processor) above which the test machine
 /// counts as stalled. Overloaded agents deliberately send fewer failure detector probes, so they cannot be
 /// held to the usual time limits.
@@ -39,51 +39,85 @@ pub(crate) struct TestRun {
     pub(crate) output_dir: PathBuf,
     pub(crate) plan: FaultPlan,
     pub(crate) recorder: HistoryRecorder,
-    service_ports: BTreeMap<(Node, TestService), Port>,
-    agents: [OnceLock<Mutex<AgentProcess>>; HOSTS.len()],
-    service_processes: BTreeMap<(Node, TestService), Mutex<ServiceProcess>>,
+    hosts: [Host; HOSTS.len()],
+    services: Vec<HostedService>,
     /// Every short-lived node (pod) started so far, with the simulated machine that it ran on.
     pods: Mutex<Vec<(Node, Machine)>>,
+}
+
+/// The parts of a permanent node that faults act on.
+#[derive(Default)]
+struct Host {
+    agent: OnceLock<Mutex<AgentProcess>>,
+    maintenance_lock: Mutex<()>,
+    definition_files_lock: Mutex<()>,
+    are_names_broken: AtomicBool,
+}
+
+/// A service instance on a permanent node, with its process.
+pub(crate) struct HostedService {
+    pub(crate) port: Port,
+    pub(crate) instance: Instance,
+    /// How often the instance's check has been edited.
+    pub(crate) revision: AtomicU32,
+    process: Mutex<ServiceProcess>,
+}
+
+impl HostedService {
+    /// Locks the service's process, so that no other fault can act on it at the same time.
+    pub(crate) fn lock_process(&self) -> MutexGuard<'_, ServiceProcess> {
+        lock(&self.process)
+    }
 }
 
 impl TestRun {
     pub(crate) fn new(binary: PathBuf, output_dir: PathBuf, plan: FaultPlan) -> &'static Self {
         let recorder = HistoryRecorder::new();
-        let mut ports = BTreeMap::new();
-        let mut service_processes = BTreeMap::new();
-        for host in HOSTS {
-            for service in TestService::ALL {
-                let port = recorder.allocate_instance(host, service.name());
-                ports.insert((host, service), port);
-                service_processes.insert((host, service), Mutex::new(ServiceProcess::new(service, port)));
-            }
-        }
+        let host_service = |&instance: &Instance| {
+            let port = recorder.allocate_instance(instance);
+            let process = Mutex::new(ServiceProcess::new(port, instance.is_slow));
+            HostedService { port, instance, revision: AtomicU32::new(0), process }
+        };
+        let services = plan.instances.iter().map(host_service).collect();
         let run = Self {
             agent_binary: binary,
             output_dir,
             plan,
             recorder,
-            service_ports: ports,
-            agents: Default::default(),
-            service_processes,
+            hosts: Default::default(),
+            services,
             pods: Mutex::default(),
         };
         Box::leak(Box::new(run))
     }
 
-    pub(crate) fn service_port(&self, host: Node, service: TestService) -> Port {
-        self.service_ports[&(host, service)]
+    pub(crate) fn services_on(&self, host: Node) -> impl Iterator<Item = &HostedService> {
+        self.services.iter().filter(move |hosted| hosted.instance.node == host)
+    }
+
+    pub(crate) fn service(&self, host: Node, service: Service) -> &HostedService {
+        let mut hosted_services = self.services_on(host);
+        hosted_services.find(|hosted| hosted.instance.service == service).expect("the host runs the service")
     }
 
     /// Locks a host's agent process, so that no other fault can act on it at the same time.
     pub(crate) fn lock_agent(&self, host: Node) -> MutexGuard<'_, AgentProcess> {
-        lock(self.agents[host.0].wait())
+        lock(self.hosts[host.0].agent.wait())
     }
 
-    /// Locks a service's process, so that no other fault can act on it at the same time. A caller that also
-    /// needs the agent must lock the service first, to avoid a deadlock.
-    pub(crate) fn lock_service(&self, host: Node, service: TestService) -> MutexGuard<'_, ServiceProcess> {
-        lock(&self.service_processes[&(host, service)])
+    /// Reserves the right to change a host's drains and maintenance modes. A caller that also locks a process
+    /// must take this lock first, to avoid a deadlock.
+    pub(crate) fn lock_maintenance(&self, host: Node) -> MutexGuard<'_, ()> {
+        lock(&self.hosts[host.0].maintenance_lock)
+    }
+
+    pub(crate) fn lock_definition_files(&self, host: Node) -> MutexGuard<'_, ()> {
+        lock(&self.hosts[host.0].definition_files_lock)
+    }
+
+    /// Returns the switch that makes a host's resolver answer SERVFAIL.
+    pub(crate) fn are_names_broken(&self, host: Node) -> &AtomicBool {
+        &self.hosts[host.0].are_names_broken
     }
 
     pub(crate) fn lock_pods(&self) -> MutexGuard<'_, Vec<(Node, Machine)>> {
@@ -94,6 +128,10 @@ impl TestRun {
     /// history. `previous_binary` is the executable of the previous release, or `None` if none was given.
     pub(crate) fn execute(&'static self, seed: u64, previous_binary: Option<&Path>) -> Result<History> {
         network_namespaces::create_namespaces()?;
+        name_resolver::replace_system_resolver(&self.output_dir)?;
+        if self.plan.has_short_retention {
+            self.recorder.begin_condition(ShortRetention);
+        }
         thread::spawn(|| self.detect_machine_stalls());
         let mut rng = Rng::with_seed(seed);
         run_in_parallel(HOSTS.map(|host| {
@@ -118,30 +156,42 @@ impl TestRun {
 
         self.recorder.log_event(None, "all faults have ended");
         self.wait_for_stall_free_period();
-        let mut history = self.recorder.lock_history();
-        history.ended_at = self.recorder.now();
-        Ok(std::mem::take(&mut *history))
+        let ended_at = self.recorder.now();
+        // The clients need a moment to record the requests that were in progress.
+        sleep_secs(2.0);
+        Ok(History { ended_at, ..std::mem::take(&mut *self.recorder.lock_history()) })
     }
 
     fn start_host(&'static self, host: Node, previous_binary: Option<&Path>, mut rng: Rng) -> Result<()> {
         let machine = Machine::from_host(host);
         machine.enter_namespace()?;
+        name_resolver::start(self.are_names_broken(host))?;
+        for hosted in self.services_on(host) {
+            hosted.lock_process().start(self)?;
+        }
+        service_definitions::write_files(self, host)?;
         let agent = AgentProcess::start(self, host, machine, previous_binary)?;
-        self.agents[host.0].get_or_init(|| Mutex::new(agent));
+        self.hosts[host.0].agent.get_or_init(|| Mutex::new(agent));
         if previous_binary.is_some() {
             self.recorder
                 .log_event(Some(host), format!("{host} runs the previous release until it restarts"));
         }
-        let [lookup_rng, write_rng, publish_rng] = std::array::from_fn(|_| rng.fork());
-        thread::spawn(move || workload::run_service_lookups(self, host, lookup_rng));
+        service_polling::start_host_pollers(self, host);
+        event_mirror::start(self, host);
         send_until_acknowledged(self, host, "GET", HTTP_ADDRESS, "/readyz", "");
-        for service in TestService::ALL {
-            workload::register_service(self, host, service, self.service_port(host, service));
-            self.lock_service(host, service).start(self)?;
+        for hosted in self.services_on(host) {
+            service_registration::register_until_acknowledged(self, hosted);
+            self.recorder.begin_condition(Registered(hosted.port));
+            if hosted.instance.check == CheckKind::Ttl {
+                thread::spawn(move || service_registration::send_ttl_heartbeats(self, hosted));
+            }
         }
-        thread::spawn(move || workload::send_ttl_heartbeats(self, host));
+        workload::write_initial_keys(self, host);
+        let [read_rng, write_rng, publish_rng] = std::array::from_fn(|_| rng.fork());
+        thread::spawn(move || service_registration::restore_removed_instances(self, host));
         thread::spawn(move || workload::run_key_writer(self, host, write_rng));
         thread::spawn(move || workload::run_key_reader(self, host));
+        thread::spawn(move || workload::run_single_key_reader(self, host, read_rng));
         thread::spawn(move || workload::watch_for_rejected_updates(self, host));
         thread::spawn(move || workload::run_subscriber(self, host));
         thread::spawn(move || workload::run_publisher(self, host, publish_rng));
@@ -156,17 +206,17 @@ impl TestRun {
         Ok(())
     }
 
-    /// Waits until the test machine has run without a stall for `PROPAGATION_WINDOW_SECS` plus a few seconds,
+    /// Waits until the test machine has run without a stall for `SETTLING_SECS`,
     /// so that the checker can check every pair of nodes. Gives up after two minutes if the machine keeps
     /// stalling.
     fn wait_for_stall_free_period(&self) {
         let started_at = self.recorder.now();
         loop {
             let now = self.recorder.now();
-            let window = Span { start: now, end: now }.extend_into_past(PROPAGATION_WINDOW_SECS + 5.0);
+            let window = Span::at(now).extend_into_past(SETTLING_SECS + 1.0);
             let has_settled =
-                window.start > started_at && !self.recorder.lock_history().was_true_during(Stall, window);
-            let has_timed_out = now > started_at + 2.0 * DEGRADED_LINK_WINDOW_SECS;
+                window.start > started_at && !self.recorder.lock_history().times(Stall).overlaps(window);
+            let has_timed_out = now > started_at + 120.0;
             if has_settled || has_timed_out {
                 return;
             }
@@ -179,7 +229,7 @@ impl TestRun {
         loop {
             sleep_secs(0.05);
             let now = self.recorder.now();
-            if now - last_wakeup_at > STALL_THRESHOLD_SECS {
+            if now - last_wakeup_at > SCHEDULING_SECS {
                 self.recorder.lock_history().add_span(Stall, last_wakeup_at, now);
                 self.recorder
                     .log_event(None, format!("the test machine stalled for {:.1} s", now - last_wakeup_at));

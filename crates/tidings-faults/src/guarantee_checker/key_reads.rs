@@ -1,43 +1,62 @@
 //! Checks the recorded reads of keys against two guarantees: acknowledged writes survive on the node that
 //! owns the key, and they reach every other node.
 
-use super::Guarantee::{AcknowledgedWritesSurvive, UpdatesPropagate};
-use super::{GuaranteeCheckResults, Violation, delivery_window_if_connected};
-use crate::run_history::ClusterCondition::{PreviousRelease, ReportedLoss, Running};
-use crate::run_history::{ElapsedSecs, HOSTS, History, Node, Read, RequestOutcome, Value, Write};
+use super::cluster_model::ClusterModel;
+use super::service_lookups::may_have_partial_state;
+use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
+use crate::run_history::ClusterCondition::ReportedLoss;
+use crate::run_history::{HOSTS, History, Key, Node, Read, RequestOutcome, Value, Write};
+use crate::time_set::{DISTANT_PAST, ElapsedSecs};
 
-pub(super) fn check_key_reads(history: &History, results: &mut GuaranteeCheckResults) {
-    for read in &history.reads {
-        let observer = read.observer;
-        if !history.was_true_throughout(Running(observer), read.time)
-            || history.was_true_during(PreviousRelease(observer), read.time)
-        {
-            continue;
-        }
-        for owner in HOSTS {
-            // The owner must return a write as soon as it is acknowledged. Other nodes have one delivery
-            // window to catch up.
-            let (guarantee, cutoff) = if owner == observer {
-                (AcknowledgedWritesSurvive, read.time.start)
-            } else if let Some(window) = delivery_window_if_connected(history, observer, owner, read.time) {
-                (UpdatesPropagate, window.start)
-            } else {
-                continue;
-            };
-            let error = find_stale_key(history, read, owner, cutoff);
-            results.record_check(guarantee, error.is_none(), || Violation {
-                time: read.time.end,
-                observer,
-                subject: owner,
-                description: error.unwrap_or_default(),
-            });
-        }
+pub(super) fn check_key_reads(model: &ClusterModel<'_>, results: &mut CheckResults) {
+    for read in model.history.reads.iter().filter(|read| model.is_under_test(read.observer, read.time)) {
+        let source = if read.is_from_events { AnswerSource::KeyEvents } else { AnswerSource::KeyRead };
+        results.record_answer(source, |results| {
+            for owner in HOSTS.into_iter().filter(|&owner| read.key.is_none_or(|key| key.owner == owner)) {
+                check_owner_keys(model, read, owner, results);
+            }
+        });
+    }
+}
+
+fn check_owner_keys(model: &ClusterModel<'_>, read: &Read, owner: Node, results: &mut CheckResults) {
+    let observer = read.observer;
+    let knowledge = model.knowledge(observer, owner, read.time);
+    let has_joined = model.nodes[&observer]
+        .incarnation_at(read.time.start)
+        .is_some_and(|run| run.ready_at <= read.time.start);
+    let is_local = observer == owner;
+    let cutoff = if is_local && !read.is_from_events {
+        // The owner must return a write as soon as it is acknowledged.
+        read.time.start
+    } else if !is_local && !has_joined && model.excuses(KnownFailure::KeyReadsBeforeJoining) {
+        DISTANT_PAST
+    } else {
+        knowledge.window.start
+    };
+    let may_lack_keys = may_have_partial_state(model, observer, owner, &knowledge);
+    let error = find_stale_key(model.history, read, owner, cutoff, may_lack_keys);
+    // Without a cutoff, only a value that was never written is wrong, which proves too little to count.
+    if cutoff > DISTANT_PAST || error.is_some() {
+        let rule = if is_local { Rule::AcknowledgedWritesSurvive } else { Rule::UpdatesPropagate };
+        results.record_check(rule, error.is_none(), || Violation {
+            time: read.time.end,
+            observer,
+            subject: owner,
+            description: error.unwrap_or_default(),
+        });
     }
 }
 
 /// Describes the first key of `owner` for which `read` returned a stale value, if any. A value is stale if it
 /// is older than the last write that was acknowledged by `cutoff`.
-fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSecs) -> Option<String> {
+fn find_stale_key(
+    history: &History,
+    read: &Read,
+    owner: Node,
+    cutoff: ElapsedSecs,
+    may_lack_keys: bool,
+) -> Option<String> {
     // Once the owner has reported data loss, the writes before that loss are no longer guaranteed.
     let loss_times = history.spans_for(ReportedLoss(owner)).iter().map(|loss| loss.start);
     let last_loss_at = loss_times.filter(|&start| start < read.time.end).fold(0.0, ElapsedSecs::max);
@@ -46,11 +65,14 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSe
             && write.time.start > last_loss_at
             && write.time.end <= cutoff
     };
-    for (key, writes) in history.writes.iter().filter(|(key, _)| key.owner == owner) {
-        let value = read.values.get(key).copied();
+    let first_key = read.key.unwrap_or(Key { owner, index: 0 });
+    let last_key = read.key.unwrap_or(Key { owner, index: u8::MAX });
+    for (key, writes) in history.writes.range(first_key..=last_key) {
+        let position = read.values.binary_search_by_key(key, |&(key, _)| key);
+        let value = position.ok().map(|position| read.values[position].1);
         let last_required_index = writes.iter().rposition(is_required);
         let mut candidate_writes = writes[last_required_index.unwrap_or(0)..].iter();
-        let is_explained = (last_required_index.is_none() && value.is_none())
+        let is_explained = (value.is_none() && (last_required_index.is_none() || may_lack_keys))
             || candidate_writes.any(|write| {
                 write.value == value
                     && write.outcome != RequestOutcome::Refused
@@ -66,8 +88,9 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSe
                 None => "no such value was written".to_owned(),
             };
             let actual = describe_value(value);
+            let verb = if read.is_from_events { "streams" } else { "returns" };
             return Some(format!(
-                "{} returns {actual} for {owner}'s key data/{}, although {expected}",
+                "{} {verb} {actual} for {owner}'s key data/{}, although {expected}",
                 read.observer, key.index
             ));
         }

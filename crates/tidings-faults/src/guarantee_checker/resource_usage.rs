@@ -3,10 +3,10 @@
 //!
 //! This module also reports agents that exited unexpectedly, or did not start or stop on request.
 
-use super::Guarantee::{AgentKeepsRunning, BoundedResources};
-use super::{GuaranteeCheckResults, Violation};
+use super::Rule::{AgentKeepsRunning, BoundedResources};
+use super::{CheckResults, Violation};
 use crate::run_history::ClusterCondition::PreviousRelease;
-use crate::run_history::{History, Node, ResourceSample, Span};
+use crate::run_history::{History, Node, ResourceSample};
 
 /// The limit on an agent's private memory, in KiB. The manual allows 32 MiB for responses and 16 MiB for
 /// recent changes. The rest is for the cluster state and allocator overhead.
@@ -63,13 +63,14 @@ pub(crate) fn resource_trends(history: &History) -> Vec<ResourceTrend> {
     trends
 }
 
-pub(super) fn check_resource_usage(history: &History, results: &mut GuaranteeCheckResults) {
+pub(super) fn check_resource_usage(history: &History, results: &mut CheckResults) {
     let make_violation =
         |node, time, description| Violation { time, observer: node, subject: node, description };
     for (&(node, _), samples) in &history.resource_samples {
-        results.0.entry(AgentKeepsRunning).or_default().check_count += 1;
+        results.rules.entry(AgentKeepsRunning).or_default().check_count += 1;
+        let on_previous_release = history.times(PreviousRelease(node));
         for &ResourceSample { time, memory_kib, .. } in samples {
-            if !history.was_true_during(PreviousRelease(node), Span { start: time, end: time }) {
+            if on_previous_release.span_at(time).is_none() {
                 results.record_check(BoundedResources, memory_kib <= MAX_MEMORY_KIB, || {
                     make_violation(
                         node,

@@ -1,233 +1,206 @@
-//! Checks the recorded service lookups against the guarantees about service discovery.
-//!
-//! Dead instances must not be listed as live, and healthy instances must be listed as live. An agent that
-//! answers at all must already know the cluster's state.
+//! Checks what each lookup says about each instance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::Guarantee::{
-    DeadNotReportedLive, HealthyInstanceRecovers, LiveNotReportedDead, ReadyAgentHasFullState,
-    UpdatesPropagate,
-};
-use super::{
-    DEGRADED_LINK_WINDOW_SECS, GuaranteeCheckResults, PROPAGATION_WINDOW_SECS, Violation,
-    delivery_window_if_connected, failure_detection_window, update_delivery_window, was_owner_reachable,
-};
-use crate::run_history::ClusterCondition::{
-    Degraded, Healthy, Isolated, MaybeHealthy, Paused, PreviousRelease, Replaced, Running, Stall,
-};
-use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
+use super::bounds::MASS_FAILURE_SECS;
+use super::cluster_model::ClusterModel;
+use super::instance_truth::InstanceTruth;
+use super::observer_knowledge::Knowledge;
+use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation, lookup_availability};
+use crate::run_history::ClusterCondition::{Registered, Replaced};
+use crate::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
 
-pub(super) fn check_lookups(history: &History, results: &mut GuaranteeCheckResults) {
-    let mut was_live_by_observer_and_port = BTreeMap::<(Node, Port), bool>::new();
-    let long_lived_instances: Vec<_> = history
-        .instances
-        .iter()
-        .filter(|(port, instance)| {
-            !instance.node.is_pod()
-                && history
-                    .spans_for(Healthy(**port))
-                    .iter()
-                    .any(|span| span.end - span.start > PROPAGATION_WINDOW_SECS)
-        })
-        .collect();
-    for lookup in &history.lookups {
-        let observer = lookup.observer;
-        if !history.was_true_throughout(Running(observer), lookup.time)
-            || history.was_true_during(PreviousRelease(observer), lookup.time)
-        {
-            continue;
-        }
-        check_agent_answers_lookups(history, lookup, results);
-        let Ok(answer) = &lookup.answer else { continue };
-        for (&port, &listing) in answer {
-            check_dead_not_reported_live(history, lookup, port, listing, results);
-        }
-        for (port, _) in
-            long_lived_instances.iter().filter(|(_, instance)| instance.service == lookup.service)
-        {
-            let listed_health = answer.get(port).copied();
-            check_ready_agent_knows_instance(history, lookup, **port, listed_health, results);
-            let was_live = was_live_by_observer_and_port.entry((observer, **port)).or_default();
-            *was_live =
-                check_healthy_reported_live(history, lookup, **port, listed_health, *was_live, results);
-        }
-    }
-}
-
-/// Checks that an agent answers lookups once it has been connected to another host for long enough to receive
-/// its updates. Without this check, an agent could pass every other rule by never becoming ready.
-fn check_agent_answers_lookups(history: &History, lookup: &Lookup, results: &mut GuaranteeCheckResults) {
-    let observer = lookup.observer;
-    // A starting agent fetches the cluster's state from one peer at a time, and that peer may be any host.
-    let may_fetch_over_degraded_link =
-        history.was_true_on_any_host(Degraded, lookup.time.extend_into_past(PROPAGATION_WINDOW_SECS));
-    let long_window = lookup.time.extend_into_past(DEGRADED_LINK_WINDOW_SECS);
-    if may_fetch_over_degraded_link && !history.was_true_throughout(Running(observer), long_window) {
-        return;
-    }
-    let mut peers = HOSTS.into_iter().filter(|&peer| peer != observer);
-    if peers.any(|peer| delivery_window_if_connected(history, observer, peer, lookup.time).is_some()) {
-        results.record_check(UpdatesPropagate, lookup.answer.is_ok(), || Violation {
-            time: lookup.time.end,
-            observer,
-            subject: observer,
-            description: format!(
-                "a lookup on {observer} over {:?} failed: {:?}",
-                lookup.interface, lookup.answer
-            ),
-        });
-    }
-}
-
-/// Checks that an instance is not listed as live once its node or its process has been dead for the whole
-/// failure detection window. If another node has been using the dead node's address for that long, DNS must
-/// not return the instance even as a last resort.
-fn check_dead_not_reported_live(
-    history: &History,
-    lookup: &Lookup,
-    port: Port,
-    listing: ListedHealth,
-    results: &mut GuaranteeCheckResults,
-) {
-    let observer = lookup.observer;
-    let Some(instance) = history.instances.get(&port) else {
-        let description =
-            format!("{observer} returns an instance on port {port}, which was never registered");
-        results.record_check(DeadNotReportedLive, false, || Violation {
-            time: lookup.time.end,
-            observer,
-            subject: observer,
-            description,
-        });
-        return;
-    };
-    let owner = instance.node;
-    let Some(window) = failure_detection_window(history, observer, owner, lookup.time) else { return };
-    // A newly started agent adopts a peer's view of which nodes are live. That view is stale if the peer was
-    // paused, and the previous release does not send it.
-    if !history.was_true_throughout(Running(observer), window)
-        && (history.was_true_on_any_host(Paused, window)
-            || history.was_true_on_any_host(PreviousRelease, window))
+pub(super) fn check_lookups(model: &ClusterModel<'_>, results: &mut CheckResults) {
+    let was_registered = |port: &Port| !model.history.spans_for(Registered(*port)).is_empty();
+    let registered: Vec<_> = model.instances.iter().filter(|(port, _)| was_registered(port)).collect();
+    let mut checker = LookupChecker { model, seen_live: BTreeSet::new() };
+    for lookup in
+        model.history.lookups.iter().filter(|lookup| model.is_under_test(lookup.observer, lookup.time))
     {
-        return;
-    }
-    // When the previous release wakes from a pause, it spreads old heartbeats as new ones, which no peer can
-    // detect. That can revive dozens of dead nodes at once, and each has to be found dead again.
-    let long_window = lookup.time.extend_into_past(DEGRADED_LINK_WINDOW_SECS);
-    if HOSTS.into_iter().any(|host| {
-        history.was_true_during(PreviousRelease(host), long_window)
-            && history.was_true_during(Paused(host), long_window)
-    }) {
-        return;
-    }
-    let mut check_listing = |holds, reason| {
-        results.record_check(DeadNotReportedLive, holds, || {
-            wrong_health_violation(history, lookup, port, Some(listing), reason)
-        });
-    };
-    if history.was_true_throughout(Replaced(owner), window)
-        && !history.was_true_during(Isolated(observer), window)
-    {
-        check_listing(listing == ListedHealth::NotLive, "another node now uses the instance's address");
-    } else if !history.was_true_during(Running(owner), window) {
-        check_listing(listing != ListedHealth::Live, "the instance's node is not running");
-    } else if update_delivery_window(history, observer, owner, lookup.time)
-        .is_some_and(|window| !history.was_true_during(MaybeHealthy(port), window))
-    {
-        check_listing(listing != ListedHealth::Live, "it is unhealthy or out of service");
-    }
-}
-
-/// Checks that a newly started agent does not answer with incomplete data: if it answers a lookup, it must
-/// list every long-standing instance, even if its own link is slow. DNS is exempt because it omits instances
-/// that are known but not live.
-fn check_ready_agent_knows_instance(
-    history: &History,
-    lookup: &Lookup,
-    port: Port,
-    listing: Option<ListedHealth>,
-    results: &mut GuaranteeCheckResults,
-) {
-    let observer = lookup.observer;
-    let owner = history.instances[&port].node;
-    let window = lookup.time.extend_into_past(PROPAGATION_WINDOW_SECS);
-    // The new agent may have fetched its state from any host, so the check applies only if every other host
-    // was up to date.
-    let mut state_sources =
-        HOSTS.into_iter().filter(|&host| host != observer && history.was_true_during(Running(host), window));
-    let is_guarantee_applicable = lookup.interface != LookupInterface::Dns
-        && !history.was_true_throughout(Running(observer), window)
-        && !history.was_true_during(Stall, window)
-        && !history.was_true_during(Degraded(owner), window)
-        && history.was_true_throughout(Healthy(port), window)
-        && was_owner_reachable(history, observer, owner, window)
-        && state_sources.all(|source| {
-            update_delivery_window(history, source, owner, lookup.time) == Some(window)
-                && was_owner_reachable(history, source, owner, window)
-        });
-    if is_guarantee_applicable {
-        results.record_check(ReadyAgentHasFullState, listing.is_some(), || {
-            wrong_health_violation(
-                history,
-                lookup,
-                port,
-                listing,
-                "it was registered long before this agent started",
-            )
+        let is_expected = |truth: &InstanceTruth| {
+            let owner = truth.instance.node;
+            lookup.service.is_none_or(|service| service == truth.instance.service)
+                && (lookup.interface != LookupInterface::ConsulAgent || owner == lookup.observer)
+                // A dead pod's instances disappear once its address is reused.
+                && (!owner.is_pod() || model.nodes[&owner].running.covers(lookup.time))
+        };
+        let expected: Vec<_> =
+            registered.iter().filter(|(_, truth)| is_expected(truth)).map(|(port, _)| **port).collect();
+        results.record_answer(AnswerSource::Lookup(lookup.interface), |results| {
+            lookup_availability::check_lookup(model, lookup, &expected, results);
+            if let Ok(answer) = &lookup.answer {
+                checker.check_answer(lookup, answer, &expected, results);
+            }
         });
     }
 }
 
-/// Checks that an instance is listed as live once it has been healthy and reachable for the whole propagation
-/// window.
-///
-/// `was_live` says whether the queried agent has listed the instance as live since a fault or a health change
-/// last interrupted this check. If it has, a wrong answer violates `LiveNotReportedDead`. If it has not, a
-/// wrong answer violates `HealthyInstanceRecovers`. Returns the new value of `was_live`.
-fn check_healthy_reported_live(
-    history: &History,
-    lookup: &Lookup,
-    port: Port,
-    listing: Option<ListedHealth>,
-    was_live: bool,
-    results: &mut GuaranteeCheckResults,
+/// Returns whether a known failure explains why `observer` lacks some of the keys of `owner`.
+pub(super) fn may_have_partial_state(
+    model: &ClusterModel<'_>,
+    observer: Node,
+    owner: Node,
+    knowledge: &Knowledge,
 ) -> bool {
-    let owner = history.instances[&port].node;
-    let Some(window) = delivery_window_if_connected(history, lookup.observer, owner, lookup.time) else {
-        return false;
-    };
-    if !history.was_true_throughout(Healthy(port), window) {
-        return false;
-    }
-    let guarantee = if was_live { LiveNotReportedDead } else { HealthyInstanceRecovers };
-    // An agent that is cut off lists its own instances along with doubtful ones, and DNS can only mark the
-    // whole answer.
-    let is_live = listing == Some(ListedHealth::Live)
-        || (listing == Some(ListedHealth::Fallback) && lookup.observer == owner);
-    results.record_check(guarantee, is_live, || {
-        wrong_health_violation(history, lookup, port, listing, "it is healthy and reachable")
-    });
-    was_live || is_live
+    model.excuses(KnownFailure::PartialStateAfterRestart)
+        && observer != owner
+        && model.nodes[&owner].restarts().overlaps(knowledge.window)
 }
 
-fn wrong_health_violation(
-    history: &History,
-    lookup: &Lookup,
+struct LookupChecker<'a> {
+    model: &'a ClusterModel<'a>,
+    /// The instances that each observer has listed as live since they last had a reason not to be.
+    seen_live: BTreeSet<(Node, Port)>,
+}
+
+/// What one lookup says about one instance.
+struct Listing<'a> {
+    lookup: &'a Lookup,
     port: Port,
-    listing: Option<ListedHealth>,
-    reason: &str,
-) -> Violation {
-    let Lookup { observer, interface, service, .. } = *lookup;
-    let owner = history.instances[&port].node;
-    let listing_text = match listing {
-        Some(ListedHealth::Live) => "live",
-        Some(ListedHealth::Fallback) => "a fallback",
-        Some(ListedHealth::NotLive) => "not live",
-        None => "absent",
-    };
-    let description = format!(
-        "{observer} reports {service} {port} of {owner} as {listing_text} over {interface:?}, although {reason}"
-    );
-    Violation { time: lookup.time.end, observer, subject: owner, description }
+    /// `None` if the answer does not have the instance.
+    health: Option<ListedHealth>,
+    truth: &'a InstanceTruth,
+    knowledge: Knowledge,
+}
+
+impl LookupChecker<'_> {
+    fn check_answer(
+        &mut self,
+        lookup: &Lookup,
+        answer: &BTreeMap<Port, ListedHealth>,
+        expected: &[Port],
+        results: &mut CheckResults,
+    ) {
+        let observer = lookup.observer;
+        let missing = expected.iter().filter(|port| !answer.contains_key(port));
+        for &port in answer.keys().chain(missing) {
+            let Some(truth) = self.model.instances.get(&port) else {
+                let description =
+                    format!("{observer} returns an instance on port {port}, which was never registered");
+                let violation = Violation { time: lookup.time.end, observer, subject: observer, description };
+                results.record_check(Rule::RegistrationsSurvive, false, || violation);
+                continue;
+            };
+            let knowledge = self.model.knowledge(observer, truth.instance.node, lookup.time);
+            let listing = Listing { lookup, port, health: answer.get(&port).copied(), truth, knowledge };
+            let is_expected = expected.contains(&port);
+            if is_expected {
+                self.check_listed(&listing, results);
+            }
+            if lookup.interface != LookupInterface::ConsulAgent {
+                self.check_not_live(&listing, results);
+                if is_expected {
+                    self.check_healthy(&listing, answer.len(), results);
+                }
+            }
+        }
+    }
+
+    /// Checks that an instance is not live once the observer must know that it, or its node, has failed. Only
+    /// a node's failure or a check without results leaves the instance as a fallback.
+    fn check_not_live(&self, listing: &Listing<'_>, results: &mut CheckResults) {
+        let Listing { lookup, truth, knowledge, .. } = listing;
+        let is_live = listing.health == Some(ListedHealth::Live);
+        let is_usable = is_live || listing.health == Some(ListedHealth::Doubtful);
+        let knows_nodes = lookup.interface != LookupInterface::Events;
+        for (rule, out) in &truth.certainly_out {
+            if out.covers(knowledge.window) && *rule != Rule::UncheckedServiceNotLive {
+                listing.record(*rule, !is_usable, "it is out of service", results);
+            } else if out.covers(if knows_nodes { knowledge.withdrawal_window() } else { knowledge.window }) {
+                listing.record(*rule, !is_live, "it cannot be passing its check", results);
+            }
+        }
+        if !knows_nodes {
+            return;
+        }
+        if self.has_noticed_address_reuse(lookup, truth.instance.node) {
+            listing.record(
+                Rule::ReplacedNodeNotReturned,
+                !is_usable,
+                "another node has its address",
+                results,
+            );
+        } else if let Some(rule) = knowledge.node_failure() {
+            listing.record(rule, !is_live, "its node cannot be answering", results);
+        }
+    }
+
+    fn has_noticed_address_reuse(&self, lookup: &Lookup, owner: Node) -> bool {
+        let window = lookup.time.extend_into_past(MASS_FAILURE_SECS);
+        let observer = &self.model.nodes[&lookup.observer];
+        let mut replacements = self.model.history.spans_for(Replaced(owner)).iter();
+        replacements.any(|replaced| replaced.start <= window.start && window.end <= replaced.end)
+            && observer.active.covers(window)
+            && !observer.isolated.overlaps(window)
+    }
+
+    /// Checks that a complete list has every instance that the observer must know to be registered.
+    fn check_listed(&self, listing: &Listing<'_>, results: &mut CheckResults) {
+        let Listing { lookup, truth, knowledge, .. } = listing;
+        let owner = truth.instance.node;
+        // As in Consul, the catalogue has no nodes that have left.
+        let may_have_left = lookup.interface == LookupInterface::ConsulHealth
+            && self.model.nodes[&owner].departed.overlaps(knowledge.window);
+        if !lookup.interface.lists_unusable_instances()
+            || truth.maybe_absent.overlaps(knowledge.window)
+            || may_have_left
+            || (listing.health.is_none()
+                && may_have_partial_state(self.model, lookup.observer, owner, knowledge))
+        {
+            return;
+        }
+        let is_fetched = knowledge.is_inherited && owner != lookup.observer;
+        let rule = if is_fetched { Rule::ReadyAgentHasFullState } else { Rule::RegistrationsSurvive };
+        listing.record(rule, listing.health.is_some(), "it is registered and may not be removed", results);
+    }
+
+    /// Checks that a healthy instance is live, or at least not called failing if its node is out of contact.
+    fn check_healthy(&mut self, listing: &Listing<'_>, answer_len: usize, results: &mut CheckResults) {
+        let Listing { lookup, truth, knowledge, .. } = listing;
+        if listing.health.is_none() && lookup.interface.lists_unusable_instances() {
+            return; // `check_listed` judges an absence from these.
+        }
+        let seen_key = (lookup.observer, listing.port);
+        if !knowledge.is_in_contact || truth.maybe_not_passing.overlaps(knowledge.window) {
+            self.seen_live.remove(&seen_key);
+            let names_failures =
+                matches!(lookup.interface, LookupInterface::HttpCatalog | LookupInterface::Events);
+            if names_failures && !truth.maybe_failing.overlaps(knowledge.window) {
+                let holds = listing.health != Some(ListedHealth::Failing);
+                listing.record(Rule::HealthyInstanceNotFailing, holds, "it has failed no check", results);
+            }
+            return;
+        }
+        // DNS marks a whole answer if any of its instances is doubtful.
+        let may_share_mark = lookup.interface == LookupInterface::Dns && answer_len > 1;
+        let is_live = listing.health == Some(ListedHealth::Live)
+            || (listing.health == Some(ListedHealth::Doubtful) && may_share_mark);
+        let was_live = self.seen_live.contains(&seen_key);
+        let rule = if was_live { Rule::HealthyInstanceStaysLive } else { Rule::RecoveredInstanceIsLive };
+        listing.record(rule, is_live, "it is healthy and reachable", results);
+        if is_live {
+            self.seen_live.insert(seen_key);
+        }
+    }
+}
+
+impl Listing<'_> {
+    fn record(&self, rule: Rule, holds: bool, reason: &str, results: &mut CheckResults) {
+        results.record_check(rule, holds, || {
+            let Lookup { observer, interface, time, .. } = *self.lookup;
+            let instance = self.truth.instance;
+            let health = match self.health {
+                Some(ListedHealth::Live) => "live",
+                Some(ListedHealth::Doubtful) => "doubtful",
+                Some(ListedHealth::Failing) => "failing",
+                Some(ListedHealth::NotLive) => "not live",
+                None => "absent",
+            };
+            let description = format!(
+                "{observer} reports {} {} of {} as {health} over {interface:?}, although {reason}",
+                instance.service, self.port, instance.node
+            );
+            Violation { time: time.end, observer, subject: instance.node, description }
+        });
+    }
 }

@@ -1,16 +1,21 @@
 //! Checks topic subscriptions: a subscriber receives each message once and in order, or a gap event that says
 //! how many messages it missed.
 
-use super::Guarantee::OrderedMessageDelivery;
-use super::{GuaranteeCheckResults, Violation, delivery_window_if_connected};
-use crate::run_history::ClusterCondition::PreviousRelease;
-use crate::run_history::{Delivery, ElapsedSecs, HOSTS, History, Node, Publication, RequestOutcome, Span};
+use super::Rule::OrderedMessageDelivery;
+use super::bounds::PUSH_SECS;
+use super::cluster_model::ClusterModel;
+use super::{CheckResults, Violation};
+use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_RETENTION_SECS};
+use crate::run_history::ClusterCondition::{PreviousRelease, ShortRetention};
+use crate::run_history::{Delivery, HOSTS, Node, Publication, RequestOutcome};
+use crate::time_set::{ElapsedSecs, Span};
 
-pub(super) fn check_subscriptions(history: &History, results: &mut GuaranteeCheckResults) {
+pub(super) fn check_subscriptions(model: &ClusterModel<'_>, results: &mut CheckResults) {
+    let history = model.history;
     for (&publisher, publications) in &history.publications {
         for subscriber in HOSTS {
             let deliveries = history.deliveries.get(&(subscriber, publisher)).map_or(&[][..], Vec::as_slice);
-            SubscriptionChecker { history, subscriber, publisher, publications }
+            SubscriptionChecker { model, subscriber, publisher, publications }
                 .check_deliveries(deliveries, results);
         }
     }
@@ -18,14 +23,14 @@ pub(super) fn check_subscriptions(history: &History, results: &mut GuaranteeChec
 
 /// A checker for the messages that one subscriber received from one publisher.
 struct SubscriptionChecker<'a> {
-    history: &'a History,
+    model: &'a ClusterModel<'a>,
     subscriber: Node,
     publisher: Node,
     publications: &'a [Publication],
 }
 
 impl SubscriptionChecker<'_> {
-    fn check_deliveries(&self, deliveries: &[(ElapsedSecs, Delivery)], results: &mut GuaranteeCheckResults) {
+    fn check_deliveries(&self, deliveries: &[(ElapsedSecs, Delivery)], results: &mut CheckResults) {
         let mut next_expected = 0;
         let mut gaps = Vec::new();
         for &(time, delivery) in deliveries {
@@ -47,22 +52,32 @@ impl SubscriptionChecker<'_> {
         }
         // Check for missing messages at the end of the run. Otherwise a subscriber that stops receiving
         // messages would pass.
-        let run_end = Span { start: self.history.ended_at, end: self.history.ended_at };
-        if let Some(window) =
-            delivery_window_if_connected(self.history, self.subscriber, self.publisher, run_end)
-        {
-            let is_overdue = |publication: &Publication| {
-                publication.outcome == RequestOutcome::Acknowledged && publication.time.end < window.start
-            };
-            let overdue_count = self.publications[next_expected..]
-                .iter()
-                .filter(|publication| is_overdue(publication))
-                .count();
-            let error = (overdue_count > 0 && gaps.is_empty()).then(|| {
-                format!("never received {overdue_count} messages, starting with message {next_expected}")
-            });
-            self.record_check(run_end.end, error, results);
-        }
+        let ended_at = self.model.history.ended_at;
+        let horizon = self.model.path(self.subscriber, self.publisher).updates.horizon(ended_at);
+        let is_overdue = |publication: &&Publication| {
+            publication.outcome == RequestOutcome::Acknowledged && publication.time.end < horizon
+        };
+        let overdue_count = self.publications[next_expected..].iter().filter(is_overdue).count();
+        let error = (overdue_count > 0 && gaps.is_empty()).then(|| {
+            format!("never received {overdue_count} messages, starting with message {next_expected}")
+        });
+        self.record_check(ended_at, error, results);
+    }
+
+    /// Returns whether a subscriber that expects the message `next_expected` may be told of a gap at `time`.
+    /// Either the publisher has restarted or been forgotten, or a message expired before it had to arrive.
+    fn is_gap_justified(&self, next_expected: usize, message_number: usize, time: ElapsedSecs) -> bool {
+        let since_previous_message =
+            Span { start: self.publications[next_expected.saturating_sub(1)].time.start, end: time };
+        let has_short_retention = !self.model.history.spans_for(ShortRetention).is_empty();
+        let retention_secs = if has_short_retention { SHORT_RETENTION_SECS } else { DEFAULT_RETENTION_SECS };
+        let path = self.model.path(self.subscriber, self.publisher);
+        let may_have_expired = |publication: &Publication| {
+            path.updates.horizon(publication.time.start + retention_secs - PUSH_SECS) < publication.time.end
+        };
+        !self.model.nodes[&self.publisher].running.covers(since_previous_message)
+            || path.forgettable.overlaps(since_previous_message)
+            || self.publications[next_expected..message_number].iter().any(may_have_expired)
     }
 
     /// Checks one message delivery, and returns a description of the error, or `None` if the delivery is
@@ -92,17 +107,8 @@ impl SubscriptionChecker<'_> {
             skipped.iter().filter(|publication| publication.outcome == RequestOutcome::Acknowledged).count();
         let max_missed =
             skipped.iter().filter(|publication| publication.outcome != RequestOutcome::Refused).count();
-        let since_previous_message =
-            Span { start: self.publications[next_expected.saturating_sub(1)].time.start, end: time };
-        let was_undisturbed =
-            delivery_window_if_connected(
-                self.history,
-                self.subscriber,
-                self.publisher,
-                since_previous_message,
-            ) == Some(since_previous_message.extend_into_past(super::PROPAGATION_WINDOW_SECS));
-        // A gap is only acceptable after a fault, and its size must match the number of skipped messages.
-        let has_unjustified_gap = was_undisturbed && !gaps.is_empty();
+        let has_unjustified_gap =
+            !gaps.is_empty() && !self.is_gap_justified(next_expected, message_number, time);
         let reported_missed: Option<usize> = gaps.iter().copied().sum();
         let is_count_plausible =
             reported_missed.is_none_or(|missed| (min_missed..=max_missed).contains(&missed));
@@ -114,9 +120,9 @@ impl SubscriptionChecker<'_> {
         ))
     }
 
-    fn record_check(&self, time: ElapsedSecs, error: Option<String>, results: &mut GuaranteeCheckResults) {
+    fn record_check(&self, time: ElapsedSecs, error: Option<String>, results: &mut CheckResults) {
         let Self { subscriber, publisher, .. } = *self;
-        if !self.history.was_true_during(PreviousRelease(subscriber), Span { start: time, end: time }) {
+        if self.model.history.times(PreviousRelease(subscriber)).span_at(time).is_none() {
             results.record_check(OrderedMessageDelivery, error.is_none(), || Violation {
                 time,
                 observer: subscriber,

@@ -1,0 +1,182 @@
+//! The timelines that the rules share, derived from the conditions that a run recorded.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use super::KnownFailure;
+use super::bounds::{HARMLESS_PAUSE_SECS, MASS_FAILURE_SECS, REPAIR_SECS};
+use super::gossip_path::GossipPath;
+use super::instance_truth::InstanceTruth;
+use super::observer_knowledge::InheritedKnowledge;
+use crate::run_history::ClusterCondition::{
+    Ballast, CutOff, Degraded, Departed, Isolated, MessageBurst, PacketLoss, Paused, PreviousRelease,
+    Process, Running, Stall,
+};
+use crate::run_history::{HOSTS, History, LookupInterface, Node, Port};
+use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
+
+/// One process of an agent.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Incarnation {
+    pub(super) process: Span,
+    /// When the process first answered a lookup, or [`DISTANT_FUTURE`] if it never did.
+    pub(super) ready_at: ElapsedSecs,
+}
+
+impl Incarnation {
+    /// Returns the time from the start until the process was ready or had exited.
+    pub(super) fn startup(self) -> Span {
+        Span { start: self.process.start, end: self.ready_at.min(self.process.end) }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct NodeTimeline {
+    pub(super) incarnations: Vec<Incarnation>,
+    pub(super) process: TimeSet,
+    pub(super) running: TimeSet,
+    /// The agent is ready, and has not been told to stop.
+    pub(super) serving: TimeSet,
+    /// The agent is serving, and gets processor time.
+    pub(super) active: TimeSet,
+    pub(super) paused: TimeSet,
+    /// The pauses after which other nodes may rightly call the node unreachable.
+    pub(super) long_pauses: TimeSet,
+    pub(super) departed: TimeSet,
+    pub(super) isolated: TimeSet,
+    /// A partition certainly separates the node from all others.
+    pub(super) alone: TimeSet,
+    on_previous_release: TimeSet,
+}
+
+impl NodeTimeline {
+    fn new(history: &History, node: Node, answer_times: &[ElapsedSecs]) -> Self {
+        let process = history.times(Process(node));
+        let to_incarnation = |process: Span| {
+            let answers =
+                answer_times.iter().copied().filter(|&time| process.start < time && time < process.end);
+            Incarnation { process, ready_at: answers.fold(DISTANT_FUTURE, f64::min) }
+        };
+        let incarnations: Vec<_> = process.spans().map(to_incarnation).collect();
+        let running = history.times(Running(node));
+        let serving = running.minus(&incarnations.iter().map(|incarnation| incarnation.startup()).collect());
+        let paused = history.times(Paused(node));
+        let other_hosts = HOSTS.into_iter().filter(|&host| host != node);
+        let others_isolated = other_hosts.map(|host| history.times(Isolated(host))).collect();
+        Self {
+            incarnations,
+            process,
+            running,
+            active: serving.minus(&paused).minus(&history.times(Stall)),
+            serving,
+            long_pauses: paused.longer_than(HARMLESS_PAUSE_SECS),
+            paused,
+            departed: history.times(Departed(node)),
+            isolated: history.times(Isolated(node)),
+            alone: history.times(CutOff(node)).minus(&others_isolated),
+            on_previous_release: history.times(PreviousRelease(node)),
+        }
+    }
+
+    /// Returns the last process that had started by `time`.
+    pub(super) fn incarnation_at(&self, time: ElapsedSecs) -> Option<Incarnation> {
+        self.incarnations.iter().rfind(|incarnation| incarnation.process.start <= time).copied()
+    }
+
+    /// Returns the time from each restart until the agent was ready.
+    pub(super) fn restarts(&self) -> TimeSet {
+        self.incarnations.iter().skip(1).map(|incarnation| incarnation.startup()).collect()
+    }
+}
+
+/// What was true during a run, in the form that the rules need.
+pub(super) struct ClusterModel<'a> {
+    pub(super) history: &'a History,
+    excused: &'a [KnownFailure],
+    /// If set, only the answers that ended at these times are judged. Holds the bits of each time.
+    pub(super) only_answers_at: Option<BTreeSet<u64>>,
+    pub(super) nodes: BTreeMap<Node, NodeTimeline>,
+    pub(super) instances: BTreeMap<Port, InstanceTruth>,
+    pub(super) stalls: TimeSet,
+    /// Packets are being lost, or some host's link is degraded.
+    pub(super) any_bad_link: TimeSet,
+    /// Pods have recently died, which they do in groups.
+    pub(super) mass_failures: TimeSet,
+    /// A fault somewhere in the cluster may keep a push from reaching every node.
+    pub(super) push_unreliable: TimeSet,
+    paths: RefCell<BTreeMap<(Node, Node), Rc<GossipPath>>>,
+    /// By observer, owner and the bits of the observer's start time.
+    pub(super) inherited_knowledge: RefCell<BTreeMap<(Node, Node, u64), InheritedKnowledge>>,
+}
+
+impl<'a> ClusterModel<'a> {
+    pub(super) fn new(history: &'a History, excused: &'a [KnownFailure]) -> Self {
+        let nodes = node_timelines(history);
+        let stalls = history.times(Stall);
+        let any_bad_link = history.times(PacketLoss).union(&history.times_on_any_host(Degraded));
+        let pods = nodes.iter().filter(|(node, _)| node.is_pod()).flat_map(|(_, pod)| pod.running.spans());
+        let mass_failures: TimeSet =
+            pods.map(|life| Span { start: life.end, end: life.end + MASS_FAILURE_SECS }).collect();
+        let node_faults = nodes.iter().map(|(node, timeline)| {
+            // Pushes are relayed, and a pod is a relay only while it exists.
+            let expected =
+                if node.is_pod() { timeline.process.clone() } else { TimeSet::default().complement() };
+            expected.minus(&timeline.active).union(&timeline.isolated)
+        });
+        let load = [Ballast, MessageBurst].map(|condition| history.times_on_any_host(condition));
+        let faults: TimeSet =
+            node_faults.chain(load).chain([any_bad_link.clone(), mass_failures.clone()]).collect();
+        let mut model = Self {
+            history,
+            excused,
+            only_answers_at: None,
+            nodes,
+            instances: BTreeMap::new(),
+            stalls,
+            any_bad_link,
+            mass_failures,
+            push_unreliable: faults.move_ends(REPAIR_SECS),
+            paths: RefCell::default(),
+            inherited_knowledge: RefCell::default(),
+        };
+        model.instances =
+            history.instances.keys().map(|&port| (port, InstanceTruth::new(&model, port))).collect();
+        model
+    }
+
+    pub(super) fn excuses(&self, known_failure: KnownFailure) -> bool {
+        self.excused.contains(&known_failure)
+    }
+
+    pub(super) fn path(&self, observer: Node, owner: Node) -> Rc<GossipPath> {
+        let mut paths = self.paths.borrow_mut();
+        let path = paths.entry((observer, owner));
+        Rc::clone(path.or_insert_with(|| Rc::new(GossipPath::new(self, observer, owner))))
+    }
+
+    /// Returns whether one process of the binary under test answered a request to `observer`. A process
+    /// answers for itself until it exits, also while it starts and stops.
+    pub(super) fn is_under_test(&self, observer: Node, request: Span) -> bool {
+        let timeline = &self.nodes[&observer];
+        self.only_answers_at.as_ref().is_none_or(|times| times.contains(&request.end.to_bits()))
+            && request.end <= self.history.ended_at
+            && timeline.process.covers(request)
+            && !timeline.on_previous_release.overlaps(request)
+    }
+}
+
+fn node_timelines(history: &History) -> BTreeMap<Node, NodeTimeline> {
+    let mut answer_times: BTreeMap<_, _> = HOSTS.into_iter().map(|host| (host, Vec::new())).collect();
+    for &condition in history.condition_spans.keys() {
+        if let Process(node) = condition {
+            answer_times.entry(node).or_default();
+        }
+    }
+    for lookup in &history.lookups {
+        if lookup.answer.is_ok() && LookupInterface::CLUSTER_WIDE.contains(&lookup.interface) {
+            answer_times.entry(lookup.observer).or_default().push(lookup.time.end);
+        }
+    }
+    answer_times.into_iter().map(|(node, times)| (node, NodeTimeline::new(history, node, &times))).collect()
+}

@@ -1,0 +1,195 @@
+//! Checks lookups and routes as a whole: an agent must answer when it can, and must not pass off the loss of
+//! contact with other nodes as an empty result.
+
+use std::collections::BTreeMap;
+
+use super::bounds::{PUSH_SECS, READY_SECS};
+use super::cluster_model::{ClusterModel, Incarnation};
+use super::service_lookups::may_have_partial_state;
+use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
+use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
+use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
+
+/// Checks one lookup. `expected` has the registered instances that match it.
+pub(super) fn check_lookup(
+    model: &ClusterModel<'_>,
+    lookup: &Lookup,
+    expected: &[Port],
+    results: &mut CheckResults,
+) {
+    let Lookup { observer, interface, time, .. } = *lookup;
+    let violation = |description| Violation { time: time.end, observer, subject: observer, description };
+    if must_answer(model, lookup, expected) {
+        results.record_check(Rule::AgentAnswers, lookup.answer.is_ok(), || {
+            violation(format!("a lookup on {observer} over {interface:?} failed: {:?}", lookup.answer))
+        });
+    }
+    if let Some(port) = instance_that_forbids_empty_answer(model, lookup, expected) {
+        // Many Consul clients ask for all instances, and drop the critical ones themselves.
+        let is_emptied =
+            |answer: &BTreeMap<_, _>| answer.values().all(|&health| health == ListedHealth::NotLive);
+        let holds = !lookup.answer.as_ref().is_ok_and(is_emptied);
+        results.record_check(Rule::LookupNotEmptied, holds, || {
+            let instance = model.instances[&port].instance;
+            violation(format!(
+                "{observer} returns no usable instance over {interface:?}, although {} {port} of {} is healthy",
+                instance.service, instance.node
+            ))
+        });
+    }
+}
+
+/// Returns whether an error is ruled out. Without this, an agent could pass every other rule by never
+/// answering.
+fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> bool {
+    let Lookup { observer, interface, time, .. } = *lookup;
+    let timeline = &model.nodes[&observer];
+    let Some(incarnation) = timeline.incarnation_at(time.start) else { return false };
+    if interface == LookupInterface::Events
+        || !timeline.running.covers(time)
+        || timeline.paused.overlaps(time)
+        || model.stalls.overlaps(time)
+    {
+        return false;
+    }
+    if time.start < incarnation.ready_at + PUSH_SECS {
+        return time.start < incarnation.ready_at
+            && readiness_deadline(model, observer, incarnation) < time.start;
+    }
+    // The Consul API fails rather than give an answer that isolation has emptied.
+    let has_contact = || {
+        HOSTS.into_iter().any(|peer| peer != observer && model.knowledge(observer, peer, time).is_in_contact)
+    };
+    let is_local_and_passing = |&port: &Port| {
+        model.instances[&port].instance.node == observer && is_passing(model, observer, port, time)
+    };
+    match interface {
+        LookupInterface::ConsulHealth | LookupInterface::ConsulPassing | LookupInterface::ConsulDns => {
+            has_contact() || expected.iter().any(is_local_and_passing)
+        }
+        LookupInterface::HttpCatalog
+        | LookupInterface::HttpLive
+        | LookupInterface::Dns
+        | LookupInterface::ConsulAgent
+        | LookupInterface::Events => true,
+    }
+}
+
+/// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.
+fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> ElapsedSecs {
+    let timeline = &model.nodes[&observer];
+    let mut obstacles = timeline.paused.union(&model.stalls);
+    if model.excuses(KnownFailure::JoinOverBadLink) {
+        obstacles = obstacles.union(&model.any_bad_link);
+    }
+    let deadline_with = |peer: Node| {
+        let peer = &model.nodes[&peer];
+        let separated = timeline.isolated.symmetric_difference(&peer.isolated);
+        let reachable: TimeSet = peer.running.minus(&peer.paused).minus(&separated).minus(&obstacles);
+        reachable.first_stretch_end(incarnation.process.start, READY_SECS)
+    };
+    HOSTS.into_iter().filter(|&peer| peer != observer).map(deadline_with).fold(DISTANT_FUTURE, f64::min)
+}
+
+/// Returns an instance that the observer last knew to be healthy, if that rules out an empty answer.
+///
+/// Native lookups must fall back on such an instance. The Consul API has no fallback, so an agent that is cut
+/// off from all others must give an error.
+fn instance_that_forbids_empty_answer(
+    model: &ClusterModel<'_>,
+    lookup: &Lookup,
+    expected: &[Port],
+) -> Option<Port> {
+    let Lookup { observer, interface, time, .. } = *lookup;
+    let mut on_hosts = expected.iter().copied().filter(|port| !model.instances[port].instance.node.is_pod());
+    match interface {
+        LookupInterface::HttpLive | LookupInterface::Dns => on_hosts.find(|port| {
+            let truth = &model.instances[port];
+            let knowledge = model.knowledge(observer, truth.instance.node, time);
+            !truth.maybe_unusable.overlaps(knowledge.window)
+                && !may_have_partial_state(model, observer, truth.instance.node, &knowledge)
+        }),
+        LookupInterface::ConsulHealth | LookupInterface::ConsulPassing | LookupInterface::ConsulDns => {
+            let isolation =
+                model.nodes[&observer].alone.span_at(time.end).filter(|span| span.start <= time.start)?;
+            let is_remote_and_healthy = |port: &Port| {
+                let owner = model.instances[port].instance.node;
+                is_passing(model, observer, *port, time)
+                    && ran_until_isolation(model, observer, owner, isolation, time)
+            };
+            let healthy: Vec<_> = on_hosts.filter(is_remote_and_healthy).collect();
+            let first = *healthy.first()?;
+            // An agent loses its peers one by one. Until it has lost the last, it cannot know that it is alone.
+            let knowledge = model.knowledge(observer, model.instances[&first].instance.node, time);
+            let has_no_pods = !model
+                .nodes
+                .iter()
+                .any(|(node, pod)| node.is_pod() && pod.process.overlaps(knowledge.window));
+            let is_on_every_peer = healthy.len() == HOSTS.len() - 1 && has_no_pods;
+            (is_on_every_peer || knowledge.has_noticed_silence_since(isolation.start)).then_some(first)
+        }
+        LookupInterface::HttpCatalog | LookupInterface::ConsulAgent | LookupInterface::Events => None,
+    }
+}
+
+/// Returns whether every state of the instance that `observer` may have is passing.
+fn is_passing(model: &ClusterModel<'_>, observer: Node, port: Port, request: Span) -> bool {
+    let truth = &model.instances[&port];
+    !truth.maybe_not_passing.overlaps(model.knowledge(observer, truth.instance.node, request).window)
+}
+
+/// Returns whether `observer` was in contact with another node `owner` until `isolation` began, and whether
+/// both have been running since.
+fn ran_until_isolation(
+    model: &ClusterModel<'_>,
+    observer: Node,
+    owner: Node,
+    isolation: Span,
+    request: Span,
+) -> bool {
+    let observer_times = &model.nodes[&observer];
+    let Some(partition) = observer_times.isolated.span_at(isolation.start) else { return false };
+    let just_before = partition.start.next_down();
+    let since = Span { start: just_before, end: request.end };
+    observer != owner
+        && observer_times.process.covers(since)
+        && model.nodes[&owner].running.covers(since)
+        && !model.nodes[&owner].long_pauses.overlaps(since)
+        && model.knowledge(observer, owner, Span::at(just_before)).is_in_contact
+}
+
+pub(super) fn check_routes(model: &ClusterModel<'_>, results: &mut CheckResults) {
+    for route in model.history.routes.iter().filter(|route| model.is_under_test(route.observer, route.time)) {
+        results.record_answer(AnswerSource::Route, |results| check_route(model, route, results));
+    }
+}
+
+/// Checks that keys are routed to every host that is in contact. An agent that is cut off must keep the hosts
+/// that it last had, because it would otherwise claim every key for itself, and must warn of that.
+fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResults) {
+    let Route { observer, time, .. } = *route;
+    let violation = |description| Violation { time: time.end, observer, subject: observer, description };
+    let knowledge_of = |host| model.knowledge(observer, host, time);
+    let mut required: Vec<_> = HOSTS.into_iter().filter(|&host| knowledge_of(host).is_in_contact).collect();
+    if let Some(isolation) = model.nodes[&observer].alone.span_at(time.end) {
+        let was_lost = |&host: &Node| {
+            knowledge_of(host).is_owner_remembered()
+                && ran_until_isolation(model, observer, host, isolation, time)
+        };
+        let lost: Vec<_> = HOSTS.into_iter().filter(was_lost).collect();
+        // An agent that loses its only peer takes over that peer's keys.
+        if lost.len() >= 2 {
+            if knowledge_of(lost[0]).has_noticed_silence_since(isolation.start) {
+                results.record_check(Rule::RouteKeepsNodes, route.has_warning, || {
+                    violation(format!("{observer} routes keys without a warning, although it is cut off"))
+                });
+            }
+            required.extend(lost);
+        }
+    }
+    for host in required {
+        results.record_check(Rule::RouteKeepsNodes, route.hosts.contains(&host), || {
+            violation(format!("{observer} routes no keys to {host}, which is running"))
+        });
+    }
+}

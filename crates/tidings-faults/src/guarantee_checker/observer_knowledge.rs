@@ -1,0 +1,193 @@
+//! What an agent must know about another node at the time of an answer.
+//!
+//! A running agent learns through its [`GossipPath`]. A new agent starts with what the least informed of its
+//! possible sources knew, because the test cannot see which one it asked.
+
+use std::rc::Rc;
+
+use super::bounds::SCHEDULING_SECS;
+use super::cluster_model::{ClusterModel, Incarnation, NodeTimeline};
+use super::gossip_path::GossipPath;
+use super::{KnownFailure, Rule};
+use crate::run_history::ClusterCondition::Seedless;
+use crate::run_history::Node;
+use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span};
+
+/// The time after which starting agents that reach only each other may form a cluster of their own.
+const MIN_COLD_START_SECS: f64 = 5.0;
+
+/// What a new agent must have received about an owner by the time that it is ready.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct InheritedKnowledge {
+    update_horizon: ElapsedSecs,
+    silence_horizon: ElapsedSecs,
+    is_in_contact: bool,
+}
+
+impl InheritedKnowledge {
+    const NOTHING: Self =
+        Self { update_horizon: DISTANT_PAST, silence_horizon: DISTANT_PAST, is_in_contact: false };
+}
+
+/// What an observer must know about an owner when it answers one request.
+pub(super) struct Knowledge {
+    /// From the horizon to the end of the request. The answer must reflect the owner's state at some moment
+    /// of this window.
+    pub(super) window: Span,
+    /// Whether the observer has no reason to doubt the owner.
+    pub(super) is_in_contact: bool,
+    /// Whether the observer started so recently that it relies on the state that it fetched then.
+    pub(super) is_inherited: bool,
+    /// If the owner has been silent since this time, the observer must have noticed.
+    silence_horizon: ElapsedSecs,
+    observer_started_at: ElapsedSecs,
+    request: Span,
+    path: Rc<GossipPath>,
+}
+
+impl Knowledge {
+    /// Returns whether the observer must have some state of the owner.
+    pub(super) fn is_owner_remembered(&self) -> bool {
+        self.window.start > DISTANT_PAST
+    }
+
+    /// Returns the rule by which none of the owner's instances may be live, if there is one.
+    pub(super) fn node_failure(&self) -> Option<Rule> {
+        let silence = Span { start: self.silence_horizon, end: self.request.end };
+        if self.path.owner_silent.covers(silence) {
+            Some(Rule::SilentNodeNotLive)
+        } else if self.path.crash_known.covers(self.request) {
+            Some(Rule::CrashedNodeNotLive)
+        } else if self.has_noticed_cut(self.request) {
+            Some(Rule::CutOffNodeNotLive)
+        } else {
+            self.path.rejected.covers(self.request).then_some(Rule::RejectedNodeNotLive)
+        }
+    }
+
+    /// Returns a window such that an instance that was out of service throughout it must not be live. This
+    /// can be shorter than `window`, because an observer must distrust a state that a partition has outdated.
+    pub(super) fn withdrawal_window(&self) -> Span {
+        let cut_ends = self.path.cut.spans().map(|cut| cut.end);
+        let noticed_cut_ends =
+            cut_ends.filter(|&end| end <= self.request.start && self.has_noticed_cut(Span::at(end)));
+        let own_horizon = noticed_cut_ends.fold(self.path.withdrawals.horizon(self.request.start), f64::max);
+        let horizon = if own_horizon >= self.observer_started_at { own_horizon } else { DISTANT_PAST };
+        Span { start: self.window.start.max(horizon), end: self.request.end }
+    }
+
+    /// Returns whether the observer has had the time to notice a silence that began at `time`.
+    pub(super) fn has_noticed_silence_since(&self, time: ElapsedSecs) -> bool {
+        self.path.silence.horizon(self.request.start) >= time.max(self.observer_started_at)
+    }
+
+    fn has_noticed_cut(&self, request: Span) -> bool {
+        let horizon = self.path.silence.horizon(request.start);
+        horizon >= self.observer_started_at && self.path.cut.covers(Span { start: horizon, end: request.end })
+    }
+}
+
+impl ClusterModel<'_> {
+    pub(super) fn knowledge(&self, observer: Node, owner: Node, request: Span) -> Knowledge {
+        let path = self.path(observer, owner);
+        let incarnation =
+            self.nodes[&observer].incarnation_at(request.start).expect("the observer has started");
+        let observer_started_at = incarnation.process.start;
+        let mut update_horizon = path.updates.horizon(request.start);
+        let mut silence_horizon = path.silence.horizon(request.start);
+        let is_inherited = update_horizon < observer_started_at;
+        let mut is_in_contact = true;
+        if is_inherited {
+            let inherited = self.inherited_knowledge(observer, owner, incarnation);
+            update_horizon = inherited.update_horizon;
+            is_in_contact = inherited.is_in_contact;
+            if silence_horizon < observer_started_at {
+                silence_horizon = inherited.silence_horizon;
+            }
+        }
+        let mut window = Span { start: update_horizon, end: request.end };
+        if path.forgettable.overlaps(window) {
+            window.start = DISTANT_PAST;
+        }
+        is_in_contact &= !path.out_of_contact.overlaps(window);
+        Knowledge { window, is_in_contact, is_inherited, silence_horizon, observer_started_at, request, path }
+    }
+
+    fn inherited_knowledge(
+        &self,
+        observer: Node,
+        owner: Node,
+        incarnation: Incarnation,
+    ) -> InheritedKnowledge {
+        let cache_key = (observer, owner, incarnation.process.start.to_bits());
+        if let Some(&inherited) = self.inherited_knowledge.borrow().get(&cache_key) {
+            return inherited;
+        }
+        let inherited = self.least_knowledge_of_sources(observer, owner, incarnation);
+        self.inherited_knowledge.borrow_mut().insert(cache_key, inherited);
+        inherited
+    }
+
+    fn least_knowledge_of_sources(
+        &self,
+        observer: Node,
+        owner: Node,
+        incarnation: Incarnation,
+    ) -> InheritedKnowledge {
+        let startup = incarnation.startup();
+        let mut least = InheritedKnowledge {
+            update_horizon: startup.start,
+            silence_horizon: startup.start,
+            is_in_contact: true,
+        };
+        if observer == owner {
+            return least;
+        }
+        let sources = self.possible_sources(observer, startup);
+        if sources.is_empty() || self.may_start_without_state(observer, startup) {
+            return InheritedKnowledge::NOTHING;
+        }
+        for source in sources.into_iter().filter(|&source| source != owner) {
+            let knowledge = self.knowledge(source, owner, Span::at(startup.start));
+            least.update_horizon = least.update_horizon.min(knowledge.window.start);
+            least.silence_horizon = least.silence_horizon.min(knowledge.silence_horizon);
+            least.is_in_contact &= knowledge.is_in_contact;
+        }
+        if self.path(observer, owner).maybe_rejected.overlaps(startup) {
+            least.update_horizon = DISTANT_PAST;
+        }
+        least
+    }
+
+    /// Returns the nodes from which `observer` may have fetched the state. A node that started later is left
+    /// out, because it can only pass on what one of these knew.
+    fn possible_sources(&self, observer: Node, startup: Span) -> Vec<Node> {
+        let is_possible = |source: Node| {
+            let timeline = &self.nodes[&source];
+            source != observer
+                && timeline
+                    .process
+                    .span_at(startup.start)
+                    .is_some_and(|process| process.start < startup.start)
+                && !timeline.paused.delay_starts(SCHEDULING_SECS).covers(startup)
+                && !self.path(observer, source).cut.covers(startup)
+        };
+        self.nodes.keys().copied().filter(|&source| is_possible(source)).collect()
+    }
+
+    fn may_start_without_state(&self, observer: Node, startup: Span) -> bool {
+        if self.excuses(KnownFailure::SeedlessAgentReadyAtOnce) {
+            // Other agents take it for an established member, even if it started after them.
+            let is_seedless_start = |(&node, timeline): (&Node, &NodeTimeline)| {
+                !self.history.spans_for(Seedless(node)).is_empty() && timeline.restarts().overlaps(startup)
+            };
+            if self.nodes.iter().any(is_seedless_start) {
+                return true;
+            }
+        }
+        let mut others = self.nodes.iter().filter(|&(&node, _)| node != observer);
+        startup.secs() >= MIN_COLD_START_SECS
+            && self.nodes[&observer].isolated.overlaps(startup)
+            && others.any(|(_, other)| other.restarts().intersection(&other.isolated).overlaps(startup))
+    }
+}

@@ -1,0 +1,84 @@
+//! When an agent must answer, and what it must answer while it is cut off.
+
+use super::*;
+use crate::run_history::LookupInterface::{ConsulHealth, ConsulPassing, Dns, HttpLive};
+use crate::run_history::Route;
+
+#[test]
+fn a_starting_agent_becomes_ready_in_time() {
+    let starting = |secs_ago| Scenario::new().down(OBSERVER, ago(50.0, secs_ago)).never_ready(OBSERVER);
+    assert_eq!(starting(11.0).fails(HttpLive), Accepted);
+    assert_eq!(starting(13.0).fails(HttpLive), Breaks(AgentAnswers));
+    assert_eq!(starting(13.0).cut_off(OBSERVER, since(20.0)).fails(HttpLive), Accepted);
+    assert_eq!(
+        starting(13.0).with(Degraded(BYSTANDER), since(20.0)).fails(HttpLive),
+        Known(KnownFailure::JoinOverBadLink)
+    );
+}
+
+#[test]
+fn a_cut_off_agent_falls_back_on_native_interfaces() {
+    let cut_off = Scenario::new().cut_off(OBSERVER, since(10.0));
+    for interface in [HttpLive, Dns] {
+        assert_eq!(cut_off.lists(interface, DOUBTFUL), Accepted);
+        assert_eq!(cut_off.lists(interface, ABSENT), Breaks(LookupNotEmptied));
+        assert_eq!(cut_off.fails(interface), Breaks(AgentAnswers));
+    }
+}
+
+#[test]
+fn a_cut_off_agent_gives_consul_clients_an_error_instead_of_an_empty_list() {
+    let cut_off = Scenario::new().cut_off(OBSERVER, since(10.0));
+    assert_eq!(cut_off.lists(ConsulPassing, ABSENT), Breaks(LookupNotEmptied));
+    assert_eq!(cut_off.lists(ConsulHealth, NOT_LIVE), Breaks(LookupNotEmptied));
+    assert_eq!(cut_off.fails(ConsulPassing), Accepted);
+    let local = cut_off.clone().with_instance(|instance| instance.node = OBSERVER);
+    assert_eq!(local.fails(ConsulPassing), Breaks(AgentAnswers));
+    assert_eq!(cut_off.out(Outage::Exit, since(30.0)).lists(ConsulPassing, ABSENT), Accepted);
+    // An agent that still has peers cannot tell that the owner is running.
+    let owner_cut_off = Scenario::new().cut_off(OWNER, since(10.0));
+    assert_eq!(owner_cut_off.lists(ConsulPassing, ABSENT), Accepted);
+    assert_eq!(owner_cut_off.fails(ConsulPassing), Breaks(AgentAnswers));
+}
+
+#[test]
+fn a_service_on_every_peer_is_not_even_briefly_empty() {
+    let mut history =
+        Scenario::new().cut_off(OBSERVER, since(3.0)).history_with_lookup(ConsulPassing, Ok(ABSENT));
+    assert_eq!(judge(&history), Accepted);
+    for (port, &host) in (PORT + 1..).zip(&HOSTS[2..]) {
+        history.instances.insert(port, Instance::plain(host, Service::Web, CheckKind::Http));
+        history.add_span(Registered(port), 0.0, DISTANT_FUTURE);
+    }
+    assert_eq!(judge(&history), Breaks(LookupNotEmptied));
+}
+
+#[test]
+fn routes_keep_the_nodes_that_are_running() {
+    let routes_without_owner = |scenario: Scenario| {
+        let mut history = scenario.history();
+        let hosts = HOSTS.into_iter().filter(|&host| host != OWNER).collect();
+        history.routes.push(Route { observer: OBSERVER, time: Span::at(NOW), hosts, has_warning: true });
+        judge(&history)
+    };
+    assert_eq!(routes_without_owner(Scenario::new()), Breaks(RouteKeepsNodes));
+    assert_eq!(routes_without_owner(Scenario::new().cut_off(OBSERVER, since(10.0))), Breaks(RouteKeepsNodes));
+    assert_eq!(routes_without_owner(Scenario::new().cut_off(OWNER, since(10.0))), Accepted);
+}
+
+#[test]
+fn the_routes_of_a_cut_off_agent_carry_a_warning() {
+    let judge_route = |cut_off_secs, has_warning| {
+        let mut history = Scenario::new().cut_off(OBSERVER, since(cut_off_secs)).history();
+        history.routes.push(Route {
+            observer: OBSERVER,
+            time: Span::at(NOW),
+            hosts: HOSTS.into(),
+            has_warning,
+        });
+        judge(&history)
+    };
+    assert_eq!(judge_route(10.0, true), Accepted);
+    assert_eq!(judge_route(10.0, false), Breaks(RouteKeepsNodes));
+    assert_eq!(judge_route(1.0, false), Accepted);
+}

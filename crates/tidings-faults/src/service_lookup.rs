@@ -1,0 +1,130 @@
+//! Looks up service instances through each interface of an agent, and reduces the answers to one form.
+
+use std::collections::BTreeMap;
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use domain::base::iana::{Rcode, Rtype};
+use domain::base::{Message, MessageBuilder, Name};
+use domain::rdata::Srv;
+use serde::Deserialize;
+
+use crate::agent_client::{AgentClient, CONSUL_ADDRESS, DNS_ADDRESS, HTTP_ADDRESS};
+use crate::run_history::{ListedHealth, LookupInterface, Port};
+use crate::service_layout::Service;
+
+/// An instance in a response of the native API, or in the value of a service key.
+#[derive(Deserialize)]
+pub(crate) struct NativeInstance {
+    pub(crate) port: Port,
+    /// Absent from a service key, which says nothing about the instance's node.
+    live: Option<bool>,
+    health: Option<String>,
+    #[serde(default)]
+    doubtful: bool,
+}
+
+impl NativeInstance {
+    pub(crate) fn listed_health(&self) -> ListedHealth {
+        let health = self.health.as_deref().unwrap_or("passing");
+        if self.live.unwrap_or(health == "passing" && !self.doubtful) {
+            ListedHealth::Live
+        } else if self.doubtful {
+            ListedHealth::Doubtful
+        } else if health == "failing" {
+            ListedHealth::Failing
+        } else {
+            ListedHealth::NotLive
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulHealthEntry {
+    service: ConsulService,
+    checks: Vec<ConsulCheck>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulService {
+    port: Port,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulCheck {
+    status: String,
+}
+
+/// Returns the health of each listed instance by port. The interfaces that list all services ignore `service`.
+pub(crate) fn lookup_instances(
+    client: &AgentClient,
+    interface: LookupInterface,
+    service: Service,
+) -> Result<BTreeMap<Port, ListedHealth>> {
+    match interface {
+        LookupInterface::HttpCatalog => list_native(client, "/v1/services"),
+        LookupInterface::HttpLive => list_native(client, &format!("/v1/services/{service}?live=true")),
+        LookupInterface::Dns => resolve_srv(&format!("{service}.service.tidings")),
+        LookupInterface::ConsulDns => resolve_srv(&format!("{service}.service.consul")),
+        LookupInterface::ConsulHealth => {
+            let entries: Vec<ConsulHealthEntry> =
+                client.get_json(CONSUL_ADDRESS, &format!("/v1/health/service/{service}"))?;
+            // Consul's clients also use an instance with a warning.
+            let listed_health = |entry: &ConsulHealthEntry| {
+                let is_critical = entry.checks.iter().any(|check| check.status == "critical");
+                if is_critical { ListedHealth::NotLive } else { ListedHealth::Live }
+            };
+            Ok(entries.iter().map(|entry| (entry.service.port, listed_health(entry))).collect())
+        }
+        LookupInterface::ConsulPassing => {
+            let entries: Vec<ConsulHealthEntry> =
+                client.get_json(CONSUL_ADDRESS, &format!("/v1/health/service/{service}?passing"))?;
+            Ok(entries.iter().map(|entry| (entry.service.port, ListedHealth::Live)).collect())
+        }
+        LookupInterface::ConsulAgent => {
+            let services: BTreeMap<String, ConsulService> =
+                client.get_json(CONSUL_ADDRESS, "/v1/agent/services")?;
+            Ok(services.values().map(|service| (service.port, ListedHealth::NotLive)).collect())
+        }
+        LookupInterface::Events => bail!("an event stream cannot be polled"),
+    }
+}
+
+fn list_native(client: &AgentClient, path: &str) -> Result<BTreeMap<Port, ListedHealth>> {
+    let instances: Vec<NativeInstance> = client.get_json(HTTP_ADDRESS, path)?;
+    Ok(instances.iter().map(|instance| (instance.port, instance.listed_health())).collect())
+}
+
+fn resolve_srv(name: &str) -> Result<BTreeMap<Port, ListedHealth>> {
+    const MAX_RESPONSE_BYTES: u16 = 65_000;
+    let mut question = MessageBuilder::new_vec().question();
+    question.push((Name::vec_from_str(name)?, Rtype::SRV))?;
+    let mut query = question.additional();
+    query.opt(|options| {
+        options.set_udp_payload_size(MAX_RESPONSE_BYTES);
+        Ok(())
+    })?;
+
+    let socket = UdpSocket::bind("127.0.0.1:0")?;
+    socket.connect(DNS_ADDRESS)?;
+    socket.set_read_timeout(Some(Duration::from_secs(5)))?;
+    socket.send(query.as_slice())?;
+    let mut buffer = vec![0; MAX_RESPONSE_BYTES.into()];
+    let response_len = socket.recv(&mut buffer)?;
+
+    let response = Message::from_octets(&buffer[..response_len])?;
+    let header = response.header();
+    ensure!(
+        [Rcode::NOERROR, Rcode::NXDOMAIN].contains(&header.rcode()) && !header.tc(),
+        "{}",
+        header.rcode()
+    );
+    // The agent adds an Extended DNS Error to an answer that contains doubtful instances.
+    let is_doubtful = response.opt().is_some_and(|options| options.opt().extended_error().is_some());
+    let listed_health = if is_doubtful { ListedHealth::Doubtful } else { ListedHealth::Live };
+    response.answer()?.limit_to::<Srv<_>>().map(|record| Ok((record?.data().port(), listed_health))).collect()
+}

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
+use rustix::process::Signal;
 
 use crate::agent_client::HTTP_ADDRESS;
 use crate::child_processes::{AgentProcess, ServiceProcess};
@@ -30,6 +31,8 @@ use crate::{event_mirror, name_resolver, service_definitions, service_polling, s
 /// counts as stalled. Overloaded agents deliberately send fewer failure detector probes, so they cannot be
 /// held to the usual time limits.
 const MAX_CPU_PRESSURE_PERCENT: f64 = 90.0;
+/// The time over which the kernel averages the CPU pressure, in seconds.
+const CPU_PRESSURE_WINDOW_SECS: f64 = 10.0;
 
 /// The state that all threads of a test run share. It is never dropped, because the client threads run until
 /// the process exits.
@@ -159,7 +162,12 @@ impl TestRun {
         let ended_at = self.recorder.now();
         // The clients need a moment to record the requests that were in progress.
         sleep_secs(2.0);
-        Ok(History { ended_at, ..std::mem::take(&mut *self.recorder.lock_history()) })
+        let history = History { ended_at, ..std::mem::take(&mut *self.recorder.lock_history()) };
+        // The cluster would otherwise compete with the checker, and with parallel runs, for the processors.
+        for host in HOSTS {
+            self.lock_agent(host).stop(self, Signal::KILL)?;
+        }
+        Ok(history)
     }
 
     fn start_host(&'static self, host: Node, previous_binary: Option<&Path>, mut rng: Rng) -> Result<()> {
@@ -236,7 +244,7 @@ impl TestRun {
             } else if now.floor() > last_wakeup_at.floor()
                 && cpu_pressure().is_some_and(|percent| percent > MAX_CPU_PRESSURE_PERCENT)
             {
-                self.recorder.lock_history().add_span(Stall, last_wakeup_at, now);
+                self.recorder.lock_history().add_span(Stall, now - CPU_PRESSURE_WINDOW_SECS, now);
                 self.recorder.log_event(None, "the test machine is overloaded");
             }
             last_wakeup_at = now;

@@ -82,3 +82,16 @@ fn the_routes_of_a_cut_off_agent_carry_a_warning() {
     assert_eq!(judge_route(10.0, false), Breaks(RouteKeepsNodes));
     assert_eq!(judge_route(1.0, false), Accepted);
 }
+
+#[test]
+fn only_an_agent_that_still_receives_may_miss_its_isolation() {
+    let partition = since(10.0);
+    let cannot_send = Scenario::new()
+        .with(Isolated(OBSERVER), partition)
+        .with(CutOff(OBSERVER), partition)
+        .with(OutgoingBlocked, partition);
+    assert_eq!(cannot_send.lists(ConsulPassing, ABSENT), Known(KnownFailure::BlockedSendingUnnoticed));
+    assert_eq!(cannot_send.lists(HttpLive, ABSENT), Breaks(LookupNotEmptied));
+    let cannot_receive = Scenario::new().cut_off_one_way(OBSERVER, partition);
+    assert_eq!(cannot_receive.lists(ConsulPassing, ABSENT), Breaks(LookupNotEmptied));
+}

@@ -91,6 +91,7 @@ impl AgentProcess {
         }
         let child = command.spawn().with_context(|| format!("could not run {}", binary.display()))?;
         let pid = child.id();
+        hurry_clients(run, node);
         std::thread::spawn(move || monitor_agent(run, node, pid));
         Ok(Self { node, child })
     }
@@ -102,6 +103,7 @@ impl AgentProcess {
             run.recorder.begin_condition(Departed(self.node));
         }
         send_signal(&self.child, signal);
+        hurry_clients(run, self.node);
         let deadline = run.recorder.now() + LEAVE_TIMEOUT_SECS;
         while self.child.try_wait()?.is_none() {
             if run.recorder.now() > deadline {
@@ -113,6 +115,13 @@ impl AgentProcess {
         }
         run.recorder.end_conditions(&[Process(self.node), PreviousRelease(self.node)]);
         Ok(())
+    }
+}
+
+/// Makes the clients of a starting or stopping agent poll quickly. A pod's client sets its own pace.
+fn hurry_clients(run: &TestRun, node: Node) {
+    if !node.is_pod() {
+        run.poll_pace(node).hurry(1.5);
     }
 }
 

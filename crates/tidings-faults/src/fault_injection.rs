@@ -133,9 +133,17 @@ fn partition_network(
     let possible: Vec<_> = hosts.iter().copied().map(Isolated).collect();
     let directions = [blocks_outgoing.then_some(OutgoingBlocked), blocks_incoming.then_some(IncomingBlocked)];
     let certain: Vec<_> = hosts.iter().copied().map(CutOff).chain(directions.into_iter().flatten()).collect();
+    let hurry_clients = |secs| {
+        for &host in hosts {
+            run.poll_pace(host).hurry(secs);
+        }
+    };
     run.recorder.record_during(&possible, || {
         with_packets_dropped(planned_fault.seed, &rules, || {
+            // An agent gives up on its peers one by one, about three seconds into the partition.
+            hurry_clients(planned_fault.duration_secs.min(5.0));
             run.recorder.record_during(&certain, || sleep_secs(planned_fault.duration_secs));
+            hurry_clients(1.5);
         })
     })
 }

@@ -32,6 +32,7 @@ mod guarantee_checker;
 mod history_file;
 mod name_resolver;
 mod network_namespaces;
+mod poll_pace;
 mod report;
 mod run_history;
 mod service_definitions;

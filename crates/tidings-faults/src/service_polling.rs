@@ -13,17 +13,17 @@ use crate::service_layout::Service;
 use crate::service_lookup::lookup_instances;
 use crate::test_run::{TestRun, sleep_secs};
 
-/// The time between two requests to each interface of a host, in seconds.
+/// The usual time between two requests to each interface of a host, in seconds.
 const POLL_INTERVAL_SECS: [(LookupInterface, f64); 7] = [
-    (LookupInterface::HttpCatalog, 0.1),
-    (LookupInterface::HttpLive, 0.1),
-    (LookupInterface::Dns, 0.1),
-    (LookupInterface::ConsulPassing, 0.1),
-    (LookupInterface::ConsulAgent, 0.1),
-    (LookupInterface::ConsulHealth, 0.25),
-    (LookupInterface::ConsulDns, 0.25),
+    (LookupInterface::HttpCatalog, 0.25),
+    (LookupInterface::HttpLive, 0.5),
+    (LookupInterface::Dns, 0.5),
+    (LookupInterface::ConsulPassing, 0.5),
+    (LookupInterface::ConsulAgent, 1.0),
+    (LookupInterface::ConsulHealth, 1.0),
+    (LookupInterface::ConsulDns, 1.0),
 ];
-const ROUTE_POLL_INTERVAL_SECS: f64 = 0.25;
+const ROUTE_POLL_INTERVAL_SECS: f64 = 1.0;
 
 /// Starts polling the agent in the calling thread's network namespace. Each interface has its own thread, so
 /// that a request that waits does not hide what the others answer meanwhile.
@@ -33,7 +33,7 @@ pub(crate) fn start_host_pollers(run: &'static TestRun, host: Node) {
             let client = AgentClient::for_polling();
             for service in Service::ON_HOSTS.into_iter().chain(Service::ALL).cycle() {
                 record_lookup(run, &client, host, interface, service);
-                sleep_secs(interval_secs);
+                run.poll_pace(host).wait(interval_secs);
             }
         });
     }
@@ -50,7 +50,7 @@ pub(crate) fn poll_pod(run: &TestRun, pod: Node, mut rng: Rng) {
         let has_answered = record_lookup(run, &client, pod, interface, service);
         consecutive_successes = if has_answered { consecutive_successes + 1 } else { 0 };
         // An agent's first answers are the most likely to be wrong.
-        sleep_secs(if consecutive_successes < 10 { 0.02 } else { 0.2 });
+        sleep_secs(if consecutive_successes < 10 { 0.02 } else { 0.5 });
     }
 }
 
@@ -93,6 +93,6 @@ fn poll_routes(run: &TestRun, observer: Node) {
             let has_warning = assignees.iter().all(|assignee| assignee.warning.is_some());
             run.recorder.lock_history().routes.push(Route { observer, time, hosts, has_warning });
         }
-        sleep_secs(ROUTE_POLL_INTERVAL_SECS);
+        run.poll_pace(observer).wait(ROUTE_POLL_INTERVAL_SECS);
     }
 }

@@ -20,6 +20,7 @@ use crate::fault_injection::inject_fault;
 use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault};
 use crate::guarantee_checker::bounds::{SCHEDULING_SECS, SETTLING_SECS};
 use crate::network_namespaces::{self, Machine};
+use crate::poll_pace::PollPace;
 use crate::run_history::ClusterCondition::{Registered, ShortRetention, Stall};
 use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port};
 use crate::service_layout::{CheckKind, Instance, Service};
@@ -55,6 +56,7 @@ struct Host {
     maintenance_lock: Mutex<()>,
     definition_files_lock: Mutex<()>,
     are_names_broken: AtomicBool,
+    poll_pace: PollPace,
 }
 
 /// A service instance on a permanent node, with its process.
@@ -121,6 +123,10 @@ impl TestRun {
     /// Returns the switch that makes a host's resolver answer SERVFAIL.
     pub(crate) fn are_names_broken(&self, host: Node) -> &AtomicBool {
         &self.hosts[host.0].are_names_broken
+    }
+
+    pub(crate) fn poll_pace(&self, host: Node) -> &PollPace {
+        &self.hosts[host.0].poll_pace
     }
 
     pub(crate) fn lock_pods(&self) -> MutexGuard<'_, Vec<(Node, Machine)>> {

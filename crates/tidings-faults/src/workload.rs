@@ -92,7 +92,7 @@ pub(crate) fn run_key_reader(run: &TestRun, observer: Node) {
     }
 }
 
-/// Reads a random key of a random host ten times a second.
+/// Keeps reading a random key of a random host.
 pub(crate) fn run_single_key_reader(run: &TestRun, observer: Node, mut rng: Rng) {
     let client = AgentClient::for_polling();
     loop {
@@ -103,7 +103,7 @@ pub(crate) fn run_single_key_reader(run: &TestRun, observer: Node, mut rng: Rng)
             let read = Read { observer, time, is_from_events: false, key: Some(key), values };
             run.recorder.lock_history().reads.push(read);
         }
-        sleep_secs(0.1);
+        run.poll_pace(observer).wait(0.5);
     }
 }
 

@@ -129,6 +129,7 @@ pub(super) fn edit_check(run: &TestRun, host: Node, service: Service, duration_s
     Machine::from_host(host).enter_namespace()?;
     let hosted = run.service(host, service);
     for _ in 0..EDITS_PER_FAULT {
+        run.poll_pace(host).hurry(1.0);
         let outcome = run.recorder.record_during(&[Editing(hosted.port)], || {
             hosted.revision.fetch_add(1, Ordering::Relaxed);
             service_definitions::write_files(run, host)?;

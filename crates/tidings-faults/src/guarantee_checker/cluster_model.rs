@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::KnownFailure;
-use super::bounds::{HARMLESS_PAUSE_SECS, MASS_FAILURE_SECS, REPAIR_SECS};
+use super::bounds::{HARMLESS_PAUSE_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS};
 use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
 use super::observer_knowledge::InheritedKnowledge;
@@ -13,7 +13,7 @@ use crate::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, IncomingBlocked, Isolated, MessageBurst, PacketLoss, Paused,
     PreviousRelease, Process, Running, Stall,
 };
-use crate::run_history::{HOSTS, History, LookupInterface, Node, Port};
+use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
 
 /// One process of an agent.
@@ -31,7 +31,27 @@ impl Incarnation {
     }
 }
 
-#[derive(Default)]
+/// The instances that an agent listed as live in its last answer before a partition isolated it.
+pub(super) struct LastView {
+    pub(super) at: ElapsedSecs,
+    pub(super) isolated_at: ElapsedSecs,
+    pub(super) live: BTreeSet<Port>,
+}
+
+impl LastView {
+    fn before(history: &History, node: Node, isolated_at: ElapsedSecs) -> Option<Self> {
+        let is_recent_catalog = |lookup: &&Lookup| {
+            lookup.observer == node
+                && lookup.interface == LookupInterface::HttpCatalog
+                && isolated_at - PUSH_SECS < lookup.time.start
+                && lookup.time.end < isolated_at
+        };
+        let lookup = history.lookups.iter().rfind(is_recent_catalog)?;
+        let live = lookup.answer.as_ref().ok()?.iter().filter(|&(_, &health)| health == ListedHealth::Live);
+        Some(Self { at: lookup.time.start, isolated_at, live: live.map(|(&port, _)| port).collect() })
+    }
+}
+
 pub(super) struct NodeTimeline {
     pub(super) incarnations: Vec<Incarnation>,
     pub(super) process: TimeSet,
@@ -47,6 +67,7 @@ pub(super) struct NodeTimeline {
     pub(super) isolated: TimeSet,
     /// A partition certainly separates the node from all others.
     pub(super) alone: TimeSet,
+    pub(super) last_views_before_isolation: Vec<LastView>,
     on_previous_release: TimeSet,
 }
 
@@ -64,6 +85,7 @@ impl NodeTimeline {
         let paused = history.times(Paused(node));
         let other_hosts = HOSTS.into_iter().filter(|&host| host != node);
         let others_isolated = other_hosts.map(|host| history.times(Isolated(host))).collect();
+        let isolations = history.spans_for(Isolated(node)).iter();
         Self {
             incarnations,
             process,
@@ -75,6 +97,9 @@ impl NodeTimeline {
             departed: history.times(Departed(node)),
             isolated: history.times(Isolated(node)),
             alone: history.times(CutOff(node)).minus(&others_isolated),
+            last_views_before_isolation: isolations
+                .filter_map(|span| LastView::before(history, node, span.start))
+                .collect(),
             on_previous_release: history.times(PreviousRelease(node)),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::bounds::{PUSH_SECS, READY_SECS};
+use super::bounds::{PUSH_SECS, READY_SECS, SILENCE_SECS};
 use super::cluster_model::{ClusterModel, Incarnation};
 use super::service_lookups::may_have_partial_state;
 use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
@@ -112,10 +112,11 @@ fn instance_that_forbids_empty_answer(
         LookupInterface::ConsulHealth | LookupInterface::ConsulPassing | LookupInterface::ConsulDns => {
             let isolation =
                 model.nodes[&observer].alone.span_at(time.end).filter(|span| span.start <= time.start)?;
-            let is_remote_and_healthy = |port: &Port| {
-                let owner = model.instances[port].instance.node;
-                is_passing(model, observer, *port, time)
-                    && ran_until_isolation(model, observer, owner, isolation, time)
+            let is_remote_and_healthy = |&port: &Port| {
+                let owner = model.instances[&port].instance.node;
+                (is_passing(model, observer, port, time)
+                    && ran_until_isolation(model, observer, owner, isolation, time))
+                    || was_live_until_isolation(model, observer, port, time)
             };
             let healthy: Vec<_> = on_hosts.filter(is_remote_and_healthy).collect();
             let first = *healthy.first()?;
@@ -136,6 +137,25 @@ fn instance_that_forbids_empty_answer(
 fn is_passing(model: &ClusterModel<'_>, observer: Node, port: Port, request: Span) -> bool {
     let truth = &model.instances[&port];
     !truth.maybe_not_passing.overlaps(model.knowledge(observer, truth.instance.node, request).window)
+}
+
+/// Returns whether `observer` itself listed a remote instance as live just before it was isolated, and nothing
+/// has happened to the instance since. This holds even if a backlog of updates keeps the horizon far back.
+fn was_live_until_isolation(model: &ClusterModel<'_>, observer: Node, port: Port, request: Span) -> bool {
+    let observer_times = &model.nodes[&observer];
+    let truth = &model.instances[&port];
+    let owner = truth.instance.node;
+    let mut views = observer_times.last_views_before_isolation.iter();
+    let Some(view) = views.rfind(|view| view.at <= request.start) else { return false };
+    let since = Span { start: view.at, end: request.end }.extend_into_past(PUSH_SECS);
+    owner != observer
+        && view.live.contains(&port)
+        && observer_times.isolated.covers(Span { start: view.isolated_at, end: request.end })
+        && observer_times.process.covers(since)
+        // A node that had just failed was still listed as live.
+        && model.nodes[&owner].active.covers(since.extend_into_past(SILENCE_SECS))
+        && !model.path(observer, owner).forgettable.overlaps(since)
+        && !truth.maybe_not_passing.overlaps(since)
 }
 
 /// Returns whether `observer` was in contact with another node `owner` until `isolation` began, and whether

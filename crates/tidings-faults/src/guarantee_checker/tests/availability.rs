@@ -95,3 +95,22 @@ fn only_an_agent_that_still_receives_may_miss_its_isolation() {
     let cannot_receive = Scenario::new().cut_off_one_way(OBSERVER, partition);
     assert_eq!(cannot_receive.lists(ConsulPassing, ABSENT), Breaks(LookupNotEmptied));
 }
+
+#[test]
+fn a_backlog_does_not_excuse_emptying_a_list_that_was_live() {
+    let scenario = Scenario::new()
+        .out(Outage::Maintenance, ago(50.0, 40.0))
+        .with(Degraded(OWNER), since(60.0))
+        .with(Ballast(OWNER), since(60.0))
+        .cut_off(OBSERVER, since(10.0));
+    let mut history = scenario.history_with_lookup(ConsulPassing, Ok(ABSENT));
+    assert_eq!(judge(&history), Known(KnownFailure::UpdateBehindLargeTransfer));
+    history.lookups.push(Lookup {
+        observer: OBSERVER,
+        interface: LookupInterface::HttpCatalog,
+        service: None,
+        time: Span::at(NOW - 10.2),
+        answer: Ok([(PORT, ListedHealth::Live)].into()),
+    });
+    assert_eq!(judge(&history), Breaks(LookupNotEmptied));
+}

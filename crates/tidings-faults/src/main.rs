@@ -11,6 +11,7 @@
 
 use std::fs;
 use std::io::Read as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
@@ -124,6 +125,9 @@ fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
         .arg(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
         .arg("--isolated")
+        // If the shell that started the test exits, the kernel resumes the stopped processes of its job. That
+        // must not end the pause of an agent.
+        .process_group(0)
         .stdin(Stdio::piped())
         .spawn()
         .context("could not run `unshare`; install util-linux")?;

@@ -29,9 +29,9 @@ pub(super) const ONE_WAY_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOIC
 pub(super) const CRASH_WATCH_SECS: f64 = 1.0;
 /// For the failure detector to notice a node that hangs, is cut off, or dies unwatched (guarantee 1).
 pub(super) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
-/// The same for an agent that loses most of its peers at once, and has learned from packet loss to expect
-/// failed probes (`docs/operations.md`).
-pub(super) const LOSSY_ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
+/// The same for an agent that loses most of its peers at once, and so has no helpers to confirm its failed
+/// probes (`docs/operations.md`).
+pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The same while many nodes are crashing. This is promise F1 of `PROTOCOL.md`.
 pub(super) const MASS_FAILURE_SECS: f64 = 30.0 * GOSSIP_INTERVAL_SECS;
 /// For how long after a node has recovered the crash watch ignores it (`docs/operations.md`).

@@ -2,8 +2,8 @@
 
 use super::KnownFailure;
 use super::bounds::{
-    CRASH_WATCH_SECS, FLAP_DAMPING_SECS, LOSSY_ISOLATION_SECS, LOSSY_REPAIR_SECS, MASS_FAILURE_SECS,
-    ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS, SILENCE_SECS,
+    CRASH_WATCH_SECS, FLAP_DAMPING_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS, MASS_FAILURE_SECS, ONE_WAY_SECS,
+    PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS, SILENCE_SECS,
 };
 use super::cluster_model::ClusterModel;
 use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_FORGET_AFTER_SECS};
@@ -139,10 +139,9 @@ impl GossipPath {
 fn silence_deadlines(model: &ClusterModel<'_>, observer: Node) -> Deadlines {
     let observer_times = &model.nodes[&observer];
     let few_failures = observer_times.active.minus(&model.mass_failures);
-    let recent_loss = model.history.times(PacketLoss).move_ends(LOSSY_REPAIR_SECS);
     Deadlines::default()
-        .or(few_failures.minus(&observer_times.isolated.intersection(&recent_loss)), SILENCE_SECS)
-        .or(few_failures, LOSSY_ISOLATION_SECS)
+        .or(few_failures.minus(&observer_times.isolated), SILENCE_SECS)
+        .or(few_failures, ISOLATION_SECS)
         .or(observer_times.active.clone(), MASS_FAILURE_SECS)
 }
 

@@ -127,10 +127,15 @@ fn instance_that_forbids_empty_answer(
                 .iter()
                 .any(|(node, pod)| node.is_pod() && pod.process.overlaps(knowledge.window));
             let is_on_every_peer = healthy.len() == HOSTS.len() - 1 && has_no_pods;
-            (is_on_every_peer || knowledge.has_noticed_silence_since(isolation.start)).then_some(first)
+            (is_on_every_peer || has_noticed_isolation(model, observer, isolation, time)).then_some(first)
         }
         LookupInterface::HttpCatalog | LookupInterface::ConsulAgent | LookupInterface::Events => None,
     }
+}
+
+/// Returns whether `observer` has heard from nobody for long enough to know that it is alone.
+fn has_noticed_isolation(model: &ClusterModel<'_>, observer: Node, isolation: Span, request: Span) -> bool {
+    model.nodes[&observer].active.first_stretch_end(isolation.start, SILENCE_SECS) <= request.start
 }
 
 /// Returns whether every state of the instance that `observer` may have is passing.
@@ -199,7 +204,7 @@ fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResul
         let lost: Vec<_> = HOSTS.into_iter().filter(was_lost).collect();
         // An agent that loses its only peer takes over that peer's keys.
         if lost.len() >= 2 {
-            if knowledge_of(lost[0]).has_noticed_silence_since(isolation.start) {
+            if has_noticed_isolation(model, observer, isolation, time) {
                 results.record_check(Rule::RouteKeepsNodes, route.has_warning, || {
                     violation(format!("{observer} routes keys without a warning, although it is cut off"))
                 });

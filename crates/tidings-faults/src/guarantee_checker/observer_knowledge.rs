@@ -76,11 +76,6 @@ impl Knowledge {
         Span { start: self.window.start.max(horizon), end: self.request.end }
     }
 
-    /// Returns whether the observer has had the time to notice a silence that began at `time`.
-    pub(super) fn has_noticed_silence_since(&self, time: ElapsedSecs) -> bool {
-        self.path.silence.horizon(self.request.start) >= time.max(self.observer_started_at)
-    }
-
     fn has_noticed_cut(&self, request: Span) -> bool {
         let horizon = self.path.silence.horizon(request.start);
         horizon >= self.observer_started_at && self.path.cut.covers(Span { start: horizon, end: request.end })

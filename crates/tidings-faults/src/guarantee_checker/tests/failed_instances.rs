@@ -41,9 +41,9 @@ fn an_instance_behind_a_partition_is_not_live() {
 
 #[test]
 fn losing_many_peers_at_once_may_take_longer() {
-    let lossy = |secs_ago| Scenario::new().with(PacketLoss, since(50.0)).cut_off(OBSERVER, since(secs_ago));
-    assert_eq!(lossy(12.0).catalog_lists(LIVE), Accepted);
-    assert_eq!(lossy(14.0).catalog_lists(LIVE), Breaks(CutOffNodeNotLive));
+    let isolated = |secs_ago| Scenario::new().cut_off(OBSERVER, since(secs_ago));
+    assert_eq!(isolated(12.0).catalog_lists(LIVE), Accepted);
+    assert_eq!(isolated(14.0).catalog_lists(LIVE), Breaks(CutOffNodeNotLive));
     let with_pod = |secs_ago| {
         let pod = Node(HOSTS.len());
         let life = ago(50.0, secs_ago);

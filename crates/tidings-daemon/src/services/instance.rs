@@ -92,7 +92,9 @@ impl InstanceState {
     /// If the address is unchanged, the instance keeps its health until the new checks have a result.
     pub(super) fn replaced_by(&self, mut replacement: LocalInstance, now: Now) -> Self {
         let previous = self.to_saved();
-        let is_still_unresolved = replacement.lacks_address() && replacement.hostname == previous.hostname;
+        let has_same_hostname = replacement.has_same_hostname(&previous);
+        // A host name that has moved is handled as if a background lookup had found that out.
+        let resolved_ip = replacement.registration.address.take_if(|_| has_same_hostname);
         replacement.inherit_state_from(&previous, now.unix_ms);
         let has_same_address = replacement.has_same_address(&previous);
         let mut state = Self::new(replacement, self.is_node_in_maintenance, now);
@@ -100,18 +102,22 @@ impl InstanceState {
         if has_same_address {
             state.drain.clone_from(&self.drain);
         }
-        if is_still_unresolved {
+        if has_same_hostname {
             state.hostname.clone_from(&self.hostname);
-        }
-        if state.target().pinned != self.target().pinned {
-            // A probe that was kept would test what the host name stood for before.
+        } else if state.target().pinned != self.target().pinned {
+            // A probe that was kept would not connect to the address that the host name now stands for.
             state.checks.probe_at_once(false, now);
         }
         if !previous.is_in_maintenance() {
             state.failures_count_from = self.failures_count_from;
             state.removal = self.removal;
         }
-        state.schedule_removal();
+        // A registration is always published and saved, so its effects add nothing.
+        state.handle(now, |state, _| {
+            if let Some(ip) = resolved_ip {
+                state.check_resolved_address(ip, now);
+            }
+        });
         state
     }
 

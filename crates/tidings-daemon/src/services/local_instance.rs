@@ -124,14 +124,8 @@ impl LocalInstance {
         endpoint(self) == endpoint(other)
     }
 
-    /// Keeps the last known address of `previous`, if this instance has the same host name and no address.
-    pub(super) fn inherit_resolved_address(&mut self, previous: &Self) {
-        if self.lacks_address()
-            && self.hostname == previous.hostname
-            && let Some(ip) = previous.registration.address
-        {
-            self.set_resolved_address(ip);
-        }
+    pub(super) fn has_same_hostname(&self, other: &Self) -> bool {
+        self.hostname.is_some() && self.hostname == other.hostname
     }
 
     /// Copies the saved state that outlives a registration from `previous`, the one being replaced.
@@ -139,7 +133,12 @@ impl LocalInstance {
     /// Maintenance is kept, unless the configuration file began it and now ends it. A drain and a TTL
     /// heartbeat are about one process, so they are kept only if the address is unchanged.
     pub(super) fn inherit_state_from(&mut self, previous: &Self, now_ms: u64) {
-        self.inherit_resolved_address(previous);
+        if self.lacks_address()
+            && self.has_same_hostname(previous)
+            && let Some(last_known_ip) = previous.registration.address
+        {
+            self.set_resolved_address(last_known_ip);
+        }
         let is_from_file = self.source == RegistrationSource::File;
         if !is_from_file && previous.drain_state.is_some() && self.is_in_maintenance() {
             // Responses show a drained instance as in maintenance, and a client may send such a response back

@@ -98,11 +98,7 @@ impl InstanceState {
         hostname.schedule_lookup(result.is_ok() && !is_probe_failing, now);
         let had_failed = std::mem::replace(&mut hostname.lookup_error, result.clone().err()).is_some();
         match result {
-            Ok(ip) if checked_address == Some(ip) => {}
-            Ok(ip) => {
-                hostname.pending_address = Some(ip);
-                self.checks.probe_at_once(true, now);
-            }
+            Ok(ip) => self.check_resolved_address(ip, now),
             Err(error) => {
                 if !had_failed {
                     effects.transitions.push(Transition::LookupFailed { error: error.describe() });
@@ -114,6 +110,17 @@ impl InstanceState {
                     effects.should_publish = true;
                 }
             }
+        }
+    }
+
+    /// Starts checking `ip`, which the host name has just resolved to, unless it is being checked already.
+    pub(super) fn check_resolved_address(&mut self, ip: IpAddr, now: Now) {
+        let is_checked = self.target().pinned.is_some_and(|pinned| pinned.ip == ip);
+        if let Some(hostname) = self.hostname.as_mut().filter(|_| !is_checked) {
+            hostname.pending_address = Some(ip);
+            // A lookup that is still running may return an older answer.
+            hostname.next_lookup = Timer::at(hostname.next_lookup.due);
+            self.checks.probe_at_once(true, now);
         }
     }
 

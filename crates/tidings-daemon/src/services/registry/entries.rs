@@ -20,6 +20,8 @@ pub(super) struct RegistryEntries {
     by_check_id: KeyIndex,
     /// The status warnings of those instances that have any.
     warnings: BTreeMap<InstanceKey, Vec<String>>,
+    /// The total number of messages in `warnings`.
+    warning_count: usize,
     /// The instances that are still published in the gossiped state after a restart, but whose saved health
     /// check definition was lost.
     lost_checks: BTreeSet<InstanceKey>,
@@ -152,7 +154,9 @@ impl RegistryEntries {
     }
 
     fn set_warnings(&mut self, key: &InstanceKey, warnings: Vec<String>) {
-        self.have_warnings_changed |= self.warnings.remove(key).unwrap_or_default() != warnings;
+        let previous = self.warnings.remove(key).unwrap_or_default();
+        self.have_warnings_changed |= previous != warnings;
+        self.warning_count = self.warning_count - previous.len() + warnings.len();
         if !warnings.is_empty() {
             self.warnings.insert(key.clone(), warnings);
         }
@@ -171,7 +175,7 @@ impl RegistryEntries {
         });
         let all_warnings = lost_check_warnings.chain(self.warnings.values().flatten().cloned());
         let mut listed: Vec<_> = all_warnings.take(MAX_LISTED_WARNINGS).collect();
-        let count = self.lost_checks.len() + self.warnings.values().map(Vec::len).sum::<usize>();
+        let count = self.lost_checks.len() + self.warning_count;
         if count > listed.len() {
             listed.push(format!(
                 "further warnings about service instances are not shown ({} more): run `tidings services` to \

@@ -24,8 +24,9 @@ impl InstanceState {
         now_ms: u64,
     ) {
         let previous = self.to_saved();
-        replacement.inherit_resolved_address(&previous);
-        let has_same_address = replacement.has_same_address(&previous);
+        let has_same_address = replacement.has_same_address(&previous)
+            || (replacement.has_same_hostname(&previous)
+                && replacement.registration.port == previous.registration.port);
         let CheckDefinitions::Consul(instance) = &mut replacement.checks else { return };
         let defined_checks = instance.checks().to_vec();
         let previous_checks = previous.consul_instance().map_or(&[][..], Instance::checks);

@@ -71,14 +71,22 @@ fn instance_without_a_probe_is_live_as_soon_as_its_name_resolves() {
 #[test]
 fn moved_name_is_checked_before_its_new_address_is_published() {
     for api in BOTH_APIS {
-        let mut db = Fixture::live_at_hostname(api);
-        let probe_of_old_address = db.probe_task().expect("a probe");
-        db.resolve(Ok(NEW_IP));
-        db.finish(&probe_of_old_address, passed());
-        assert_eq!((db.shown(), db.published.address), (Live, Some(OLD_IP)), "{api:?}");
-        assert_eq!(db.checked_ip(), Some(NEW_IP), "{api:?}");
-        db.succeed();
-        assert_eq!((db.shown(), db.published.address), (Live, Some(NEW_IP)), "{api:?}");
+        for is_found_by_a_reload in [false, true] {
+            let mut db = Fixture::live_at_hostname(api);
+            let probe_of_old_address = db.probe_task().expect("a probe");
+            if is_found_by_a_reload {
+                let mut instance = api.instance(NAME, Http("/"));
+                instance.set_resolved_address(NEW_IP);
+                db.reload(instance);
+            } else {
+                db.resolve(Ok(NEW_IP));
+            }
+            db.finish(&probe_of_old_address, passed());
+            assert_eq!((db.shown(), db.published.address), (Live, Some(OLD_IP)), "{api:?}");
+            assert_eq!(db.checked_ip(), Some(NEW_IP), "{api:?}");
+            db.succeed();
+            assert_eq!((db.shown(), db.published.address), (Live, Some(NEW_IP)), "{api:?}");
+        }
     }
 }
 

@@ -260,7 +260,7 @@ impl Directory {
             Confidence::Live
         } else if !instance.is_doubtful {
             Confidence::Unusable
-        } else if self.membership.is_cut_off_from(&instance.node) {
+        } else if self.membership.is_cut_off_from(&instance.node) && !instance.is_doubted_by_owner {
             Confidence::PresumedLive
         } else {
             Confidence::Doubtful

@@ -55,6 +55,8 @@ pub struct Instance {
     /// Whether another node has taken over the address of the instance's node, so that requests would reach a
     /// different service.
     pub(crate) is_node_address_reused: bool,
+    /// Whether the instance's own node has marked it as doubtful, whatever the local node thinks of that node.
+    pub(crate) is_doubted_by_owner: bool,
 }
 
 /// A report of how busy an instance is, for load balancing.
@@ -112,6 +114,7 @@ impl Instance {
             load: None,
             checked: None,
             is_node_address_reused: false,
+            is_doubted_by_owner: false,
         }
     }
 
@@ -305,5 +308,6 @@ fn parse_instance(
         load,
         checked,
         is_node_address_reused: false,
+        is_doubted_by_owner: doubtful,
     })
 }

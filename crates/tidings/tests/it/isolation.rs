@@ -87,6 +87,17 @@ async fn cut_off_node_keeps_its_rings_from_the_cut_until_after_the_healing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn instance_that_its_own_node_doubts_does_not_enter_the_ring_of_a_cut_off_node() {
+    let mut cluster = Cluster::start(3, 0).await;
+    cluster.nodes[2].register("web", "1", &Registration::new(80).doubtful("unknown")).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    cluster.cut_off(0);
+    let expected =
+        [LookupState::Normal, LookupState::CutOff].map(|state| Observation { state, nodes: 3, instances: 2 });
+    assert_eq!(cluster.observe(20).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_loses_one_of_two_peers_is_never_cut_off() {
     for seed in 0..20 {
         let mut cluster = Cluster::start(3, seed).await;

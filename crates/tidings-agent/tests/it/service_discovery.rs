@@ -136,7 +136,7 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
 }
 
 #[test]
-fn redundant_registrations_and_load_reports_cause_no_writes() {
+fn redundant_registrations_cause_no_writes() {
     let agent = Agent::start("a", &[]);
     let body = br#"{"address": ":80", "tags": ["a=b"]}"#;
     let put_and_get_version = |path: &str, body: &[u8]| {
@@ -152,13 +152,7 @@ fn redundant_registrations_and_load_reports_cause_no_writes() {
         version,
         "what is shown can be sent back"
     );
-    let version_with_load = put_and_get_version("/v1/services/web/1/load", b"8");
-    assert_ne!(version_with_load, version);
-    assert_eq!(
-        put_and_get_version("/v1/services/web/1/load", b"9"),
-        version_with_load,
-        "a steady load costs nothing"
-    );
+    assert_ne!(put_and_get_version("/v1/services/web/1/load", b"8"), version);
     agent.run_cli_ok(&["set", "service/web", "10.0.0.7:80"]);
     agent.run_cli_ok(&["set", "service/web/note", "other keys are left alone"]);
     assert_eq!(agent.get_json("/v1/services").as_array().map(Vec::len), Some(1));

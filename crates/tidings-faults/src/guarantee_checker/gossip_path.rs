@@ -66,7 +66,7 @@ pub(super) struct GossipPath {
     pub(super) cut: TimeSet,
     /// The owner may be too large for the observer's limits.
     pub(super) maybe_rejected: TimeSet,
-    /// The observer reports that it rejects the owner's updates.
+    /// The observer reports that it rejects the owner's updates, and its interfaces have had the time to show it.
     pub(super) rejected: TimeSet,
 }
 
@@ -131,7 +131,8 @@ impl GossipPath {
             rejected: history
                 .times(Rejecting { observer, owner })
                 .close_gaps(STATUS_POLL_SECS + SCHEDULING_SECS)
-                .intersection(&observer_times.active),
+                .intersection(&observer_times.active)
+                .delay_starts(PUSH_SECS),
         }
     }
 }

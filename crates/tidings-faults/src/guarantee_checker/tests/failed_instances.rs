@@ -134,8 +134,10 @@ fn a_ttl_expires_unless_a_pause_restarted_it() {
 
 #[test]
 fn a_rejected_or_replaced_node_has_no_live_instances() {
-    let rejected = Scenario::new().with(Rejecting { observer: OBSERVER, owner: OWNER }, since(1.0));
-    assert_eq!(rejected.catalog_lists(LIVE), Breaks(RejectedNodeNotLive));
+    let rejected =
+        |secs_ago| Scenario::new().with(Rejecting { observer: OBSERVER, owner: OWNER }, since(secs_ago));
+    assert_eq!(rejected(0.9).catalog_lists(LIVE), Accepted);
+    assert_eq!(rejected(1.1).catalog_lists(LIVE), Breaks(RejectedNodeNotLive));
     let replaced = |secs_ago| Scenario::new().down(OWNER, since(50.0)).with(Replaced(OWNER), since(secs_ago));
     assert_eq!(replaced(29.0).catalog_lists(DOUBTFUL), Accepted);
     assert_eq!(replaced(31.0).catalog_lists(DOUBTFUL), Breaks(ReplacedNodeNotReturned));

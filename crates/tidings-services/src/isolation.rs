@@ -15,6 +15,9 @@ use crate::service_instance::is_responsive;
 /// reply in every round. The gap must be below the default `patience` of two intervals, so that the silence
 /// is known before lookups drop the first peer.
 const MIN_SILENCE_INTERVALS: f64 = 1.5;
+/// How long a node that still receives datagrams may go without a reply before it counts as unable to send, in
+/// gossip intervals. Ordinary packet loss often causes shorter gaps.
+const UNANSWERED_INTERVALS: u32 = 12;
 /// The longest time that peers get to reappear after a silence, in gossip intervals. Contact resumes with one
 /// peer first, which says nothing about the others.
 const MAX_RECOVERY_INTERVALS: u32 = 10;
@@ -31,12 +34,18 @@ pub struct Isolation {
     /// The number of peers that fell silent together, including those that the failure detector has not given
     /// up on yet, and those that are back already.
     pub(crate) silent_peer_count: usize,
+    /// Whether peers seem to be live because their messages arrive, although none of them answers.
+    pub(crate) is_unanswered: bool,
 }
 
 /// The order in which the local node heard from its peers and lost them, from which [`Isolation`] follows.
 #[derive(Debug, Default)]
 pub struct ContactHistory {
     last_contact: Option<Contact>,
+    /// When a peer last showed that it receives this node's messages.
+    last_reply_at: Option<Moment>,
+    /// Whether a datagram has arrived since `last_contact`, without a recent reply.
+    has_one_way_traffic: bool,
     last_silence: Option<EndedSilence>,
     /// When each unreachable peer was marked as such.
     convicted_at: BTreeMap<NodeId, Moment>,
@@ -58,8 +67,17 @@ struct EndedSilence {
 }
 
 impl ContactHistory {
+    /// Records that a peer has answered the local node. Call this before
+    /// [`record_contact`](Self::record_contact) for the same datagram.
+    pub fn record_reply(&mut self, now: Moment) {
+        self.last_reply_at = Some(now);
+    }
+
     /// Records a datagram from the peer `sender`, after which the local node has `live_peer_count` live
     /// peers. `interval` is the gossip interval.
+    ///
+    /// The datagram ends a silence only within one interval of a [reply](Self::record_reply), because a node
+    /// that receives but cannot send is cut off too.
     pub fn record_contact(
         &mut self,
         sender: NodeId,
@@ -67,6 +85,11 @@ impl ContactHistory {
         now: Moment,
         interval: Duration,
     ) {
+        self.crashed_peers.remove(&sender);
+        self.has_one_way_traffic = self.last_reply_at.is_none_or(|reply_at| now.since(reply_at) > interval);
+        if self.has_one_way_traffic {
+            return;
+        }
         if let Some(previous) = self.last_contact
             && is_silence(now.since(previous.at), interval)
         {
@@ -81,7 +104,6 @@ impl ContactHistory {
             });
         }
         self.last_contact = Some(Contact { at: now, live_peer_count });
-        self.crashed_peers.remove(&sender);
     }
 
     /// Records that the machine of `peer` refuses traffic to the gossip ports, so the process has ended.
@@ -123,7 +145,11 @@ impl ContactHistory {
             return Isolation::default();
         };
         let mut isolation =
-            Isolation { lost_peers: BTreeSet::new(), silent_peer_count: began_after.live_peer_count };
+            Isolation { silent_peer_count: began_after.live_peer_count, ..Isolation::default() };
+        let is_unanswered = self.has_one_way_traffic
+            && self
+                .last_reply_at
+                .is_some_and(|reply_at| now.since(reply_at) >= UNANSWERED_INTERVALS * interval);
         for peer in members.into_iter().filter(|member| is_remaining_peer(member)) {
             let id = peer.name.id();
             if self.convicted_at.get(&id).is_some_and(|convicted_at| *convicted_at < began_after.at) {
@@ -133,6 +159,8 @@ impl ContactHistory {
                 isolation.silent_peer_count = isolation.silent_peer_count.saturating_sub(1);
             } else if !is_responsive(peer, unresponsive) || unresponsive.outdated.contains(&peer.name) {
                 isolation.lost_peers.insert(peer.name.clone());
+            } else {
+                isolation.is_unanswered = is_unanswered;
             }
         }
         isolation
@@ -174,7 +202,7 @@ impl Isolation {
             .filter(|peer| recency(peer).saturating_add(ESTIMATED_LOSS_WINDOW) >= latest)
             .map(|peer| peer.name.clone())
             .collect();
-        Self { silent_peer_count: lost_peers.len(), lost_peers }
+        Self { silent_peer_count: lost_peers.len(), lost_peers, is_unanswered: false }
     }
 }
 

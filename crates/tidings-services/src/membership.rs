@@ -89,7 +89,7 @@ impl Membership {
             LookupState::Stopping
         } else if !has_joined {
             LookupState::Starting
-        } else if isolation.lost_peers.is_empty() {
+        } else if isolation.lost_peers.is_empty() && !isolation.is_unanswered {
             LookupState::Normal
         } else if isolation.silent_peer_count >= MIN_SILENT_PEERS_FOR_CUT_OFF {
             LookupState::CutOff

@@ -22,9 +22,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{
-    Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Moment, NameConflict, NodeId,
-    NodeName, PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request, RequestId, RequestOutcome,
-    Revision, StreamEnd, StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
+    Body, Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Mode, Moment, NameConflict,
+    NodeId, NodeName, PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request, RequestId,
+    RequestOutcome, Revision, StreamEnd, StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -610,10 +610,14 @@ impl Driver {
 
     /// Records a datagram from `sender`, unless that is this node itself or a stranger such as `tidings
     /// doctor`.
-    fn record_contact(&mut self, sender: NodeId, now: Moment) {
+    fn record_contact(&mut self, sender: NodeId, is_reply: bool, now: Moment) {
         if sender != self.core.name().id() && self.core.member_state(sender).is_some() {
             let [(_, live_count), ..] = self.core.member_counts();
             let interval = self.core.config().interval;
+            // A node in push mode expects no replies, so any datagram has to do.
+            if is_reply || self.core.config().mode == Mode::Push {
+                self.stats.contact_history.record_reply(now);
+            }
             self.stats.contact_history.record_contact(sender, live_count.saturating_sub(1), now, interval);
         }
     }
@@ -819,13 +823,14 @@ impl Driver {
                 let source = MessageSource::Datagram { from, len };
                 let answered_exchange = contact_attempts::answered_exchange_id(&message);
                 let sender = message.sender.id;
+                let is_reply = matches!(message.body, Body::Ack(_) | Body::Ack2(_) | Body::Report(_));
                 let now = self.clock.now();
                 if let Err(rejected) = self.core.handle_message(now, source, message) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "rejected a gossip message");
                     return;
                 }
-                self.record_contact(sender, now.moment);
+                self.record_contact(sender, is_reply, now.moment);
                 if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
                 }

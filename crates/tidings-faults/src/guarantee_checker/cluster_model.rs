@@ -10,8 +10,8 @@ use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
 use super::observer_knowledge::InheritedKnowledge;
 use crate::run_history::ClusterCondition::{
-    Ballast, CutOff, Degraded, Departed, IncomingBlocked, Isolated, MessageBurst, PacketLoss, Paused,
-    PreviousRelease, Process, Running, Stall,
+    Ballast, CutOff, Degraded, Departed, Isolated, MessageBurst, PacketLoss, Paused, PreviousRelease,
+    Process, Running, Stall,
 };
 use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -137,12 +137,7 @@ pub(super) struct ClusterModel<'a> {
 
 impl<'a> ClusterModel<'a> {
     pub(super) fn new(history: &'a History, excused: &'a [KnownFailure]) -> Self {
-        let mut nodes = node_timelines(history);
-        if excused.contains(&KnownFailure::BlockedSendingUnnoticed) {
-            for timeline in nodes.values_mut() {
-                timeline.alone = timeline.alone.intersection(&history.times(IncomingBlocked));
-            }
-        }
+        let nodes = node_timelines(history);
         let stalls = history.times(Stall);
         let any_bad_link = history.times(PacketLoss).union(&history.times_on_any_host(Degraded));
         let pods = nodes.iter().filter(|(node, _)| node.is_pod()).flat_map(|(_, pod)| pod.running.spans());

@@ -14,11 +14,10 @@ pub(crate) enum KnownFailure {
     JoinOverBadLink,
     UpdateBehindLargeTransfer,
     UpdateBehindMessages,
-    BlockedSendingUnnoticed,
 }
 
 impl KnownFailure {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::PartialStateAfterRestart,
         Self::FailingUntilFirstCheck,
         Self::KeyReadsBeforeJoining,
@@ -26,7 +25,6 @@ impl KnownFailure {
         Self::JoinOverBadLink,
         Self::UpdateBehindLargeTransfer,
         Self::UpdateBehindMessages,
-        Self::BlockedSendingUnnoticed,
     ];
 }
 
@@ -46,9 +44,6 @@ impl fmt::Display for KnownFailure {
             Self::JoinOverBadLink => "A starting agent keeps fetching the state over a bad link",
             Self::UpdateBehindLargeTransfer => "Updates wait behind a large transfer on a bad link",
             Self::UpdateBehindMessages => "Updates wait behind their node's messages on a bad link",
-            Self::BlockedSendingUnnoticed => {
-                "An agent that can receive but not send is slow to see that it is cut off"
-            }
         })
     }
 }

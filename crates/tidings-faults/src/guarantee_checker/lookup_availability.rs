@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::bounds::{PUSH_SECS, READY_SECS, SILENCE_SECS};
+use super::bounds::{ONE_WAY_SECS, PUSH_SECS, READY_SECS, SILENCE_SECS};
 use super::cluster_model::{ClusterModel, Incarnation};
 use super::service_lookups::may_have_partial_state;
 use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
+use crate::run_history::ClusterCondition::IncomingBlocked;
 use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
 
@@ -138,6 +139,14 @@ fn has_noticed_isolation(model: &ClusterModel<'_>, observer: Node, isolation: Sp
     model.nodes[&observer].active.first_stretch_end(isolation.start, SILENCE_SECS) <= request.start
 }
 
+/// Returns whether `observer` must know that it is cut off. While messages still arrive, it first has to rule
+/// out that its own were merely lost.
+fn must_warn_of_isolation(model: &ClusterModel<'_>, observer: Node, isolation: Span, request: Span) -> bool {
+    let is_deaf = model.history.times(IncomingBlocked).span_at(request.start).is_some();
+    let deadline_secs = if is_deaf { SILENCE_SECS } else { ONE_WAY_SECS };
+    model.nodes[&observer].active.first_stretch_end(isolation.start, deadline_secs) <= request.start
+}
+
 /// Returns whether every state of the instance that `observer` may have is passing.
 fn is_passing(model: &ClusterModel<'_>, observer: Node, port: Port, request: Span) -> bool {
     let truth = &model.instances[&port];
@@ -204,7 +213,7 @@ fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResul
         let lost: Vec<_> = HOSTS.into_iter().filter(was_lost).collect();
         // An agent that loses its only peer takes over that peer's keys.
         if lost.len() >= 2 {
-            if has_noticed_isolation(model, observer, isolation, time) {
+            if must_warn_of_isolation(model, observer, isolation, time) {
                 results.record_check(Rule::RouteKeepsNodes, route.has_warning, || {
                     violation(format!("{observer} routes keys without a warning, although it is cut off"))
                 });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidings::Node;
 use tidings::services::{Label, LookupState, Registration, Services};
-use tidings::testing::Network;
+use tidings::testing::{Network, NetworkFaults};
 use tokio::time::sleep;
 
 const STEP: Duration = Duration::from_millis(100);
@@ -83,6 +83,33 @@ async fn cut_off_node_keeps_its_rings_from_the_cut_until_after_the_healing() {
             assert!(healing.iter().all(|seen| [normal, cut_off].contains(seen)), "{case}: {healing:?}");
             assert_eq!(healing.last(), Some(&normal), "{case}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_receives_but_cannot_send_is_cut_off_too() {
+    for (size, seed) in [3, 5, 8].into_iter().flat_map(|size| (0..4).map(move |seed| (size, seed))) {
+        let mut cluster = Cluster::start(size, seed).await;
+        let [normal, cut_off] =
+            [LookupState::Normal, LookupState::CutOff].map(|state| observation(state, cluster.nodes.len()));
+        let faults = NetworkFaults::default().cut_off(cluster.nodes[1..].iter().map(Node::address));
+        cluster.nodes[0].inject_faults(&faults).await.unwrap();
+        assert_eq!(cluster.observe(13).await, [normal, cut_off], "{size} nodes, seed {seed}");
+        // The node learns that this write exists, but cannot request it, so it no longer trusts that peer's keys.
+        cluster.nodes[1].set("large", vec![0; 10_000]).await.unwrap();
+        assert_eq!(cluster.observe(40).await, [cut_off], "{size} nodes, seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn packet_loss_does_not_make_a_node_cut_off() {
+    for (size, seed) in [2, 3, 8].into_iter().flat_map(|size| (0..4).map(move |seed| (size, seed))) {
+        let mut cluster = Cluster::start(size, seed).await;
+        for node in &cluster.nodes {
+            node.inject_faults(&NetworkFaults::default().loss(0.25)).await.unwrap();
+        }
+        let normal = observation(LookupState::Normal, cluster.nodes.len());
+        assert_eq!(cluster.observe(100).await, [normal], "{size} nodes, seed {seed}");
     }
 }
 

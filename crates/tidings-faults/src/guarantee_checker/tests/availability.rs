@@ -84,13 +84,13 @@ fn the_routes_of_a_cut_off_agent_carry_a_warning() {
 }
 
 #[test]
-fn only_an_agent_that_still_receives_may_miss_its_isolation() {
+fn isolation_in_either_direction_may_not_empty_a_lookup() {
     let partition = since(10.0);
     let cannot_send = Scenario::new()
         .with(Isolated(OBSERVER), partition)
         .with(CutOff(OBSERVER), partition)
         .with(OutgoingBlocked, partition);
-    assert_eq!(cannot_send.lists(ConsulPassing, ABSENT), Known(KnownFailure::BlockedSendingUnnoticed));
+    assert_eq!(cannot_send.lists(ConsulPassing, ABSENT), Breaks(LookupNotEmptied));
     assert_eq!(cannot_send.lists(HttpLive, ABSENT), Breaks(LookupNotEmptied));
     let cannot_receive = Scenario::new().cut_off_one_way(OBSERVER, partition);
     assert_eq!(cannot_receive.lists(ConsulPassing, ABSENT), Breaks(LookupNotEmptied));

@@ -24,6 +24,12 @@ pub(super) fn check_lookup(
         results.record_check(Rule::AgentAnswers, lookup.answer.is_ok(), || {
             violation(format!("a lookup on {observer} over {interface:?} failed: {:?}", lookup.answer))
         });
+    } else if let Err(error) = &lookup.answer
+        && let Some(is_documented) = is_documented_refusal(model, lookup, error)
+    {
+        results.record_check(Rule::DocumentedRefusal, is_documented, || {
+            violation(format!("{observer} refuses a lookup over {interface:?} with {error}"))
+        });
     }
     if let Some(port) = instance_that_forbids_empty_answer(model, lookup, expected) {
         // Many Consul clients ask for all instances, and drop the critical ones themselves.
@@ -38,6 +44,22 @@ pub(super) fn check_lookup(
             ))
         });
     }
+}
+
+/// Returns whether the status in `error` is the one that tells clients to keep what they have and try again.
+/// Returns `None` if the agent sent no status, for example because its port was closed.
+fn is_documented_refusal(model: &ClusterModel<'_>, lookup: &Lookup, error: &str) -> Option<bool> {
+    let is_rcode = error.bytes().all(|byte| byte.is_ascii_uppercase());
+    let status = error.strip_prefix("http status: ").or(is_rcode.then_some(error))?;
+    let is_stopping = !model.nodes[&lookup.observer].running.covers(lookup.time);
+    Some(match lookup.interface {
+        LookupInterface::Dns | LookupInterface::ConsulDns => status == "SERVFAIL",
+        LookupInterface::HttpCatalog | LookupInterface::HttpLive | LookupInterface::Events => status == "503",
+        LookupInterface::ConsulHealth | LookupInterface::ConsulPassing => {
+            status == "500" || (status == "503" && is_stopping)
+        }
+        LookupInterface::ConsulAgent => status == "503" && is_stopping,
+    })
 }
 
 /// Returns whether an error is ruled out. Without this, an agent could pass every other rule by never

@@ -12,6 +12,7 @@ pub(crate) enum Rule {
     ExitedServiceNotLive,
     HungServiceNotLive,
     ExpiredTtlNotLive,
+    ExpiredTtlStaysExpired,
     UncheckedServiceNotLive,
     WithdrawnInstanceNotLive,
     HealthyInstanceStaysLive,
@@ -20,6 +21,7 @@ pub(crate) enum Rule {
     RouteKeepsNodes,
     ReadyAgentHasFullState,
     AgentAnswers,
+    DocumentedRefusal,
     RecoveredInstanceIsLive,
     RegistrationsSurvive,
     AcknowledgedWritesSurvive,
@@ -30,7 +32,7 @@ pub(crate) enum Rule {
 }
 
 impl Rule {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 25] = [
         Self::CrashedNodeNotLive,
         Self::SilentNodeNotLive,
         Self::CutOffNodeNotLive,
@@ -39,6 +41,7 @@ impl Rule {
         Self::ExitedServiceNotLive,
         Self::HungServiceNotLive,
         Self::ExpiredTtlNotLive,
+        Self::ExpiredTtlStaysExpired,
         Self::UncheckedServiceNotLive,
         Self::WithdrawnInstanceNotLive,
         Self::HealthyInstanceStaysLive,
@@ -47,6 +50,7 @@ impl Rule {
         Self::RouteKeepsNodes,
         Self::ReadyAgentHasFullState,
         Self::AgentAnswers,
+        Self::DocumentedRefusal,
         Self::RecoveredInstanceIsLive,
         Self::RegistrationsSurvive,
         Self::AcknowledgedWritesSurvive,
@@ -68,6 +72,7 @@ impl fmt::Display for Rule {
             Self::ExitedServiceNotLive => "1. Not live: its process exited",
             Self::HungServiceNotLive => "1. Not live: its process hangs",
             Self::ExpiredTtlNotLive => "1. Not live: its TTL expired",
+            Self::ExpiredTtlStaysExpired => "1. Not live again: the agent has shown it expire",
             Self::UncheckedServiceNotLive => "1. Not live: its check cannot run",
             Self::WithdrawnInstanceNotLive => "1. Not live: it is drained or in maintenance",
             Self::HealthyInstanceStaysLive => "2. A healthy instance stays live",
@@ -76,6 +81,7 @@ impl fmt::Display for Rule {
             Self::RouteKeepsNodes => "2. Routes keep running nodes",
             Self::ReadyAgentHasFullState => "3. A ready agent has the cluster's state",
             Self::AgentAnswers => "3. An agent becomes ready and keeps answering",
+            Self::DocumentedRefusal => "3. A refusal has the documented status",
             Self::RecoveredInstanceIsLive => "4. A recovered instance becomes live again",
             Self::RegistrationsSurvive => "5. A registered instance stays listed",
             Self::AcknowledgedWritesSurvive => "5. A node has its acknowledged writes",

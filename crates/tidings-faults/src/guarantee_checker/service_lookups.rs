@@ -7,13 +7,15 @@ use super::cluster_model::ClusterModel;
 use super::instance_truth::InstanceTruth;
 use super::observer_knowledge::Knowledge;
 use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation, lookup_availability};
-use crate::run_history::ClusterCondition::{Registered, Replaced};
+use crate::run_history::ClusterCondition::{MaybeRenewed, Registered, Replaced};
 use crate::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
+use crate::service_layout::CheckKind;
+use crate::time_set::{ElapsedSecs, Span};
 
 pub(super) fn check_lookups(model: &ClusterModel<'_>, results: &mut CheckResults) {
     let was_registered = |port: &Port| !model.history.spans_for(Registered(*port)).is_empty();
     let registered: Vec<_> = model.instances.iter().filter(|(port, _)| was_registered(port)).collect();
-    let mut checker = LookupChecker { model, seen_live: BTreeSet::new() };
+    let mut checker = LookupChecker { model, seen_live: BTreeSet::new(), seen_expired_at: BTreeMap::new() };
     for lookup in
         model.history.lookups.iter().filter(|lookup| model.is_under_test(lookup.observer, lookup.time))
     {
@@ -51,6 +53,8 @@ struct LookupChecker<'a> {
     model: &'a ClusterModel<'a>,
     /// The instances that each observer has listed as live since they last had a reason not to be.
     seen_live: BTreeSet<(Node, Port)>,
+    /// When the event stream of each observer last showed an instance as failing after its final heartbeat.
+    seen_expired_at: BTreeMap<(Node, Port), ElapsedSecs>,
 }
 
 /// What one lookup says about one instance.
@@ -87,6 +91,9 @@ impl LookupChecker<'_> {
             if is_expected {
                 self.check_listed(&listing, results);
             }
+            if lookup.interface == LookupInterface::Events {
+                self.check_stays_expired(&listing, results);
+            }
             if lookup.interface != LookupInterface::ConsulAgent {
                 self.check_not_live(&listing, results);
                 if is_expected {
@@ -122,6 +129,27 @@ impl LookupChecker<'_> {
             );
         } else if let Some(rule) = knowledge.node_failure() {
             listing.record(rule, !is_live, "its node cannot be answering", results);
+        }
+    }
+
+    /// Checks that an event stream does not go back to before an instance's TTL expired for good. An agent
+    /// that has shown the expiry knows of it, however far back its horizon is.
+    fn check_stays_expired(&mut self, listing: &Listing<'_>, results: &mut CheckResults) {
+        let Listing { lookup, port, health, truth, .. } = *listing;
+        if truth.instance.check != CheckKind::Ttl || health.is_none() {
+            return;
+        }
+        let process = &self.model.nodes[&lookup.observer].process;
+        let seen_at = self.seen_expired_at.get(&(lookup.observer, port));
+        if seen_at.is_some_and(|&start| process.covers(Span { start, end: lookup.time.end })) {
+            let holds = health != Some(ListedHealth::Live);
+            listing.record(Rule::ExpiredTtlStaysExpired, holds, "its TTL was shown to have expired", results);
+        }
+        let renewals = self.model.history.spans_for(MaybeRenewed(port));
+        if health == Some(ListedHealth::Failing)
+            && renewals.iter().all(|renewed| renewed.end < lookup.time.start)
+        {
+            self.seen_expired_at.insert((lookup.observer, port), lookup.time.end);
         }
     }
 

@@ -17,6 +17,21 @@ fn a_starting_agent_becomes_ready_in_time() {
 }
 
 #[test]
+fn a_refusal_has_the_status_that_makes_clients_try_again() {
+    let starting = Scenario::new().down(OBSERVER, ago(50.0, 1.0)).never_ready(OBSERVER);
+    for (interface, documented, other) in [
+        (HttpLive, "http status: 503", "http status: 404"),
+        (ConsulHealth, "http status: 500", "http status: 503"),
+        (Dns, "SERVFAIL", "REFUSED"),
+    ] {
+        let judge_error = |error| judge(&starting.history_with_lookup(interface, Err(error)));
+        assert_eq!(judge_error(documented), Accepted);
+        assert_eq!(judge_error(other), Breaks(DocumentedRefusal));
+        assert_eq!(judge_error("Connection refused"), Accepted);
+    }
+}
+
+#[test]
 fn a_cut_off_agent_falls_back_on_native_interfaces() {
     let cut_off = Scenario::new().cut_off(OBSERVER, since(10.0));
     for interface in [HttpLive, Dns] {

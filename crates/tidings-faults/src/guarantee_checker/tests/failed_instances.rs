@@ -133,6 +133,27 @@ fn a_ttl_expires_unless_a_pause_restarted_it() {
 }
 
 #[test]
+fn an_event_stream_does_not_revive_an_expired_instance() {
+    let judge_after = |earlier_health| {
+        let mut history = Scenario::new()
+            .with_instance(|instance| instance.check = CheckKind::Ttl)
+            .with(MaybeRenewed(PORT), ago(NOW, 1.0))
+            .history_with_lookup(LookupInterface::Events, Ok(LIVE));
+        let earlier = Lookup {
+            observer: OBSERVER,
+            interface: LookupInterface::Events,
+            service: Some(Service::Web),
+            time: Span::at(NOW - 0.5),
+            answer: Ok([(PORT, earlier_health)].into()),
+        };
+        history.lookups.insert(history.lookups.len() - 1, earlier);
+        judge(&history)
+    };
+    assert_eq!(judge_after(ListedHealth::Live), Accepted);
+    assert_eq!(judge_after(ListedHealth::Failing), Breaks(ExpiredTtlStaysExpired));
+}
+
+#[test]
 fn a_rejected_or_replaced_node_has_no_live_instances() {
     let rejected =
         |secs_ago| Scenario::new().with(Rejecting { observer: OBSERVER, owner: OWNER }, since(secs_ago));

@@ -107,6 +107,10 @@ pub(super) const RECHECK_SPEEDUP: u32 = 5;
 const PAUSE_DETECTION_THRESHOLD: Duration = Duration::from_millis(500);
 /// The maximum number of bytes kept of a command's output or of an HTTP response body.
 pub(super) const MAX_OUTPUT_BYTES: usize = 2 << 10;
+/// The `state` of a reported check result if the instance's node replied with a health check result.
+pub(crate) const STATE_ANSWERED: &str = "answered";
+/// The `state` of a reported check result if the instance has no health check.
+pub(crate) const STATE_NO_CHECK: &str = "none";
 const USER_AGENT: &str = concat!("tidings/", env!("CARGO_PKG_VERSION"));
 
 impl HealthCheck {

@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::services::health_check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
+use crate::services::health_check::{STATE_ANSWERED, STATE_NO_CHECK};
 use crate::services::registry::ServiceRegistry;
 
 /// The pub/sub topic on which agents ask each other for health check results. A query holds the name of a
@@ -32,10 +33,6 @@ const MAX_CACHED_SERVICES: usize = 64;
 /// The maximum length of a text field in another node's reply, other than the check's output.
 const MAX_TEXT_FIELD_BYTES: usize = 1 << 10;
 
-/// The `state` of a [`HealthCheckResultBody`] if the instance's node replied with a health check result.
-pub(crate) const STATE_ANSWERED: &str = "answered";
-/// The `state` of a [`HealthCheckResultBody`] if the instance has no health check.
-pub(crate) const STATE_NO_CHECK: &str = "none";
 /// The `state` of a [`HealthCheckResultBody`] if the instance's node did not reply, or is not live.
 const STATE_NO_REPLY: &str = "silent";
 /// The `state` of a [`HealthCheckResultBody`] if the instance's node does not answer queries for health check

@@ -11,9 +11,8 @@ use super::health_state::HealthState;
 use super::native::NativeCheck;
 use super::probe_runs::ProbeRuns;
 use super::task::{Now, ProbeOutcome, Target, Task, TaskId};
-use crate::services::health_check::CheckError;
+use crate::services::health_check::{CheckError, STATE_NO_CHECK};
 use crate::services::local_instance::CheckDefinitions;
-use crate::services::remote_check_results::STATE_NO_CHECK;
 
 /// The published reason why an instance is doubtful.
 const CHECK_CANNOT_RUN_REASON: &str = "its health check cannot run";

@@ -18,8 +18,7 @@ use super::effects::{Effects, Transition};
 use super::probe_runs::ProbeRuns;
 use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
 use super::task::{saturating_deadline, take_if_finished};
-use crate::services::health_check::{CheckError, RECHECK_SPEEDUP};
-use crate::services::remote_check_results::{STATE_ANSWERED, STATE_NO_CHECK};
+use crate::services::health_check::{CheckError, RECHECK_SPEEDUP, STATE_ANSWERED, STATE_NO_CHECK};
 use output_throttle::OutputThrottle;
 use status_thresholds::StatusThresholds;
 

@@ -12,8 +12,7 @@ use super::health_state::HealthState;
 use super::probe_runs::ProbeRuns;
 use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
 use super::task::{saturating_deadline, take_if_finished};
-use crate::services::health_check::{CheckError, CheckSchedule};
-use crate::services::remote_check_results::STATE_ANSWERED;
+use crate::services::health_check::{CheckError, CheckSchedule, STATE_ANSWERED};
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
 /// The one health check of a native instance, with its results.

@@ -138,10 +138,10 @@ fn an_event_stream_does_not_revive_an_expired_instance() {
         let mut history = Scenario::new()
             .with_instance(|instance| instance.check = CheckKind::Ttl)
             .with(MaybeRenewed(PORT), ago(NOW, 1.0))
-            .history_with_lookup(LookupInterface::Events, Ok(LIVE));
+            .history_with_lookup(Events, Ok(LIVE));
         let earlier = Lookup {
             observer: OBSERVER,
-            interface: LookupInterface::Events,
+            interface: Events,
             service: Some(Service::Web),
             time: Span::at(NOW - 0.5),
             answer: Ok([(PORT, earlier_health)].into()),

@@ -72,8 +72,10 @@ fn prometheus_targets_keep_crashed_nodes_and_drop_departed_nodes() {
         agent.poll_json_until(path, |targets| targets[1]["labels"]["__meta_tidings_live"] == "false");
     assert_eq!(targets[1]["targets"], json!(["10.0.0.8:80"]));
     assert_eq!(targets[1]["labels"]["__meta_tidings_health"], "passing");
-    let live_targets = agent.get_json(&format!("{path}&live=true"));
-    assert_eq!((&live_targets[0]["targets"], live_targets.get(1)), (&json!(["10.0.0.7:80"]), None));
+    // Until the agent has heard from its other peer again, it may take itself for cut off and keep both.
+    let live_targets =
+        agent.poll_json_until(&format!("{path}&live=true"), |targets| targets.get(1).is_none());
+    assert_eq!(live_targets[0]["targets"], json!(["10.0.0.7:80"]));
     leaving_peer.run_cli_ok(&["leave"]);
     assert!(leaving_peer.wait_for_exit().success());
     agent.poll_json_until(path, |targets| targets.as_array().is_some_and(|targets| targets.len() == 1));

@@ -32,8 +32,9 @@ pub(super) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE
 /// The same for an agent that loses most of its peers at once, and so has no helpers to confirm its failed
 /// probes (`docs/operations.md`).
 pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
-/// The same while many nodes are crashing. This is promise F1 of `PROTOCOL.md`.
-pub(super) const MASS_FAILURE_SECS: f64 = 30.0 * GOSSIP_INTERVAL_SECS;
+/// The same while many nodes are crashing. Promise F1 of `PROTOCOL.md` allows 30 intervals, but a cluster of
+/// this size has no need for them.
+pub(super) const MASS_FAILURE_SECS: f64 = 20.0 * GOSSIP_INTERVAL_SECS;
 /// For how long after a node has recovered the crash watch ignores it (`docs/operations.md`).
 pub(super) const FLAP_DAMPING_SECS: f64 = 60.0 * GOSSIP_INTERVAL_SECS;
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
@@ -42,6 +43,8 @@ pub(super) const HARMLESS_PAUSE_SECS: f64 = 2.0 * GOSSIP_INTERVAL_SECS - SCHEDUL
 
 /// For a starting agent to become ready. Starting agents form a cluster after six intervals (guarantee 3).
 pub(super) const READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + REPAIR_SECS;
+/// The same if the agent fetches the state over a bad link, which it gives up after a minute (guarantee 3).
+pub(super) const BAD_LINK_READY_SECS: f64 = 60.0;
 /// For an agent to accept an owner's updates again once the owner has shrunk (`docs/configuration.md`).
 pub(super) const REJECTION_END_SECS: f64 = 30.0;
 /// For an agent to retry the name of an instance that has never had an address.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::bounds::{ONE_WAY_SECS, PUSH_SECS, READY_SECS, SILENCE_SECS};
+use super::bounds::{BAD_LINK_READY_SECS, ONE_WAY_SECS, PUSH_SECS, READY_SECS, SILENCE_SECS};
 use super::cluster_model::{ClusterModel, Incarnation};
 use super::service_lookups::may_have_partial_state;
 use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
@@ -101,15 +101,19 @@ fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> 
 /// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.
 fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> ElapsedSecs {
     let timeline = &model.nodes[&observer];
-    let mut obstacles = timeline.paused.union(&model.stalls);
-    if model.excuses(KnownFailure::JoinOverBadLink) {
-        obstacles = obstacles.union(&model.any_bad_link);
-    }
+    let obstacles = timeline.paused.union(&model.stalls);
     let deadline_with = |peer: Node| {
         let peer = &model.nodes[&peer];
         let separated = timeline.isolated.symmetric_difference(&peer.isolated);
         let reachable: TimeSet = peer.running.minus(&peer.paused).minus(&separated).minus(&obstacles);
-        reachable.first_stretch_end(incarnation.process.start, READY_SECS)
+        let started_at = incarnation.process.start;
+        if model.excuses(KnownFailure::JoinOverBadLink) {
+            let over_good_links =
+                reachable.minus(&model.any_bad_link).first_stretch_end(started_at, READY_SECS);
+            over_good_links.min(reachable.first_stretch_end(started_at, BAD_LINK_READY_SECS))
+        } else {
+            reachable.first_stretch_end(started_at, READY_SECS)
+        }
     };
     HOSTS.into_iter().filter(|&peer| peer != observer).map(deadline_with).fold(DISTANT_FUTURE, f64::min)
 }

@@ -14,6 +14,8 @@ fn a_starting_agent_becomes_ready_in_time() {
         starting(13.0).with(Degraded(BYSTANDER), since(20.0)).fails(HttpLive),
         Known(KnownFailure::JoinOverBadLink)
     );
+    let stuck = Scenario::new().down(OBSERVER, ago(90.0, 61.0)).never_ready(OBSERVER);
+    assert_eq!(stuck.with(Degraded(BYSTANDER), since(80.0)).fails(HttpLive), Breaks(AgentAnswers));
 }
 
 #[test]

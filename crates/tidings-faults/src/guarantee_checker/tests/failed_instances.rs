@@ -49,8 +49,8 @@ fn losing_many_peers_at_once_may_take_longer() {
         let life = ago(50.0, secs_ago);
         Scenario::new().with(Process(pod), life).with(Running(pod), life).down(OWNER, since(secs_ago))
     };
-    assert_eq!(with_pod(29.0).catalog_lists(LIVE), Accepted);
-    assert_eq!(with_pod(31.0).catalog_lists(LIVE), Breaks(SilentNodeNotLive));
+    assert_eq!(with_pod(19.0).catalog_lists(LIVE), Accepted);
+    assert_eq!(with_pod(21.0).catalog_lists(LIVE), Breaks(SilentNodeNotLive));
 }
 
 #[test]
@@ -160,8 +160,8 @@ fn a_rejected_or_replaced_node_has_no_live_instances() {
     assert_eq!(rejected(0.9).catalog_lists(LIVE), Accepted);
     assert_eq!(rejected(1.1).catalog_lists(LIVE), Breaks(RejectedNodeNotLive));
     let replaced = |secs_ago| Scenario::new().down(OWNER, since(50.0)).with(Replaced(OWNER), since(secs_ago));
-    assert_eq!(replaced(29.0).catalog_lists(DOUBTFUL), Accepted);
-    assert_eq!(replaced(31.0).catalog_lists(DOUBTFUL), Breaks(ReplacedNodeNotReturned));
+    assert_eq!(replaced(19.0).catalog_lists(DOUBTFUL), Accepted);
+    assert_eq!(replaced(21.0).catalog_lists(DOUBTFUL), Breaks(ReplacedNodeNotReturned));
 }
 
 #[test]

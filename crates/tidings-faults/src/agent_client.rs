@@ -49,6 +49,12 @@ impl AgentClient {
         serde_json::from_slice(&body).with_context(|| format!("unexpected response to {path}"))
     }
 
+    /// Sends a POST without a body to the native API, and returns the response.
+    pub(crate) fn post_json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let body = self.0.post(format!("http://{HTTP_ADDRESS}{path}")).send("")?.into_body().read_to_vec()?;
+        serde_json::from_slice(&body).with_context(|| format!("unexpected response to {path}"))
+    }
+
     /// Returns the body of a response of the native API, or `None` if its status is 404.
     pub(crate) fn get_text(&self, path: &str) -> Result<Option<String>> {
         match self.0.get(format!("http://{HTTP_ADDRESS}{path}")).call() {
@@ -68,7 +74,11 @@ impl AgentClient {
         let request =
             ureq::http::Request::builder().method(method).uri(format!("http://{server_address}{path}"));
         match self.0.run(request.body(body).expect("the request is well formed")) {
-            Ok(_) => RequestOutcome::Acknowledged,
+            Ok(response) => {
+                // A connection can only be reused once its response has been read.
+                let _ = response.into_body().read_to_vec();
+                RequestOutcome::Acknowledged
+            }
             Err(ureq::Error::StatusCode(400..500)) => RequestOutcome::Refused,
             Err(ureq::Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 RequestOutcome::Refused

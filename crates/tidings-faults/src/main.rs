@@ -8,16 +8,16 @@
 //! `service_polling` and `event_mirror` run the clients, and `fault_injection` applies the faults. All of them write to the `run_history`, which
 //! records both the truth and the agents' answers. `guarantee_checker` is a pure function of that history.
 //! Read it to see exactly what is demanded of an agent.
+//!
+//! `measurement` uses the same namespaces to time a few fixed situations.
 
 use std::fs;
-use std::io::Read as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use clap::Parser;
+use anyhow::{Context as _, Result};
+use clap::{Parser, Subcommand};
 
 use crate::fault_plan::FaultPlan;
 use crate::report::TestRunReport;
@@ -25,12 +25,15 @@ use crate::run_history::History;
 use crate::test_run::TestRun;
 
 mod agent_client;
+mod ballast;
 mod child_processes;
 mod event_mirror;
 mod fault_injection;
 mod fault_plan;
 mod guarantee_checker;
 mod history_file;
+mod isolation;
+mod measurement;
 mod name_resolver;
 mod network_namespaces;
 mod poll_pace;
@@ -54,7 +57,10 @@ const EXIT_INCONCLUSIVE: u8 = 2;
 /// Requires Linux, root, iproute2 and nftables. Exits with 0 if all guarantees held, 1 if a guarantee was violated, and 2
 /// if the test could not run or was inconclusive.
 #[derive(Parser)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The `tidings` executable to test
     #[arg(required_unless_present_any = ["serve", "judge"])]
     binary: Option<PathBuf>,
@@ -89,9 +95,17 @@ struct Args {
     isolated: bool,
 }
 
+#[derive(Subcommand)]
+enum Command {
+    /// Time fixed situations with bad links, and exit with 1 if one misses its goal
+    Measure(measurement::MeasureArgs),
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
-    let result = if let Some(port) = args.serve {
+    let result = if let Some(Command::Measure(args)) = &args.command {
+        measurement::run(args)
+    } else if let Some(port) = args.serve {
         child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {
         history_file::load(path).map(|history| judge_history(&history, &path.display().to_string()))
@@ -106,40 +120,15 @@ fn main() -> ExitCode {
     })
 }
 
-/// Runs this program again as the first process of new PID, network and mount namespaces.
-///
-/// The test's traffic then cannot leave the machine, and the kernel removes every process and link when the test ends.
 fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
-    ensure!(cfg!(target_os = "linux"), "the fault test needs network namespaces; run it on Linux");
-    ensure!(
-        rustix::process::geteuid().is_root(),
-        "creating network namespaces requires root; run this command with sudo"
-    );
-    for binary in args.binary.iter().chain(&args.previous) {
-        let is_runnable =
-            Command::new(binary).arg("--version").output().is_ok_and(|output| output.status.success());
-        ensure!(is_runnable, "could not run {}; give the path of a `tidings` executable", binary.display());
-    }
-    let mut child = Command::new("unshare")
-        .args(["--pid", "--fork", "--kill-child", "--mount-proc", "--net"])
-        .arg(std::env::current_exe()?)
-        .args(std::env::args_os().skip(1))
-        .arg("--isolated")
-        // If the shell that started the test exits, the kernel resumes the stopped processes of its job. That
-        // must not end the pause of an agent.
-        .process_group(0)
-        .stdin(Stdio::piped())
-        .spawn()
-        .context("could not run `unshare`; install util-linux")?;
-    // The test ends when this pipe closes, so it never outlives this process.
-    let _child_stdin = child.stdin.take();
-    let exit_code = child.wait()?.code().and_then(|exit_code| u8::try_from(exit_code).ok());
+    isolation::check_prerequisites(args.binary.iter().chain(&args.previous))?;
+    let status = isolation::reexec(&["--isolated"], Stdio::inherit())?.status;
+    let exit_code = status.code().and_then(|exit_code| u8::try_from(exit_code).ok());
     Ok(exit_code.unwrap_or(EXIT_INCONCLUSIVE).into())
 }
 
 fn run_test(args: &Args) -> Result<ExitCode> {
-    ensure!(std::process::id() == 1, "--isolated is for internal use; run the test without it");
-    exit_on_panic_or_closed_stdin();
+    isolation::init_child()?;
     let seed = args.seed;
     let output_dir = args.out.join(format!("seed-{seed}"));
     if output_dir.exists() {
@@ -181,18 +170,4 @@ fn judge_history(history: &History, run_name: &str) -> ExitCode {
     let recorded: usize = results.answers.values().map(|count| count.recorded).sum();
     println!("\n{run_name}: {outcome}; {judged} of {recorded} answers were judged");
     exit_code
-}
-
-/// Makes the whole process exit if the parent process closes stdin, or if any thread panics. After a panic,
-/// the recorded history would be incomplete.
-fn exit_on_panic_or_closed_stdin() {
-    let print_panic = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic_info| {
-        print_panic(panic_info);
-        std::process::exit(EXIT_INCONCLUSIVE.into());
-    }));
-    std::thread::spawn(|| {
-        let _ = std::io::stdin().read(&mut [0]);
-        std::process::exit(EXIT_INCONCLUSIVE.into());
-    });
 }

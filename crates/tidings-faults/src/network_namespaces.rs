@@ -46,6 +46,22 @@ impl Machine {
         anyhow::bail!("machine {} needs a network namespace, which only Linux has", self.0)
     }
 
+    /// Runs `action` in this machine's network namespace, while the calling thread stays in its own.
+    pub(crate) fn run_inside<T: Send>(self, action: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| self.enter_namespace().and_then(|()| action()));
+            thread.join().expect("a panic ends the process")
+        })
+    }
+
+    /// Returns the bytes that the machine's link has carried in both directions, including packet headers.
+    pub(crate) fn traffic_bytes(self) -> Result<u64> {
+        let devices = self.run_inside(|| Ok(fs::read_to_string("/proc/thread-self/net/dev")?))?;
+        let (_, counters) = devices.split_once("eth0:").context("the machine has no link")?;
+        // Each direction has eight counters, of which the first counts bytes.
+        counters.split_whitespace().step_by(8).take(2).map(|bytes| Ok(bytes.parse::<u64>()?)).sum()
+    }
+
     /// Resets the TCP connections between this machine's agent and other nodes, and returns their number. The
     /// number is always zero on a kernel without `CONFIG_INET_DIAG_DESTROY`.
     pub(crate) fn reset_gossip_connections(self) -> Result<usize> {
@@ -68,14 +84,31 @@ impl Machine {
             "tc qdisc {action} dev port{index} root {qdisc}; tc -n m{index} qdisc {action} dev eth0 root {qdisc}"
         ))
     }
+
+    /// Limits only the path from `source` to this machine, or removes the limit for `None`. The machine must
+    /// have no other limit.
+    pub(crate) fn limit_bandwidth_from(self, source: Self, kbit_per_sec: Option<u32>) -> Result<()> {
+        let device = format!("dev port{}", self.0);
+        let Some(kbit_per_sec) = kbit_per_sec else {
+            return run_shell(&format!("tc qdisc del {device} root"));
+        };
+        // HTB only classifies. Packets that match no filter bypass its classes.
+        run_shell(&format!(
+            "tc qdisc add {device} root handle 1: htb
+             tc class add {device} parent 1: classid 1:1 htb rate 1gbit quantum 1514
+             tc qdisc add {device} parent 1:1 tbf rate {kbit_per_sec}kbit burst 2k limit 16k
+             tc filter add {device} parent 1: protocol ip u32 match ip src {} flowid 1:1",
+            source.address()
+        ))
+    }
 }
 
 /// Creates the network namespace of every machine, and links it to the router. The caller must be in private
 /// network and mount namespaces.
-pub(crate) fn create_namespaces() -> Result<()> {
+pub(crate) fn create_namespaces(machine_count: u8) -> Result<()> {
     run_shell("mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns")?;
     fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
-    for index in 0..Machine::COUNT {
+    for index in 0..machine_count {
         run_shell(&format!(
             "ip netns add m{index}
              ip link add port{index} type veth peer name eth0 netns m{index}
@@ -101,11 +134,11 @@ pub(crate) fn shadow_file(target: &str, replacement: &Path) -> Result<()> {
 /// Makes the router drop packets that match any of the nftables `expressions` while `action` runs.
 ///
 /// `filter_id` names the nftables table, so it must differ from that of every other active filter.
-pub(crate) fn with_packets_dropped(
+pub(crate) fn with_packets_dropped<T>(
     filter_id: u64,
     expressions: &[String],
-    action: impl FnOnce(),
-) -> Result<()> {
+    action: impl FnOnce() -> T,
+) -> Result<T> {
     let rules: String = expressions.iter().map(|expression| format!("{expression} drop; ")).collect();
     with_router_rules(filter_id, &rules, action)
 }

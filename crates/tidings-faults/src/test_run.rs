@@ -136,7 +136,7 @@ impl TestRun {
     /// Starts the cluster, injects the planned faults, waits for the cluster to recover, and returns the
     /// history. `previous_binary` is the executable of the previous release, or `None` if none was given.
     pub(crate) fn execute(&'static self, seed: u64, previous_binary: Option<&Path>) -> Result<History> {
-        network_namespaces::create_namespaces()?;
+        network_namespaces::create_namespaces(Machine::COUNT)?;
         name_resolver::replace_system_resolver(&self.output_dir)?;
         if self.plan.has_short_retention {
             self.recorder.begin_condition(ShortRetention);

@@ -1,0 +1,67 @@
+//! How long a node takes to join if some of its seeds are behind bad links.
+
+use anyhow::Result;
+use rustix::process::Signal;
+
+use super::agent::{Agent, secs_until};
+use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
+use super::summary::{Goal, Sample};
+use crate::child_processes::send_signal;
+use crate::network_namespaces::with_packets_dropped;
+use crate::test_run::sleep_secs;
+
+/// The longest time for which the good seeds are held back, in seconds. A joiner's first round does not
+/// always include a bad seed.
+const MAX_HEAD_START_SECS: f64 = 0.4;
+
+pub(super) fn slow_seed(cluster: &Cluster<'_>, state: SeedState) -> Result<Vec<Sample>> {
+    let mut seeds = cluster.start_seeds_with(state)?;
+    // The slow seed is the owner of the state in every third run.
+    seeds.rotate_left(cluster.run_index() % 3);
+    seeds[0].machine.limit_bandwidth(Some(128))?;
+    time_join(cluster, &seeds, 1, Goal::Worst(10.0))
+}
+
+pub(super) fn low_mtu_seeds(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
+    let mut seeds = cluster.start_seeds_with(SeedState::SmallOwners)?;
+    seeds.rotate_left(cluster.run_index() % 4);
+    let good_address = seeds[3].machine.address();
+    let rule =
+        format!("ip saddr != {good_address} ip daddr {} meta length > 1300", OBSERVER_MACHINE.address());
+    with_packets_dropped(0, &[rule], || time_join(cluster, &seeds, 3, Goal::Worst(5.0)))?
+}
+
+/// Times a join through `seeds`, of which the first `bad_count` are behind bad links.
+///
+/// In four of five runs, the good seeds are paused until a bad one has answered, as if they were further away.
+/// The pauses count towards the measured time.
+fn time_join(cluster: &Cluster<'_>, seeds: &[Agent], bad_count: usize, goal: Goal) -> Result<Vec<Sample>> {
+    if cluster.run_index() % 5 == 4 {
+        return Ok(vec![Sample::new("ready", join_secs(&cluster.start_observer(seeds)?, seeds)?, "s", goal)]);
+    }
+    let (bad_seeds, good_seeds) = seeds.split_at(bad_count);
+    // A joiner starts to gossip once all seeds have said that its name is free, so the bad ones must say it last.
+    signal_all(bad_seeds, Signal::STOP);
+    let joiner = cluster.start_observer(seeds)?;
+    sleep_secs(0.15);
+    signal_all(good_seeds, Signal::STOP);
+    signal_all(bad_seeds, Signal::CONT);
+    let answered_after = secs_until(joiner.started_at, MAX_HEAD_START_SECS, || has_answer(&joiner));
+    // The first answer only validates the joiner's address. The next exchange starts the fetch.
+    sleep_secs(0.05);
+    signal_all(good_seeds, Signal::CONT);
+    let ready = Sample::new("ready", join_secs(&joiner, seeds)?, "s", goal);
+    let head_start =
+        answered_after.map(|secs| Sample::new("a bad seed answers first", Some(secs), "s", Goal::None));
+    Ok([ready].into_iter().chain(head_start).collect())
+}
+
+fn signal_all(agents: &[Agent], signal: Signal) {
+    for agent in agents {
+        send_signal(&agent.child, signal);
+    }
+}
+
+fn has_answer(joiner: &Agent) -> bool {
+    joiner.get("/v1/status").is_ok_and(|status| status["seeds"].to_string().contains("\"answered_at\":\""))
+}

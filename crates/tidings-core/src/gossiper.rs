@@ -73,6 +73,7 @@ use crate::state::owner::flow_control::FlowControl;
 use crate::state::owner::tombstone_gc::TombstoneCollector;
 use crate::state::owner::{LocalOwner, SavedState};
 use crate::types::config::Config;
+use crate::types::config::extended::ExtendedConfig;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
 use crate::types::time::{Moment, Time, WallClock};
@@ -103,7 +104,7 @@ pub struct Identity {
 ///
 /// | Group | Purpose | Start with |
 /// |---|---|---|
-/// | [Driving the state machine](#driving-the-state-machine) | Create a node, pass it input and drain its output. | [`new`](Self::new), [`handle_message`](Self::handle_message), [`poll_transmit`](Self::poll_transmit) |
+/// | [Driving the state machine](#driving-the-state-machine) | Create a node, pass it input and drain its output. | [`new`](Self::new), [`handle_envelope`](Self::handle_envelope), [`poll_network_action`](Self::poll_network_action) |
 /// | [Writing keys](#writing-keys) | Change this node's own keys. | [`set`](Self::set), [`delete`](Self::delete) |
 /// | [Reading state](#reading-state) | Read the local copy of any node's keys. | [`value`](Self::value), [`snapshot`](Self::snapshot) |
 /// | [Membership](#membership) | List nodes, join, leave and remove nodes. | [`members`](Self::members), [`leave`](Self::leave) |
@@ -134,6 +135,7 @@ pub struct Identity {
 #[derive(Debug)]
 pub struct Gossiper {
     config: Config,
+    extended_config: ExtendedConfig,
     rng: Rng,
     cluster: Cluster,
     owner: LocalOwner,

@@ -16,8 +16,8 @@
 //!
 //! - [`Gossiper`] has an overview of its methods, grouped by purpose.
 //! - [`Config`] and [`Identity`] describe a new node.
-//! - [`MessageCodec`] converts between [`Message`]s and bytes.
-//! - [`Transmit`] and [`Event`] are the main outputs.
+//! - [`MessageCodec`] converts between bytes and [`Envelope`]s, each of which holds a [`Message`].
+//! - [`NetworkAction`] and [`Event`] are the main outputs.
 //!
 //! # The drive loop
 //!
@@ -30,8 +30,8 @@
 //! ```
 //! use std::net::SocketAddr;
 //! use tidings_core::{
-//!     Config, Gossiper, Identity, Key, MessageCodec, MessageSource, Moment, NodeName, Time, Transmit, Value,
-//!     WallClock,
+//!     Config, Gossiper, Identity, Key, MessageCodec, MessageSource, Moment, NetworkAction, NodeName, Time,
+//!     Value, WallClock,
 //! };
 //!
 //! let mut now = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
@@ -58,16 +58,16 @@
 //!     }
 //!
 //!     // Deliver datagrams until neither node has anything left to send.
-//!     while let Some((from, transmit)) =
-//!         nodes.iter_mut().find_map(|node| Some((node.address(), node.poll_transmit()?)))
+//!     while let Some((from, action)) =
+//!         nodes.iter_mut().find_map(|node| Some((node.address(), node.poll_network_action()?)))
 //!     {
-//!         // Only large transfers use streams. See `Transmit` for those.
-//!         let Transmit::Datagram { to, message } = transmit else { continue };
-//!         let bytes = codec.encode(&message);
+//!         // Only large transfers use streams. See `NetworkAction` for those.
+//!         let NetworkAction::Datagram { to, envelope } = action else { continue };
+//!         let bytes = codec.encode_envelope(&envelope);
 //!         let receiver = nodes.iter_mut().find(|node| node.address() == to).unwrap();
 //!         let source = MessageSource::Datagram { from, len: bytes.len() };
-//!         let received = codec.decode(&bytes).unwrap();
-//!         if let Err(error) = receiver.handle_message(now, source, received) {
+//!         let received = codec.decode_envelope(&bytes, 0).unwrap();
+//!         if let Err(error) = receiver.handle_envelope(now, source, received) {
 //!             println!("dropped a message from {from}: {error}");
 //!         }
 //!     }
@@ -116,6 +116,7 @@ pub use state::event::{Event, EventKind, UnreachableCause};
 pub use state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest, SavedChanges, SavedState};
 pub use state::replica::{ApplyOutcome, Replica};
 pub use types::change_request_policy::RequestPolicy;
+pub use types::config::extended::ExtendedConfig;
 pub use types::config::rumor_spread::{RumorSpread, RumorSpreadError, RumorStopRule};
 pub use types::config::{AddressFamily, Config, ConfigError, Mode, ParseModeError, SeedRule, TopicOverflow};
 pub use types::death_certificate::DeathCertificate;
@@ -132,6 +133,7 @@ pub use types::state_size::StateSize;
 pub use types::time::{Moment, Time, WallClock};
 pub use types::version::{ABSENT_REVISION, Generation, Heartbeat, HeartbeatState, Revision, Version};
 pub use wire::MessageCodec;
+pub use wire::envelope::{Envelope, NetworkAction};
 pub use wire::message::{
     Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
     Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder, Padding, Piece,

@@ -21,7 +21,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use tidings_core::{Config, Key, Lifetime, Value};
+use tidings_core::{Config, ExtendedConfig, Key, Lifetime, Value};
 use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 
@@ -76,6 +76,7 @@ use crate::transport::SingleUseTransport;
 pub struct Builder {
     name: String,
     config: Config,
+    extended_config: ExtendedConfig,
     listen: Option<SocketAddr>,
     advertise: Vec<SocketAddr>,
     seeds: Vec<String>,
@@ -112,6 +113,7 @@ impl Builder {
         Self {
             name,
             config,
+            extended_config: ExtendedConfig::default(),
             listen: None,
             advertise: Vec::new(),
             seeds: Vec::new(),

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use tidings_core::{
     Body, Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Mode, Moment, NameConflict,
-    NodeId, NodeName, PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request, RequestId,
-    RequestOutcome, Revision, StreamEnd, StreamId, Time, Topic, Transmit, UnresponsiveNodes, Value, Version,
+    NetworkAction, NodeId, NodeName, PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request,
+    RequestId, RequestOutcome, Revision, StreamEnd, StreamId, Time, Topic, UnresponsiveNodes, Value, Version,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -573,14 +573,16 @@ impl Driver {
         self.pending_queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
         self.retry_seeds_that_reached_self().await;
-        while let Some(transmit) = self.core.poll_transmit() {
-            match transmit {
-                Transmit::Datagram { to, message } => self.transmitter().send_message(to, &message).await,
-                Transmit::Open { stream, to } => self.transmitter().open_stream(stream, to),
-                Transmit::Frame { stream, message } => {
-                    self.stats.sent.stream_bytes += self.streams.send(stream, &message) as u64;
+        while let Some(action) = self.core.poll_network_action() {
+            match action {
+                NetworkAction::Datagram { to, envelope } => {
+                    self.transmitter().send_message(to, &envelope).await
                 }
-                Transmit::Close { stream } => self.streams.close(stream),
+                NetworkAction::Open { stream, to } => self.transmitter().open_stream(stream, to),
+                NetworkAction::Frame { stream, envelope } => {
+                    self.stats.sent.stream_bytes += self.streams.send(stream, &envelope) as u64;
+                }
+                NetworkAction::Close { stream } => self.streams.close(stream),
             }
         }
         self.start_port_checks();
@@ -724,9 +726,9 @@ impl Driver {
     fn on_stream_event(&mut self, stream: StreamId, event: StreamEvent) {
         let now = self.clock.now();
         match event {
-            StreamEvent::Message(message, len) => {
+            StreamEvent::Message(envelope, len) => {
                 self.stats.received.stream_bytes += len as u64;
-                let result = self.core.handle_message(now, MessageSource::Stream { stream, len }, *message);
+                let result = self.core.handle_envelope(now, MessageSource::Stream { stream, len }, *envelope);
                 if let Err(rejected) = result {
                     tracing::debug!(
                         stream = stream.0, %rejected,
@@ -735,7 +737,7 @@ impl Driver {
                 }
             }
             StreamEvent::InvalidData(reason) => self.stats.record_dropped_message(reason),
-            StreamEvent::ReadProgress => self.core.handle_stream_progress(now, stream),
+            StreamEvent::BytesRead(len) => self.core.handle_stream_bytes(now, stream, len),
             StreamEvent::MessageWritten => self.core.handle_stream_written(now, stream),
             StreamEvent::Closed(stream_end) => self.on_stream_closed(stream, stream_end),
             StreamEvent::Unsupported => {
@@ -809,23 +811,24 @@ impl Driver {
             self.stats.record_peer_key_fingerprint(bytes);
             Err("encrypted")
         } else {
-            let message = self.codec.decode(bytes).map_err(|error| error.reason());
-            message.map(|message| Some((message, bytes.len())))
+            let envelope = self.codec.decode_envelope(bytes, 0).map_err(|error| error.reason());
+            envelope.map(|envelope| Some((envelope, bytes.len())))
         };
         match decoded {
-            Ok(Some((message, len))) => {
-                if self.deliver_join_reply(&message) {
+            Ok(Some((envelope, len))) => {
+                let message = &envelope.message;
+                if self.deliver_join_reply(message) {
                     return;
                 }
                 if let Some(exchange_log) = &mut self.exchange_log {
-                    exchange_log.on_message_received(&message);
+                    exchange_log.on_message_received(message);
                 }
                 let source = MessageSource::Datagram { from, len };
-                let answered_exchange = contact_attempts::answered_exchange_id(&message);
+                let answered_exchange = contact_attempts::answered_exchange_id(message);
                 let sender = message.sender.id;
                 let is_reply = matches!(message.body, Body::Ack(_) | Body::Ack2(_) | Body::Report(_));
                 let now = self.clock.now();
-                if let Err(rejected) = self.core.handle_message(now, source, message) {
+                if let Err(rejected) = self.core.handle_envelope(now, source, envelope) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "rejected a gossip message");
                     return;

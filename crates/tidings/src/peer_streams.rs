@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::wire::{FrameDecoder, frame};
-use tidings_core::{Message, MessageCodec, StreamEnd, StreamId};
+use tidings_core::{Envelope, MessageCodec, StreamEnd, StreamId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -39,11 +39,11 @@ pub(crate) struct PeerStreams {
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
     /// A complete message arrived. The number is its encoded size in bytes.
-    Message(Box<Message>, usize),
+    Message(Box<Envelope>, usize),
     /// Invalid bytes arrived, so the stream is being closed. The string is the reason, for the drop counters.
     InvalidData(&'static str),
-    /// More bytes of an incomplete message arrived.
-    ReadProgress,
+    /// This many bytes arrived on a stream that this node opened.
+    BytesRead(usize),
     /// An outgoing message was written in full.
     MessageWritten,
     /// The stream failed to open, or ended.
@@ -67,9 +67,6 @@ const OPEN_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a write may make no progress before the stream fails. This is long because a socket becomes
 /// writable only once much of its buffer is free, which takes many seconds on a slow link.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many bytes of an incomplete message must arrive to count as progress. A peer that sends fewer bytes in
-/// ten seconds is considered stalled.
-const MIN_READ_PROGRESS_BYTES: usize = 4 << 10;
 /// The size of each stream's read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -162,7 +159,7 @@ impl PeerStreams {
             cipher,
             accepts_plaintext: false,
             is_initiator,
-            bytes_since_last_event: 0,
+            max_expanded_bytes: if is_initiator { max_message_bytes } else { 0 },
             frame_decoder: frames,
             outgoing_messages: outgoing,
             events: event_sender.clone(),
@@ -170,9 +167,9 @@ impl PeerStreams {
         (task, event_sender)
     }
 
-    /// Queues `message` for writing to a stream, and returns its framed size in bytes.
-    pub(crate) fn send(&mut self, stream_id: StreamId, message: &Message) -> usize {
-        let bytes = frame(&self.codec.encode(message));
+    /// Queues `envelope` for writing to a stream, and returns its framed size in bytes.
+    pub(crate) fn send(&mut self, stream_id: StreamId, envelope: &Envelope) -> usize {
+        let bytes = frame(&self.codec.encode_envelope(envelope));
         let len = bytes.len();
         if let Some(writer) = self.write_queues.get(&stream_id) {
             // If the queue is full or the stream is closed, the stream is going to end anyway.
@@ -197,8 +194,8 @@ struct StreamTask {
     /// Whether the peer may use this stream without encryption.
     accepts_plaintext: bool,
     is_initiator: bool,
-    /// The number of bytes received since the task last reported a message or progress to the driver.
-    bytes_since_last_event: usize,
+    /// The size to which a compressed message may expand. Only responses are ever compressed.
+    max_expanded_bytes: usize,
     frame_decoder: FrameDecoder,
     outgoing_messages: mpsc::Receiver<Vec<u8>>,
     events: mpsc::Sender<(StreamId, StreamEvent)>,
@@ -227,7 +224,7 @@ impl StreamTask {
                 },
                 read_result = stream.read(&mut buffer) => match read_result {
                     Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-                    Ok(len) => self.on_bytes_received(buffer.get(..len).unwrap_or_default()).await,
+                    Ok(len) => self.on_bytes_received(buffer.get(..len).unwrap_or_default()).await.map(|()| None),
                     Err(error) => Err(error),
                 },
             };
@@ -269,11 +266,11 @@ impl StreamTask {
         Ok(())
     }
 
-    /// Decrypts and buffers received bytes, and emits each complete message. Returns
-    /// `StreamEvent::ReadProgress` if this node opened the stream and another `MIN_READ_PROGRESS_BYTES` of an
-    /// incomplete message have arrived.
-    async fn on_bytes_received(&mut self, bytes: &[u8]) -> io::Result<Option<StreamEvent>> {
-        self.bytes_since_last_event += bytes.len();
+    /// Decrypts and buffers received bytes, and emits each complete message.
+    async fn on_bytes_received(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.is_initiator {
+            self.emit_event(StreamEvent::BytesRead(bytes.len())).await;
+        }
         match self.cipher.as_mut().map(|cipher| cipher.receive(bytes)) {
             None => self.frame_decoder.push(bytes),
             Some(Ok(content)) => self.frame_decoder.push(&content),
@@ -282,26 +279,23 @@ impl StreamTask {
         loop {
             let next_frame = self.frame_decoder.next_message();
             let decoded = next_frame.and_then(|frame| match frame {
-                Some(bytes) => Ok(Some((self.codec.decode(&bytes)?, bytes.len()))),
+                Some(bytes) => {
+                    Ok(Some((self.codec.decode_envelope(&bytes, self.max_expanded_bytes)?, bytes.len())))
+                }
                 None => Ok(None),
             });
             match decoded {
-                Ok(Some((message, len))) => {
-                    self.bytes_since_last_event = 0;
-                    self.emit_event(StreamEvent::Message(Box::new(message), len)).await;
+                Ok(Some((envelope, len))) => {
+                    self.emit_event(StreamEvent::Message(Box::new(envelope), len)).await
                 }
-                Ok(None) if self.is_initiator && self.bytes_since_last_event >= MIN_READ_PROGRESS_BYTES => {
-                    self.bytes_since_last_event = 0;
-                    return Ok(Some(StreamEvent::ReadProgress));
-                }
-                Ok(None) => return Ok(None),
+                Ok(None) => return Ok(()),
                 Err(error) => return self.fail_with_invalid_data(error.reason()).await,
             }
         }
     }
 
     /// Reports invalid data to the driver, and returns the error that ends the stream.
-    async fn fail_with_invalid_data(&self, reason: &'static str) -> io::Result<Option<StreamEvent>> {
+    async fn fail_with_invalid_data(&self, reason: &'static str) -> io::Result<()> {
         self.emit_event(StreamEvent::InvalidData(reason)).await;
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }

@@ -13,8 +13,8 @@ use crate::wire::transport::{StreamEnd, StreamId};
 /// # Streams and addresses
 ///
 /// State that is too large for a datagram travels over a stream such as TCP. The node requests stream
-/// operations through [`Transmit`](crate::Transmit), and the driver reports their progress here. The other
-/// methods report changes of the network.
+/// operations through [`NetworkAction`](crate::NetworkAction), and the driver reports their progress here.
+/// The other methods report changes of the network.
 impl Gossiper {
     /// Reports that another node has opened a stream to this one, and returns the id to use for it. Returns
     /// `None` if the driver must close the stream, because too many are open or this node is not running.
@@ -37,12 +37,23 @@ impl Gossiper {
         self.end_call(now);
     }
 
-    /// Reports that a few more kilobytes of a frame have arrived on `stream`. Without these reports, a stream
-    /// counts as stalled if one frame takes more than ten seconds.
-    pub fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
+    /// Reports that `len` more bytes have arrived on a `stream` that this node opened. Call it after each read,
+    /// before passing on any message that the bytes complete.
+    ///
+    /// The node compares the speed of its peers by these reports. Without them it counts only complete
+    /// frames, and a stream has stalled if one frame takes more than ten seconds.
+    pub fn handle_stream_bytes(&mut self, now: Time, stream: StreamId, len: usize) {
         self.begin_call(now);
-        self.streams.record_progress(stream, now.moment);
+        if len > 0 {
+            self.streams.record_progress(stream, now.moment);
+        }
         self.end_call(now);
+    }
+
+    /// Reports that a few more kilobytes of a frame have arrived on `stream`, for drivers that do not
+    /// [count the bytes](Self::handle_stream_bytes).
+    pub fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
+        self.handle_stream_bytes(now, stream, 4 << 10);
     }
 
     /// Reports that `stream` was closed by the peer or has failed, with `end` as the reason.

@@ -32,9 +32,10 @@ use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
 use crate::types::version::{Heartbeat, HeartbeatState};
+use crate::wire::envelope::NetworkAction;
 use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, FetchPieces, Message, Piece, Sender};
 use crate::wire::size;
-use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId, Transmit};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId};
 
 /// The maximum bytes of deltas in one stream frame, unless a single version is larger.
 const MAX_FRAME_BYTES: usize = 64 << 10;
@@ -345,7 +346,7 @@ impl TransferHandler<'_> {
             if window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX)) {
                 self.join_progress.on_full_state_stream_opened(stream, peer_id);
             }
-            self.outbox.transmits.push_back(Transmit::Open { stream, to });
+            self.outbox.transmits.push_back(NetworkAction::Open { stream, to });
             self.send_frame(stream, Body::Fetch(Fetch { lines: digest_entries, window }));
         }
         self.streams.has_full_fetch()
@@ -375,13 +376,13 @@ impl TransferHandler<'_> {
 
     fn send_frame(&mut self, stream: StreamId, body: Body) {
         let message = outbox::build_message(self.cluster, 0, body);
-        self.outbox.transmits.push_back(Transmit::Frame { stream, message });
+        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope: message.into() });
     }
 
     fn close_stream(&mut self, stream: StreamId) {
         self.streams.outbound.remove(&stream);
         self.streams.inbound.remove(&stream);
-        self.outbox.transmits.push_back(Transmit::Close { stream });
+        self.outbox.transmits.push_back(NetworkAction::Close { stream });
     }
 
     /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request

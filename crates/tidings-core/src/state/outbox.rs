@@ -10,15 +10,15 @@ use crate::state::cluster::Cluster;
 use crate::state::event::{Event, EventKind};
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, WallClock};
+use crate::wire::envelope::NetworkAction;
 use crate::wire::message::{Body, Message, Sender};
-use crate::wire::transport::Transmit;
 
 /// The output that waits for the driver to poll it, and the follow-up work to do at the end of the current
 /// call into the core.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// The messages to send, in order.
-    pub transmits: VecDeque<Transmit>,
+    pub transmits: VecDeque<NetworkAction>,
     /// The events to deliver to the application, in order.
     pub events: VecDeque<Event>,
     /// The number of rejected messages, or parts of messages, for each reason.
@@ -52,7 +52,7 @@ impl Outbox {
         body: Body,
     ) {
         let message = build_message(cluster, exchange_id, body);
-        self.transmits.push_back(Transmit::Datagram { to: destination, message });
+        self.transmits.push_back(NetworkAction::Datagram { to: destination, envelope: message.into() });
     }
 
     /// Queues an event about the node `id` for the application. Does nothing if that node is unknown.

@@ -2,6 +2,7 @@
 //!
 //! [`Config::new`] returns the defaults, and [`Config::check`] validates a modified configuration.
 
+pub(crate) mod extended;
 pub(crate) mod rumor_spread;
 
 use std::fmt;

@@ -16,6 +16,8 @@
 //!
 //! On a stream, each message has a four-byte length prefix: see [`FrameDecoder`].
 
+mod compression;
+pub(crate) mod envelope;
 mod field_codecs;
 pub(crate) mod message;
 mod padding;
@@ -37,6 +39,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::types::digest_summary::Summary;
 use crate::types::time::WallClock;
+use crate::wire::envelope::Envelope;
 use crate::wire::message::{
     Ack, Body, CheckResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder, ProcessId,
     Push, Rumor, Syn,
@@ -101,8 +104,10 @@ const TAG_UNREACHABLE_FLAGS: u8 = 29;
 const TAG_OUTDATED_OWNERS: u8 = 30;
 const TAG_ACCEPTS_WATCH: u8 = 31;
 const TAG_CRASHED_NODE: u8 = 32;
+const TAG_ACCEPTS_COMPRESSION: u8 = 33;
+const TAG_COMPRESSED_BATCH: u8 = 34;
 /// The highest section tag that this release knows. Later releases add their tags above this value.
-const MAX_KNOWN_TAG: u8 = TAG_CRASHED_NODE;
+const MAX_KNOWN_TAG: u8 = TAG_COMPRESSED_BATCH;
 
 /// The reason why received bytes could not be decoded as a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -174,11 +179,21 @@ impl MessageCodec {
     /// Encodes `message`, including the frame header with the cluster tag and the checksum.
     #[must_use]
     pub fn encode(&self, message: &Message) -> Vec<u8> {
+        self.encode_frame(message_kind(message), |out| write_sections(out, message))
+    }
+
+    /// Encodes a message with its optional sections, including the frame header.
+    #[must_use]
+    pub fn encode_envelope(&self, envelope: &Envelope) -> Vec<u8> {
+        self.encode_frame(message_kind(&envelope.message), |out| write_envelope(out, envelope))
+    }
+
+    fn encode_frame(&self, kind: u8, write_content: impl FnOnce(&mut Writer)) -> Vec<u8> {
         let mut out = Writer::from_buffer(Vec::with_capacity(256));
-        out.write_bytes(&[MAGIC, PROTOCOL_VERSION, PROTOCOL_VERSION, message_kind(message)]);
+        out.write_bytes(&[MAGIC, PROTOCOL_VERSION, PROTOCOL_VERSION, kind]);
         out.write_bytes(&self.cluster_tag);
         out.write_bytes(&[0; 4]);
-        write_sections(&mut out, message);
+        write_content(&mut out);
         let mut bytes = out.into_bytes();
         self.update_checksum(&mut bytes);
         bytes
@@ -209,8 +224,20 @@ impl MessageCodec {
     /// # Errors
     /// Fails if `bytes` is not a valid message for this cluster. No input causes a panic.
     pub fn decode(&self, bytes: &[u8]) -> Result<Message, WireError> {
+        self.decode_envelope(bytes, 0).map(|envelope| envelope.message)
+    }
+
+    /// Decodes a message with its optional sections.
+    ///
+    /// Compressed content may expand to `max_expanded_len` bytes. Only responses to a FETCH are compressed, so
+    /// pass [`Config::max_stream_message_len`](crate::Config::max_stream_message_len) for a stream that this
+    /// node opened, and zero otherwise.
+    ///
+    /// # Errors
+    /// Fails if `bytes` is not a valid message for this cluster. No input causes a panic.
+    pub fn decode_envelope(&self, bytes: &[u8], max_expanded_len: usize) -> Result<Envelope, WireError> {
         let (header, sections) = self.verify_frame(bytes)?;
-        read_verified_message(header, Reader::new(sections))
+        read_envelope(header, Reader::new(sections), max_expanded_len)
     }
 
     /// Checks the magic byte, version, cluster tag and checksum of an encoded message. Returns the three
@@ -250,9 +277,19 @@ impl MessageCodec {
 /// encrypt, because authenticated encryption already binds the message to the cluster.
 #[must_use]
 pub fn encode_bare(message: &Message) -> Vec<u8> {
+    encode_bare_frame(message_kind(message), |out| write_sections(out, message))
+}
+
+/// Encodes a message with its optional sections, in the format of [`encode_bare`].
+#[must_use]
+pub fn encode_bare_envelope(envelope: &Envelope) -> Vec<u8> {
+    encode_bare_frame(message_kind(&envelope.message), |out| write_envelope(out, envelope))
+}
+
+fn encode_bare_frame(kind: u8, write_content: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut out = Writer::from_buffer(Vec::with_capacity(256));
-    out.write_bytes(&[PROTOCOL_VERSION, PROTOCOL_VERSION, message_kind(message)]);
-    write_sections(&mut out, message);
+    out.write_bytes(&[PROTOCOL_VERSION, PROTOCOL_VERSION, kind]);
+    write_content(&mut out);
     out.into_bytes()
 }
 
@@ -261,12 +298,21 @@ pub fn encode_bare(message: &Message) -> Vec<u8> {
 /// # Errors
 /// Fails if `bytes` is not a valid message. No input causes a panic.
 pub fn decode_bare(bytes: &[u8]) -> Result<Message, WireError> {
+    decode_bare_envelope(bytes, 0).map(|envelope| envelope.message)
+}
+
+/// Decodes what [`encode_bare_envelope`] produced. See [`MessageCodec::decode_envelope`] for
+/// `max_expanded_len`.
+///
+/// # Errors
+/// Fails if `bytes` is not a valid message. No input causes a panic.
+pub fn decode_bare_envelope(bytes: &[u8], max_expanded_len: usize) -> Result<Envelope, WireError> {
     let mut reader = Reader::new(bytes);
     let header @ &[version, ..]: &[u8; 3] = reader.read_array_ref()?;
     if version != PROTOCOL_VERSION {
         return Err(WireError::Version(version));
     }
-    read_verified_message(header, reader)
+    read_envelope(header, reader, max_expanded_len)
 }
 
 /// The number of bytes by which the output of [`encode_bare`] is shorter than that of
@@ -299,10 +345,30 @@ fn message_kind(message: &Message) -> u8 {
     }
 }
 
-/// Writes all sections of `message`. Every branch must write its sections in ascending tag order.
-fn write_sections(out: &mut Writer, message: &Message) {
+/// Writes the sections of a message, and then its optional sections in ascending tag order.
+fn write_envelope(out: &mut Writer, envelope: &Envelope) {
+    let message = &envelope.message;
+    if envelope.is_compressed
+        && let Body::Ack2(batch) = &message.body
+    {
+        write_common_sections(out, message);
+        compression::write_batch(out, batch);
+    } else {
+        write_sections(out, message);
+    }
+    if matches!(message.body, Body::Fetch(_)) {
+        write_flag_section(out, TAG_ACCEPTS_COMPRESSION, envelope.accepts_compression);
+    }
+}
+
+fn write_common_sections(out: &mut Writer, message: &Message) {
     out.write_section(TAG_SENDER, |out| field_codecs::write_sender(out, &message.sender));
     out.write_section(TAG_EXCHANGE_ID, |out| out.write_u32(message.exchange));
+}
+
+/// Writes all sections of `message`. Every branch must write its sections in ascending tag order.
+fn write_sections(out: &mut Writer, message: &Message) {
+    write_common_sections(out, message);
     match &message.body {
         Body::Syn(syn) => write_syn(out, syn),
         Body::Ack(ack) => write_ack(out, ack),
@@ -485,27 +551,37 @@ fn write_section_if_nonempty<T>(
 }
 
 /// Decodes a message whose integrity has already been verified, from its three header bytes and its sections.
-fn read_verified_message(
+fn read_envelope(
     &[version, highest_version, kind]: &[u8; 3],
     sections: Reader<'_>,
-) -> Result<Message, WireError> {
+    max_expanded_len: usize,
+) -> Result<Envelope, WireError> {
     if highest_version < version {
         return Err(WireError::Malformed("a protocol version that its own sender does not support"));
     }
-    read_message(kind, SectionReader(sections))
+    let mut sections = SectionReader(sections);
+    let mut envelope = Envelope::from(read_message(kind, &mut sections)?);
+    if kind == KIND_FETCH {
+        envelope.accepts_compression = sections.read_optional(TAG_ACCEPTS_COMPRESSION, |_| Ok(()))?.is_some();
+    }
+    if envelope.message.body == Body::Ack2(DeltaBatch::default()) {
+        let read_batch = |content: &mut Reader<'_>| compression::read_batch(content, max_expanded_len);
+        if let Some(body) = sections.read_optional(TAG_COMPRESSED_BATCH, read_batch)? {
+            envelope.message.body = body;
+            envelope.is_compressed = true;
+        }
+    }
+    sections.skip_unknown_sections()?;
+    Ok(envelope)
 }
 
-fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, WireError> {
+fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, WireError> {
     let sender = sections.read_required(TAG_SENDER, field_codecs::read_sender)?;
     let exchange = sections.read_required(TAG_EXCHANGE_ID, Reader::read_u32)?;
     let mut body = match kind {
-        KIND_SYN | KIND_PULL => Body::Syn(read_syn(&mut sections, kind == KIND_PULL)?),
-        KIND_ACK => Body::Ack(read_ack(&mut sections)?),
-        KIND_ACK2 => Body::Ack2(DeltaBatch {
-            deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
-            large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
-            has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
-        }),
+        KIND_SYN | KIND_PULL => Body::Syn(read_syn(sections, kind == KIND_PULL)?),
+        KIND_ACK => Body::Ack(read_ack(sections)?),
+        KIND_ACK2 => Body::Ack2(read_ack2(sections)?),
         KIND_PUSH => Body::Push(Push {
             summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
             heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
@@ -545,7 +621,7 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
         }
         KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, field_codecs::read_piece)?),
         KIND_NAME_QUERY => Body::Who(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?)),
-        KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(&mut sections)?),
+        KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(sections)?),
         KIND_QUERY_REPLY => {
             Body::Reply(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_part)?)
         }
@@ -555,19 +631,18 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
         KIND_CONNECTIVITY_CHECK => {
             Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
         }
-        KIND_CONNECTIVITY_RESPONSE => Body::Seen(read_connectivity_response(&mut sections)?),
+        KIND_CONNECTIVITY_RESPONSE => Body::Seen(read_connectivity_response(sections)?),
         KIND_WATCH => Body::Watch,
         KIND_UNWATCH => Body::Unwatch,
         _ => return Err(WireError::Malformed("an unknown message type")),
     };
-    unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
+    unreachable_flags::read_unreachable_flags(sections, &mut body)?;
     if let Body::Ack(ack) = &mut body {
         ack.outdated = sections.read_optional_list(TAG_OUTDATED_OWNERS, read_digest_entries)?;
         ack.accepts_watch = sections.read_optional(TAG_ACCEPTS_WATCH, |_| Ok(()))?.is_some();
     } else if let Body::Rumor(rumor) = &mut body {
         rumor.crashed = sections.read_optional(TAG_CRASHED_NODE, field_codecs::read_digest_entry)?;
     }
-    sections.skip_unknown_sections()?;
     Ok(Message { sender, exchange, body })
 }
 
@@ -588,6 +663,14 @@ fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
         // These sections follow the verdicts, so `read_message` reads them.
         outdated: Vec::new(),
         accepts_watch: false,
+    })
+}
+
+fn read_ack2(sections: &mut SectionReader<'_>) -> Result<DeltaBatch, WireError> {
+    Ok(DeltaBatch {
+        deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
+        large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
+        has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
     })
 }
 

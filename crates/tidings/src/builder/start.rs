@@ -94,7 +94,8 @@ impl Builder {
         let codec = MessageCodec::new(&config.cluster);
         let cluster = config.cluster.clone();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
-        let mut core = Gossiper::new(config, identity, rng_seed, clock.now())?;
+        let mut core =
+            Gossiper::with_extended_config(config, self.extended_config, identity, rng_seed, clock.now())?;
         if !are_neighbours {
             core.handle_remembered_peers(peer_addresses);
         }

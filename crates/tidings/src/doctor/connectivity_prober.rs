@@ -171,7 +171,7 @@ impl Prober {
             let message = self.build_probe(target_index, kind);
             match &mut self.encryptor {
                 Some(encryptor) if kind != ProbeKind::IdentifyNodeInPlaintext => {
-                    encryptor.send(now, to, &message);
+                    encryptor.send(now, to, &message.into());
                 }
                 _ => self.send_datagram(socket, to, &self.codec.encode(&message)).await,
             }
@@ -233,7 +233,7 @@ impl Prober {
         let now = self.now();
         let message = match &mut self.encryptor {
             Some(encryptor) if !is_plaintext || self.accepts_plaintext => {
-                encryptor.decrypt_datagram(now, from, bytes).ok()??.0
+                encryptor.decrypt_datagram(now, from, bytes).ok()??.0.message
             }
             _ => self.codec.decode(bytes).ok()?,
         };
@@ -318,8 +318,8 @@ impl Prober {
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
         let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
-        self.streams
-            .send(stream, &Message { sender: probe_sender_header(self.random_sender_id), exchange: 0, body });
+        let message = Message { sender: probe_sender_header(self.random_sender_id), exchange: 0, body };
+        self.streams.send(stream, &message.into());
     }
 
     fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {

@@ -43,7 +43,7 @@ impl Driver {
             exchange: probe.exchange_id,
             body: Body::Who(ProcessId(probe.exchange_id.into())),
         };
-        self.transmitter().send_message(probe.address, &message).await;
+        self.transmitter().send_message(probe.address, &message.into()).await;
         self.join_probes.retain(|other| !other.replies.is_closed() && other.exchange_id != probe.exchange_id);
         self.join_probes.push(probe);
     }

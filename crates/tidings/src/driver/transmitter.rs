@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{Message, StreamEnd, StreamId};
+use tidings_core::{Envelope, StreamEnd, StreamId};
 use tokio::time::Instant;
 
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
@@ -87,7 +87,8 @@ pub(super) struct Transmitter<'a> {
 }
 
 impl Transmitter<'_> {
-    pub(super) async fn send_message(&mut self, to: SocketAddr, message: &Message) {
+    pub(super) async fn send_message(&mut self, to: SocketAddr, envelope: &Envelope) {
+        let message = &envelope.message;
         // The log exists only while a user reads it, so most sends skip this.
         if let Some(exchange_log) = &mut self.exchange_log {
             exchange_log.on_message_sent(to, message);
@@ -98,11 +99,11 @@ impl Transmitter<'_> {
         }
         let now = read_clock_and_renew_session_if_jumped(self.clock, self.encryptor);
         if let Some(encryption) = &mut self.encryptor {
-            encryption.send(now, to, message);
+            encryption.send(now, to, envelope);
             self.flush_encrypted_datagrams().await;
             return;
         }
-        let bytes = self.codec.encode(message);
+        let bytes = self.codec.encode_envelope(envelope);
         self.send_with_injected_faults(to, bytes).await;
     }
 

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use tidings_core::{Config, Message, Moment};
+use tidings_core::{Config, Envelope, Moment};
 
 use crate::error::Error;
 use crate::key_file::KeyChange;
@@ -58,7 +58,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn send(&mut self, _: Moment, _: SocketAddr, _: &Message) {
+    pub(crate) fn send(&mut self, _: Moment, _: SocketAddr, _: &Envelope) {
         match self.0 {}
     }
 
@@ -111,7 +111,7 @@ impl Encryptor {
         _: Moment,
         _: SocketAddr,
         _: &[u8],
-    ) -> Result<Option<(Message, usize)>, &'static str> {
+    ) -> Result<Option<(Envelope, usize)>, &'static str> {
         match self.0 {}
     }
 

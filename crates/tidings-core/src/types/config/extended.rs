@@ -1,0 +1,19 @@
+//! The settings that [`Config`](super::Config) has no field for.
+
+/// Further settings of a node, for [`Gossiper::with_extended_config`](crate::Gossiper::with_extended_config).
+///
+/// Programs can build a [`Config`](crate::Config) field by field, so that type cannot grow, whereas this one
+/// can. Start from [`ExtendedConfig::default`] and change the fields that you need.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ExtendedConfig {
+    /// Whether state that is sent over a stream is compressed, if the peer also allows that. The default is
+    /// `true`. Encryption does not hide compressed lengths, which depend on the content.
+    pub compression: bool,
+}
+
+impl Default for ExtendedConfig {
+    fn default() -> Self {
+        Self { compression: true }
+    }
+}

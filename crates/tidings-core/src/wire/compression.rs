@@ -1,0 +1,47 @@
+//! The section that holds the content of an ACK2 in compressed form.
+//!
+//! The section contains the expanded length and one LZ4 block, which expands to the sections that the ACK2
+//! would otherwise have. Each frame of a stream is compressed on its own, so a decoder keeps no state.
+
+use super::{Reader, SectionReader, TAG_COMPRESSED_BATCH, WireError, Writer, size, unreachable_flags};
+use crate::wire::message::{Body, DeltaBatch};
+
+/// The largest factor by which an LZ4 block can expand.
+const MAX_EXPANSION_FACTOR: usize = 255;
+
+/// Writes `batch` as one compressed section, or as ordinary sections if those are no longer.
+pub(super) fn write_batch(out: &mut Writer, batch: &DeltaBatch) {
+    let mut plain = Writer::from_buffer(Vec::new());
+    super::write_ack2(&mut plain, batch);
+    let plain = plain.into_bytes();
+    let block = lz4_flex::block::compress(&plain);
+    if block.len() + size::SECTION_OVERHEAD + size::MAX_VARINT_LEN >= plain.len() {
+        out.write_bytes(&plain);
+        return;
+    }
+    out.write_section(TAG_COMPRESSED_BATCH, |out| {
+        out.write_varint(plain.len() as u64);
+        out.write_bytes(&block);
+    });
+}
+
+/// Reads the content of a compressed section. The stated length is checked before anything is allocated.
+pub(super) fn read_batch(content: &mut Reader<'_>, max_expanded_len: usize) -> Result<Body, WireError> {
+    const INVALID: WireError = WireError::Malformed("invalid compressed data");
+    let expanded_len = usize::try_from(content.read_varint()?).map_err(|_| WireError::TooLong)?;
+    if expanded_len > max_expanded_len {
+        return Err(WireError::TooLong);
+    }
+    let block = content.read_bytes(content.len())?;
+    if expanded_len <= block.len() || expanded_len / MAX_EXPANSION_FACTOR > block.len() {
+        return Err(INVALID);
+    }
+    let mut plain = vec![0; expanded_len];
+    if lz4_flex::block::decompress_into(block, &mut plain).ok() != Some(expanded_len) {
+        return Err(INVALID);
+    }
+    let mut sections = SectionReader(Reader::new(&plain));
+    let mut body = Body::Ack2(super::read_ack2(&mut sections)?);
+    unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
+    if sections.0.is_empty() { Ok(body) } else { Err(INVALID) }
+}

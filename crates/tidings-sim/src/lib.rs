@@ -31,8 +31,8 @@ pub use tidings_services::spread_model;
 pub use tidings_services::wave;
 pub use tidings_world::{
     CapturedDatagram, DiskAfterCrash, Host, HostId, LinkFault, Links, Network, NodeIndex, PausedDelivery,
-    PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, checker,
-    model, scenario,
+    PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, ballast,
+    checker, model, scenario,
 };
 
 #[doc(hidden)]

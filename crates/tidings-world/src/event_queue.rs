@@ -25,6 +25,8 @@ pub(crate) enum SimEvent {
         endpoint: StreamEndpoint,
         event: StreamEvent,
     },
+    /// The node's kernel may send the next segment of a stream.
+    SegmentDue(StreamEndpoint),
     /// A datagram of the node's port check is due at the machine that is being checked.
     PortCheckAttempted(RunningPortCheck),
     PortsFoundClosed(RunningPortCheck),

@@ -119,6 +119,7 @@ impl Simulation {
         };
         match event {
             SimEvent::SaveCompleted { .. }
+            | SimEvent::SegmentDue(_)
             | SimEvent::PortCheckAttempted(_)
             | SimEvent::ProcessorFreed { .. } => return Some(event),
             SimEvent::TimerFired { boot_count }
@@ -194,6 +195,7 @@ impl Simulation {
                 }
                 SimEvent::PortsFoundClosed(check) => self.on_ports_found_closed(node_index, check),
                 SimEvent::SaveCompleted { .. }
+                | SimEvent::SegmentDue(_)
                 | SimEvent::PortCheckAttempted(_)
                 | SimEvent::TimerFired { .. }
                 | SimEvent::ProcessorFreed { .. } => {}

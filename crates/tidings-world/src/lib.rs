@@ -10,6 +10,7 @@ pub mod checker;
 pub mod model;
 pub mod scenario;
 
+mod ballast;
 mod compat;
 mod core_driver;
 mod event_queue;
@@ -26,6 +27,7 @@ mod simulation;
 mod simulation_trace;
 mod traffic_counts;
 
+pub use ballast::ballast;
 pub use host_cpu_scheduler::{Host, HostId};
 pub use network::{LinkFault, Links, Network, PerMille, Rule, RuleId, StreamFault};
 pub use pubsub::SubscriberId;

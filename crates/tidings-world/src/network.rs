@@ -4,6 +4,7 @@
 //! All randomness comes from the simulation's seeded generator and uses integer arithmetic, so results are
 //! the same on every machine.
 
+mod bandwidth;
 mod fault_rule;
 
 use std::collections::BTreeMap;
@@ -13,8 +14,13 @@ use std::time::Duration;
 use tidings_core::Rng;
 
 use crate::sim_node::NodeIndex;
+pub(crate) use bandwidth::STREAM_QUEUE_DELAY;
+use bandwidth::{Bottleneck, Queue};
 use fault_rule::ActiveRule;
 pub use fault_rule::{LinkFault, Links, Rule, RuleId};
+
+/// The payload of a full-sized stream segment, as for TCP over Ethernet.
+pub(crate) const SEGMENT_BYTES: usize = 1_448;
 
 /// A probability or fraction in thousandths. For example, `PerMille(100)` is 10%.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -29,7 +35,7 @@ pub struct Network {
     pub latency: (Duration, Duration),
     /// The mean of an additional, exponentially distributed delay, which makes a few datagrams very late.
     pub tail: Duration,
-    /// The fraction of datagrams that are lost.
+    /// The fraction of datagrams and stream segments that are lost.
     pub loss: PerMille,
     /// The fraction of datagrams that are delivered twice.
     pub duplicates: PerMille,
@@ -41,12 +47,12 @@ pub struct Network {
     pub hold: Duration,
     /// The fault that applies to all streams, unless a [`Rule`] overrides it for some links.
     pub streams: StreamFault,
-    /// The bandwidth of each link in each direction, in bytes per second, or `None` for no limit. Each stream
-    /// gets the full rate, and all datagrams on a link share that rate.
+    /// The bandwidth of each link in each direction, in bytes per second, or `None` for no limit. A link's
+    /// streams and datagrams share it. Use [`limit_bandwidth`](Self::limit_bandwidth) for particular links or nodes.
     pub bandwidth: Option<NonZeroU32>,
-    /// The time at which each link will have sent its queued datagrams, measured from the start of the
-    /// simulation.
-    link_busy_until: BTreeMap<(NodeIndex, NodeIndex), Duration>,
+    /// The queue of each link, for the limit in `bandwidth`.
+    link_queues: BTreeMap<(NodeIndex, NodeIndex), Queue>,
+    bottlenecks: BTreeMap<RuleId, Bottleneck>,
     rules: BTreeMap<RuleId, ActiveRule>,
     next_rule_id: u64,
 }
@@ -79,7 +85,8 @@ impl Default for Network {
             hold: Duration::ZERO,
             streams: StreamFault::None,
             bandwidth: None,
-            link_busy_until: BTreeMap::new(),
+            link_queues: BTreeMap::new(),
+            bottlenecks: BTreeMap::new(),
             rules: BTreeMap::new(),
             next_rule_id: 0,
         }
@@ -95,7 +102,7 @@ pub(crate) struct DatagramFaultEffects {
     pub is_corrupted: bool,
 }
 
-/// The metadata of a datagram that is entering the network.
+/// The metadata of a datagram or stream segment that is entering the network.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DatagramMetadata {
     /// When the datagram was sent, measured from the start of the simulation.
@@ -109,15 +116,20 @@ pub(crate) struct DatagramMetadata {
 impl Network {
     /// Activates `rule`, and returns the id with which it can be [removed](Self::remove_rule).
     pub fn add_rule(&mut self, rule: Rule) -> RuleId {
-        let id = RuleId(self.next_rule_id);
-        self.next_rule_id += 1;
+        let id = self.allocate_rule_id();
         self.rules.insert(id, ActiveRule::new(rule));
         id
+    }
+
+    fn allocate_rule_id(&mut self) -> RuleId {
+        self.next_rule_id += 1;
+        RuleId(self.next_rule_id - 1)
     }
 
     /// Removes a rule, which ends its fault.
     pub fn remove_rule(&mut self, rule: RuleId) {
         self.rules.remove(&rule);
+        self.bottlenecks.remove(&rule);
     }
 
     /// Cuts the link from `from` to `to`. The reverse direction keeps working.
@@ -134,6 +146,7 @@ impl Network {
     /// Removes all rules, including cuts and partitions.
     pub fn heal(&mut self) {
         self.rules.clear();
+        self.bottlenecks.clear();
     }
 
     /// Randomly decides whether a datagram is lost, duplicated, delayed or corrupted.
@@ -148,7 +161,10 @@ impl Network {
         }
         effects.is_lost = effects.is_lost || sample_bernoulli(rng, self.loss);
         if !effects.is_lost {
-            self.apply_bandwidth_limit(datagram, &mut effects);
+            match self.enqueue_datagram(datagram) {
+                Some(delay) => effects.extra_delay += delay,
+                None => effects.is_lost = true,
+            }
         }
         if !effects.is_lost {
             effects.is_duplicated |= sample_bernoulli(rng, self.duplicates);
@@ -156,21 +172,15 @@ impl Network {
         effects
     }
 
-    /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue
-    /// is full.
-    fn apply_bandwidth_limit(&mut self, datagram: DatagramMetadata, effects: &mut DatagramFaultEffects) {
-        const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
-        let Some(bandwidth) = self.bandwidth else { return };
-        let busy_until = self.link_busy_until.entry((datagram.from, datagram.to)).or_default();
-        let queue_delay = busy_until.saturating_sub(datagram.sent_at);
-        if queue_delay > MAX_QUEUE_DELAY {
-            effects.is_lost = true;
-            return;
+    /// Randomly decides whether a stream's segment is lost, or fails its checksum.
+    pub(crate) fn sample_segment_loss(&mut self, rng: &mut Rng, segment: DatagramMetadata) -> bool {
+        let mut effects = DatagramFaultEffects::default();
+        for rule in self.rules.values_mut() {
+            if rule.affects_segments() && rule.affects_link(segment.from, segment.to) {
+                rule.apply_to_datagram(rng, segment, &mut effects);
+            }
         }
-        let delay =
-            queue_delay + Duration::from_micros(datagram.len as u64 * 1_000_000 / u64::from(bandwidth.get()));
-        *busy_until = datagram.sent_at + delay;
-        effects.extra_delay += delay;
+        effects.is_lost || effects.is_corrupted || sample_bernoulli(rng, self.loss)
     }
 
     pub(crate) fn is_cut(&self, from: NodeIndex, to: NodeIndex) -> bool {

@@ -1,10 +1,12 @@
 //! Simulated streams, which stand in for the TCP connections that nodes use to transfer large state and
 //! to watch each other for crashes.
 //!
-//! A stream is reliable and ordered. Data on a cut link is retransmitted until the link heals, and a
-//! [`StreamFault`] can refuse, stall, slow or break a stream.
+//! A stream is reliable and ordered. Its segments share the bandwidth and the losses of their link with
+//! datagrams, and a [`StreamFault`] can refuse, stall, slow or break a stream.
 
-use std::collections::BTreeMap;
+mod transmission;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,9 +14,10 @@ use tidings_core::wire::{FrameDecoder, frame};
 use tidings_core::{Body, Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId};
 
 use crate::event_queue::SimEvent;
-use crate::network::StreamFault;
+use crate::network::{DatagramMetadata, StreamFault};
 use crate::sim_node::NodeIndex;
 use crate::simulation::Simulation;
+use transmission::SendBuffer;
 
 /// One end of a stream, identified by the node, that node's boot count and its local stream id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,25 +37,39 @@ pub(crate) struct StreamTable {
     pub(crate) has_silent_failures: bool,
 }
 
+impl StreamTable {
+    fn is_open(&self, endpoint: StreamEndpoint) -> bool {
+        self.by_endpoint.get(&endpoint).is_some_and(|state| !state.is_closing)
+    }
+}
+
 #[derive(Debug, Default)]
 struct StreamState {
     peer: Option<StreamEndpoint>,
-    pending_frames: Vec<Vec<u8>>,
-    /// When the most recently sent frame arrives. Later frames never arrive earlier, which keeps the stream
-    /// ordered.
-    last_arrival_at: Moment,
-    frames_sent: u32,
+    send_buffer: SendBuffer,
+    /// Whether the node has closed this end, which remains only to send the rest of its data.
+    is_closing: bool,
+    /// What is on its way to this end. Events are reordered while a node is paused, so they do not carry the data.
+    arrivals: VecDeque<Arrival>,
+    /// The bytes of an incomplete frame that have arrived since progress was last reported.
+    unreported_bytes: usize,
 }
 
-/// A connection request or frame that was lost on a cut link and must be sent again.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Retransmission {
-    Connect(NodeIndex),
-    Frame(Vec<u8>),
+/// The result of one read from a stream.
+#[derive(Debug)]
+enum Arrival {
+    /// `len` more bytes, with the frame that they complete, if any.
+    Data {
+        len: usize,
+        frame: Option<Vec<u8>>,
+    },
+    End,
 }
 
-/// The delay before a connection request or frame that was lost on a cut link is sent again.
+/// The delay before a lost connection request, or a segment that keeps getting lost, is sent again.
 const RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
+/// The number of bytes for which a driver calls [`Gossiper::handle_stream_progress`] once.
+const PROGRESS_REPORT_BYTES: usize = 4 << 10;
 
 /// A future event at one endpoint of a stream.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,20 +77,13 @@ pub(crate) enum StreamEvent {
     ConnectRequested {
         initiator: StreamEndpoint,
     },
-    /// The retransmission timer for a lost connection request or frame has expired.
-    Retransmit(Retransmission),
+    /// The retransmission timer for a lost connection request to this node has expired.
+    RetryConnect(NodeIndex),
     Opened {
         peer: StreamEndpoint,
     },
-    /// The sender continues with a frame that takes several seconds on a slow link. This event occurs once
-    /// per second until the frame is sent.
-    ContinueThrottledSend {
-        bytes: Vec<u8>,
-        remaining_bytes: usize,
-    },
-    /// Part of a frame has arrived, but the frame is not complete yet.
-    PartialFrameReceived,
-    FrameReceived(Vec<u8>),
+    /// The next [`Arrival`] is due.
+    Readable,
     FrameWritten,
     Closed(StreamEnd),
 }
@@ -85,6 +95,13 @@ impl Simulation {
 
     fn schedule_stream_event(&mut self, due_at: Moment, endpoint: StreamEndpoint, event: StreamEvent) {
         self.schedule_event(due_at, endpoint.node_index, SimEvent::StreamEvent { endpoint, event });
+    }
+
+    fn schedule_arrival(&mut self, due_at: Moment, endpoint: StreamEndpoint, arrival: Arrival) {
+        if let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) {
+            state.arrivals.push_back(arrival);
+            self.schedule_stream_event(due_at, endpoint, StreamEvent::Readable);
+        }
     }
 
     fn sample_stream_arrival_time(&mut self) -> Moment {
@@ -106,11 +123,12 @@ impl Simulation {
         self.request_connection(arrival_at, initiator, to);
     }
 
-    /// Sends a connection request to node `to`, or schedules a retransmission if the link is cut or the
+    /// Sends a connection request to node `to`, or schedules a retransmission if the request is lost or the
     /// machine is down.
     fn request_connection(&mut self, arrival_at: Moment, initiator: StreamEndpoint, to: NodeIndex) {
-        if self.network.is_cut(initiator.node_index, to) || self.nodes[to.0].is_machine_down {
-            let retry = StreamEvent::Retransmit(Retransmission::Connect(to));
+        let request = DatagramMetadata { sent_at: self.now(), from: initiator.node_index, to, len: 0 };
+        if self.network.sample_segment_loss(&mut self.rng, request) || self.nodes[to.0].is_machine_down {
+            let retry = StreamEvent::RetryConnect(to);
             self.schedule_stream_event(arrival_at + RETRANSMIT_DELAY, initiator, retry);
             return;
         }
@@ -124,78 +142,45 @@ impl Simulation {
     pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, message: &Message) {
         let node = &self.nodes[node_index.0];
         let bytes = node.codec.encode(message);
-        self.traffic_counts.record_stream_frame(message, bytes.len());
+        self.traffic_counts.record_stream_frame(message);
         if let Some(checker) = &mut self.checker {
             checker.on_stream_frame_sent(self.now, node_index, node, message, bytes.len());
         }
         let endpoint = self.stream_endpoint(node_index, stream);
-        let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
-        match state.peer {
-            None => {
-                self.traffic_counts.watches += u64::from(matches!(message.body, Body::Watch));
-                state.pending_frames.push(bytes);
-            }
-            Some(_) => self.send_frame_throttled(endpoint, bytes.len(), bytes),
+        if self.streams.by_endpoint.get(&endpoint).is_some_and(|state| state.peer.is_none()) {
+            self.traffic_counts.watches += u64::from(matches!(message.body, Body::Watch));
         }
+        self.write_frame(endpoint, bytes);
     }
 
-    /// Sends a frame at the link's bandwidth. If `remaining_bytes` need more than a second, schedules the
-    /// rest for one second later. Otherwise, the frame is complete and is transmitted.
-    fn send_frame_throttled(&mut self, endpoint: StreamEndpoint, remaining_bytes: usize, bytes: Vec<u8>) {
-        let Some(peer) = self.streams.by_endpoint.get(&endpoint).and_then(|state| state.peer) else { return };
-        let bytes_per_second =
-            self.network.bandwidth.map_or(usize::MAX, |bandwidth| bandwidth.get() as usize);
-        if remaining_bytes <= bytes_per_second {
-            self.transmit_frame(endpoint, bytes);
-            return;
-        }
-        let next_chunk_at = self.now + Duration::from_secs(1);
-        if self.network.stream_fault(endpoint.node_index, peer.node_index) != StreamFault::Stalled
-            && !self.network.is_cut(endpoint.node_index, peer.node_index)
-        {
-            self.schedule_stream_event(next_chunk_at, peer, StreamEvent::PartialFrameReceived);
-        }
-        self.schedule_stream_event(
-            next_chunk_at,
-            endpoint,
-            StreamEvent::ContinueThrottledSend { bytes, remaining_bytes: remaining_bytes - bytes_per_second },
-        );
-    }
-
-    fn transmit_frame(&mut self, endpoint: StreamEndpoint, bytes: Vec<u8>) {
-        let earliest_arrival_at = self.sample_stream_arrival_time();
+    fn write_frame(&mut self, endpoint: StreamEndpoint, bytes: Vec<u8>) {
         let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
-        let Some(peer) = state.peer else { return };
-        let fault = self.network.stream_fault(endpoint.node_index, peer.node_index);
-        state.frames_sent += 1;
-        let extra_delay = if let StreamFault::Slow(delay) = fault { delay } else { Duration::ZERO };
-        state.last_arrival_at = state.last_arrival_at.max(earliest_arrival_at) + extra_delay;
-        let arrival_at = state.last_arrival_at;
-        let frames_sent = state.frames_sent;
-        if fault == StreamFault::Stalled {
-            self.streams.has_silent_failures = true;
-            return;
+        state.send_buffer.frames.push_back(bytes);
+        // An earlier frame has already scheduled the next transmission.
+        if state.send_buffer.frames.len() == 1 {
+            self.transmit(endpoint);
         }
-        if self.network.is_cut(endpoint.node_index, peer.node_index) {
-            let retry = StreamEvent::Retransmit(Retransmission::Frame(bytes));
-            self.schedule_stream_event(arrival_at + RETRANSMIT_DELAY, endpoint, retry);
-            return;
-        }
-        if matches!(fault, StreamFault::Broken(max_frames) if frames_sent > max_frames) {
-            self.schedule_stream_event(arrival_at, peer, StreamEvent::Closed(StreamEnd::Broken));
-            self.schedule_stream_event(arrival_at, endpoint, StreamEvent::Closed(StreamEnd::Broken));
-            return;
-        }
-        self.schedule_stream_event(arrival_at, peer, StreamEvent::FrameReceived(bytes));
-        self.schedule_stream_event(arrival_at, endpoint, StreamEvent::FrameWritten);
     }
 
     pub(crate) fn close_stream(&mut self, node_index: NodeIndex, stream: StreamId) {
-        let endpoint = self.stream_endpoint(node_index, stream);
+        self.close_endpoint(self.stream_endpoint(node_index, stream));
+    }
+
+    /// Closes `endpoint` once it has sent all its frames.
+    fn close_endpoint(&mut self, endpoint: StreamEndpoint) {
+        let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
+        state.is_closing = true;
+        if state.peer.is_none() || state.send_buffer.frames.is_empty() {
+            self.abort_endpoint(endpoint);
+        }
+    }
+
+    /// Closes `endpoint` at once, and discards what it has not sent.
+    fn abort_endpoint(&mut self, endpoint: StreamEndpoint) {
         if let Some(state) = self.streams.by_endpoint.remove(&endpoint) {
-            let arrival_at = self.sample_stream_arrival_time().max(state.last_arrival_at);
+            let arrival_at = self.sample_stream_arrival_time().max(state.send_buffer.last_arrival_at);
             if let Some(peer) = state.peer {
-                self.schedule_stream_event(arrival_at, peer, StreamEvent::Closed(StreamEnd::Broken));
+                self.schedule_arrival(arrival_at, peer, Arrival::End);
             }
         }
     }
@@ -203,7 +188,7 @@ impl Simulation {
     /// Breaks all streams of a node that crashes.
     pub(crate) fn break_streams(&mut self, node_index: NodeIndex) {
         for endpoint in self.open_endpoints(node_index) {
-            self.close_stream(node_index, endpoint.stream);
+            self.abort_endpoint(endpoint);
         }
     }
 
@@ -245,35 +230,55 @@ impl Simulation {
         let stream = endpoint.stream;
         match event {
             StreamEvent::Opened { peer } => {
-                let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
-                state.peer = Some(peer);
-                let pending_frames = std::mem::take(&mut state.pending_frames);
-                for bytes in pending_frames {
-                    self.transmit_frame(endpoint, bytes);
+                if let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) {
+                    state.peer = Some(peer);
+                    self.transmit(endpoint);
+                } else {
+                    // The node closed the stream during the handshake, so its kernel resets the connection.
+                    let arrival_at = self.sample_stream_arrival_time();
+                    self.schedule_arrival(arrival_at, peer, Arrival::End);
                 }
             }
-            StreamEvent::ContinueThrottledSend { bytes, remaining_bytes } => {
-                self.send_frame_throttled(endpoint, remaining_bytes, bytes);
-            }
-            StreamEvent::PartialFrameReceived => {
-                self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
-            }
-            StreamEvent::FrameReceived(bytes) => self.receive_frame(endpoint, &bytes),
-            StreamEvent::Retransmit(Retransmission::Frame(bytes)) => self.transmit_frame(endpoint, bytes),
-            StreamEvent::Retransmit(Retransmission::Connect(to))
-                if self.streams.by_endpoint.contains_key(&endpoint) =>
-            {
+            StreamEvent::Readable => self.read_stream(endpoint),
+            StreamEvent::RetryConnect(to) if self.streams.by_endpoint.contains_key(&endpoint) => {
                 let arrival_at = self.sample_stream_arrival_time();
                 self.request_connection(arrival_at, endpoint, to);
             }
-            StreamEvent::FrameWritten if self.streams.by_endpoint.contains_key(&endpoint) => {
+            StreamEvent::FrameWritten if self.streams.is_open(endpoint) => {
                 self.drive_core(node_index, |core, now| core.handle_stream_written(now, stream));
             }
-            StreamEvent::Closed(reason) if self.streams.by_endpoint.remove(&endpoint).is_some() => {
-                self.drive_core(node_index, |core, now| core.handle_stream_closed(now, stream, reason));
-            }
-            StreamEvent::FrameWritten | StreamEvent::Closed(_) => {}
-            StreamEvent::ConnectRequested { .. } | StreamEvent::Retransmit(_) => {}
+            StreamEvent::Closed(reason) => self.on_stream_closed(endpoint, reason),
+            StreamEvent::FrameWritten
+            | StreamEvent::ConnectRequested { .. }
+            | StreamEvent::RetryConnect(_) => {}
+        }
+    }
+
+    fn on_stream_closed(&mut self, endpoint: StreamEndpoint, reason: StreamEnd) {
+        if self.streams.by_endpoint.remove(&endpoint).is_some_and(|state| !state.is_closing) {
+            self.drive_core(endpoint.node_index, |core, now| {
+                core.handle_stream_closed(now, endpoint.stream, reason)
+            });
+        }
+    }
+
+    fn read_stream(&mut self, endpoint: StreamEndpoint) {
+        let StreamEndpoint { node_index, stream, .. } = endpoint;
+        let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
+        let Some(Arrival::Data { len, frame }) = state.arrivals.pop_front() else {
+            self.on_stream_closed(endpoint, StreamEnd::Broken);
+            return;
+        };
+        if state.is_closing {
+            return;
+        }
+        state.unreported_bytes = if frame.is_some() { 0 } else { state.unreported_bytes + len };
+        if state.unreported_bytes >= PROGRESS_REPORT_BYTES {
+            state.unreported_bytes = 0;
+            self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
+        }
+        if let Some(bytes) = frame {
+            self.receive_frame(endpoint, &bytes);
         }
     }
 
@@ -300,7 +305,7 @@ impl Simulation {
     }
 
     fn receive_frame(&mut self, endpoint: StreamEndpoint, bytes: &[u8]) {
-        if !self.streams.by_endpoint.contains_key(&endpoint) {
+        if !self.streams.is_open(endpoint) {
             return;
         }
         let node = &self.nodes[endpoint.node_index.0];

@@ -338,6 +338,10 @@ impl Simulation {
             self.release_processor(host);
             return true;
         }
+        if let SimEvent::SegmentDue(endpoint) = event {
+            self.transmit(endpoint);
+            return true;
+        }
         if let SimEvent::PortCheckAttempted(check) = event {
             self.on_port_check_attempted(node_index, check);
             return true;
@@ -364,6 +368,7 @@ impl Simulation {
             }
             SimEvent::SaveCompleted { .. }
             | SimEvent::TimerFired { .. }
+            | SimEvent::SegmentDue(_)
             | SimEvent::PortCheckAttempted(_)
             | SimEvent::ProcessorFreed { .. } => {}
         }

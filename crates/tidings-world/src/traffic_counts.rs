@@ -176,9 +176,8 @@ impl std::ops::Sub for TrafficCounts {
 }
 
 impl TrafficCounts {
-    pub(crate) fn record_stream_frame(&mut self, message: &Message, len: usize) {
+    pub(crate) fn record_stream_frame(&mut self, message: &Message) {
         self.frames += 1;
-        self.stream_bytes += len as u64;
         if let Body::Ack2(ack2) = &message.body {
             self.entries += count_entries(&ack2.deltas);
             self.published += count_publications(&ack2.deltas);

@@ -7,7 +7,7 @@ use tidings_core::{
     Version,
 };
 use tidings_encryption::{Key, Keyring};
-use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, are_mutually_live, config, member_state, start_cluster, value_text};
 
@@ -286,7 +286,7 @@ fn watches_neither_use_the_slots_of_transfers_nor_trigger_their_fallback() {
         assert_eq!(sim.core(node).blocked_streams(sim.moment()), []);
     }
     sim.network.streams = StreamFault::None;
-    sim.set(nodes[0], "large", &"x".repeat(20_000));
+    sim.set(nodes[0], "large", &ballast(0, 20_000));
     sim.run(5 * SECOND);
     assert!(nodes.iter().all(|&node| value_text(&sim, node, nodes[0], "large").is_some()));
     assert_eq!(sim.counts().pieces, 0, "the value travels on streams");

@@ -8,14 +8,14 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Lifetime, MemberState, Mode, StreamEnd};
-use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, StreamFault, TrafficCounts};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, StreamFault, TrafficCounts, ballast};
 
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 
-fn large_value(letter: &str) -> String {
-    letter.repeat(LARGE_VALUE_BYTES)
+fn large_value(seed: u64) -> String {
+    ballast(seed, LARGE_VALUE_BYTES)
 }
 
 /// A value of the maximum size arrives under every kind of stream fault, and so does a later write.
@@ -33,15 +33,13 @@ fn value_larger_than_a_datagram_arrives_despite_stream_faults() {
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
         sim.network.streams = fault;
         let nodes = start_cluster(&mut sim, 3, &config());
-        sim.set(nodes[0], "large", &large_value("x"));
+        sim.set(nodes[0], "large", &large_value(0));
         sim.set(nodes[0], "small", "y");
         let has_arrived = |sim: &Simulation| {
             nodes.iter().all(|&node| value_text(sim, node, nodes[0], "small").as_deref() == Some("y"))
         };
         sim.run_until(3 * MINUTE, has_arrived).unwrap_or_else(|| panic!("{fault:?}: {:?}", sim.counts()));
-        assert!(
-            nodes.iter().all(|&node| value_text(&sim, node, nodes[0], "large") == Some(large_value("x")))
-        );
+        assert!(nodes.iter().all(|&node| value_text(&sim, node, nodes[0], "large") == Some(large_value(0))));
         assert!(sim.has_converged());
         let stream_failure = |node: &NodeIndex| {
             sim.events(*node).iter().find_map(|(_, event)| {
@@ -65,13 +63,13 @@ fn fragmented_value_arrives_despite_packet_loss() {
     sim.network.loss = PerMille(250);
     sim.network.duplicates = PerMille(100);
     sim.network.latency = (SECOND / 1_000, SECOND / 20);
-    sim.set(nodes[1], "large", &large_value("x"));
+    sim.set(nodes[1], "large", &large_value(0));
     for turn in 0..20 {
         sim.set(nodes[1], "turn", &turn.to_string());
         sim.run(SECOND);
     }
     sim.run_until(3 * MINUTE, Simulation::has_converged).expect("the cluster converges");
-    assert!(nodes.iter().all(|&node| value_text(&sim, node, nodes[1], "large") == Some(large_value("x"))));
+    assert!(nodes.iter().all(|&node| value_text(&sim, node, nodes[1], "large") == Some(large_value(0))));
     assert!(sim.counts().largest <= 1_200);
 }
 
@@ -84,7 +82,7 @@ fn fragmented_transfer_does_not_extend_a_ttl() {
     sim.network.streams = StreamFault::Refused;
     let owner = sim.start("owner", config(), &[]);
     sim.run(3 * SECOND);
-    sim.set_for(owner, "large", &large_value("x"), Lifetime::ttl(MINUTE));
+    sim.set_for(owner, "large", &large_value(0), Lifetime::ttl(MINUTE));
     let written_at = sim.moment();
     let mut received_count = 0;
     let new_nodes: Vec<NodeIndex> = (0..9)
@@ -109,7 +107,7 @@ fn each_node_fetches_a_large_value_once() {
     let nodes = start_cluster(&mut sim, 32, &config());
     sim.run(10 * SECOND);
     let counts_before = sim.counts();
-    sim.set(nodes[3], "large", &large_value("x"));
+    sim.set(nodes[3], "large", &large_value(0));
     sim.run_until(MINUTE, Simulation::has_converged).expect("all nodes have the write");
     let TrafficCounts { entries, stream_bytes, .. } = sim.counts() - counts_before;
     assert_eq!(entries, 31, "copies");
@@ -126,7 +124,7 @@ fn three_hundred_nodes_replicate_large_values_with_or_without_streams() {
         sim.network.streams = fault;
         let nodes = sim.start_warm(300, &config());
         for &node in nodes.iter().step_by(30) {
-            sim.set(node, "large", &large_value("x"));
+            sim.set(node, "large", &large_value(0));
         }
         let has_all_values = |core: &tidings_core::Gossiper| {
             nodes.iter().step_by(30).all(|&owner| {
@@ -151,9 +149,9 @@ fn new_node_fetches_the_initial_state_over_one_stream() {
         sim.network.streams = fault;
         let ann = sim.start("ann", config(), &[]);
         for turn in 0..3_000 {
-            sim.set(ann, &format!("key-{turn}"), &"v".repeat(100));
+            sim.set(ann, &format!("key-{turn}"), &ballast(turn, 100));
         }
-        sim.set(ann, "large", &large_value("x"));
+        sim.set(ann, "large", &large_value(0));
         let bob = sim.start("bob", config(), &[ann]);
         let elapsed = sim.run_until(10 * MINUTE, Simulation::has_converged).expect("the cluster converges");
         assert_eq!(sim.member(bob, ann).unwrap().keys, 3_001);
@@ -170,7 +168,7 @@ fn multi_datagram_write_arrives_atomically() {
     let mut sim = Simulation::new(7);
     let nodes = start_cluster(&mut sim, 3, &config());
     let pairs: Vec<(String, String)> =
-        (0..40).map(|index| (format!("key-{index}"), "v".repeat(5_000))).collect();
+        (0..40).map(|index| (format!("key-{index}"), ballast(index, 5_000))).collect();
     let pairs: Vec<(&str, &str)> = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
     sim.set_many(nodes[1], &pairs);
     sim.run_until(MINUTE, |sim| {
@@ -189,7 +187,7 @@ fn cluster_converges_after_a_stream_is_interrupted() {
     sim.network.latency = (SECOND / 100, SECOND / 50);
     let nodes = start_cluster(&mut sim, 6, &config());
     sim.network.streams = StreamFault::Slow(5 * SECOND);
-    sim.set(nodes[0], "large", &large_value("x"));
+    sim.set(nodes[0], "large", &large_value(0));
     sim.run_until(MINUTE, |sim| sim.counts().streams > 0).expect("some node opens a stream");
     sim.run(SECOND / 10);
     sim.network.partition(&nodes[..1], &nodes[1..]);
@@ -209,7 +207,7 @@ fn a_node_serves_a_bounded_number_of_streams() {
     let mut sim = Simulation::new(9);
     sim.network.streams = StreamFault::Slow(2 * SECOND);
     let ann = sim.start("ann", Config { fanout: 32, ..config() }, &[]);
-    sim.set(ann, "large", &large_value("x"));
+    sim.set(ann, "large", &large_value(0));
     let new_nodes: Vec<_> =
         (0..60).map(|index| sim.start(&format!("node-{index}"), config(), &[ann])).collect();
     sim.run_until(5 * MINUTE, |sim| {
@@ -229,7 +227,7 @@ fn four_megabyte_write_arrives_in_datagram_pieces() {
     sim.network.latency = (SECOND / 20, SECOND / 20);
     let ann = sim.start("ann", config(), &[]);
     let pairs: Vec<(String, String)> =
-        (0..100).map(|index| (format!("key-{index}"), "v".repeat(40_000))).collect();
+        (0..100).map(|index| (format!("key-{index}"), ballast(index, 40_000))).collect();
     let pairs: Vec<(&str, &str)> = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
     sim.set_many(ann, &pairs);
     let bob = sim.start("bob", config(), &[ann]);
@@ -247,7 +245,7 @@ fn oversized_state_is_not_fetched_repeatedly() {
         let nodes = start_cluster(&mut sim, 5, &Config { mode, ..config() });
         let limited_node = sim.start("small", Config { mode, max_bytes: 1_000, ..config() }, &[nodes[0]]);
         sim.run(10 * SECOND);
-        sim.set(nodes[1], "large", &large_value("x"));
+        sim.set(nodes[1], "large", &large_value(0));
         sim.run(10 * MINUTE);
         assert!(
             sim.core(limited_node).drop_counts()["too_large"] < 20,
@@ -273,7 +271,7 @@ fn full_state_crosses_a_slow_link_in_a_single_transfer() {
         let mut sim = Simulation::new(12);
         let owner = sim.start("hq", Config { grace: SECOND, ..config() }, &[]);
         for index in 0..33 {
-            sim.set(owner, &format!("key-{index}"), &large_value("x"));
+            sim.set(owner, &format!("key-{index}"), &large_value(index));
         }
         sim.delete(owner, "key-0");
         sim.run(10 * SECOND);
@@ -297,7 +295,7 @@ fn slow_state_transfer_does_not_revive_a_crashed_owner() {
     let relay = sim.start("relay", config(), &[]);
     let owner = sim.start("owner", Config { grace: SECOND, ..config() }, &[relay]);
     for index in 0..12 {
-        sim.set(owner, &format!("key-{index}"), &large_value("x"));
+        sim.set(owner, &format!("key-{index}"), &large_value(index));
     }
     sim.delete(owner, "key-0");
     sim.run(15 * SECOND);
@@ -316,7 +314,7 @@ fn backlog_of_large_values_waits_for_only_one_stalled_stream() {
     sim.run(10 * SECOND);
     sim.network.partition(&nodes[..11], &nodes[11..]);
     for index in 0..30 {
-        sim.set(nodes[0], &format!("key-{index}"), &"x".repeat(2_000));
+        sim.set(nodes[0], &format!("key-{index}"), &ballast(index, 2_000));
     }
     sim.run(10 * SECOND);
     sim.network.heal();

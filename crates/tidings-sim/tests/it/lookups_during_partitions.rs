@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings_core::{EventKind, MemberState};
 use tidings_services::{Health, Label, Registration, collect_instances};
-use tidings_sim::{NodeIndex, Simulation, StreamFault};
+use tidings_sim::{NodeIndex, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, live_member_count, member_state, start_cluster};
 
@@ -138,7 +138,7 @@ fn failed_instance_is_not_live_during_replica_catch_up() {
         let (mut sim, nodes) = settled_cluster(seed);
         cut_one_way(&mut sim, &nodes[..5], &nodes[5..]);
         sim.run(15 * SECOND);
-        sim.set(nodes[5], "long", &"x".repeat(30_000));
+        sim.set(nodes[5], "long", &ballast(0, 30_000));
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(15 * SECOND);
         sim.network.streams = StreamFault::Slow(3 * SECOND);

@@ -2,7 +2,7 @@
 //! nodes with different IP address families, and NAT.
 
 use tidings_core::{AddressFamily, Config, EventKind};
-use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, StreamFault};
+use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, are_mutually_live, config, start_cluster, value_text};
 
@@ -122,7 +122,7 @@ fn values_keep_arriving_across_path_mtu_rediscovery() {
         sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Largest(mtu) });
         sim.network.streams = StreamFault::Stalled;
         for color in ["green", "red"] {
-            sim.set(nodes[0], "certificate", &"x".repeat(value_len));
+            sim.set(nodes[0], "certificate", &ballast(0, value_len));
             sim.set(nodes[0], "color", color);
             sim.run_until(30 * SECOND, |sim| {
                 value_text(sim, nodes[1], nodes[0], "color").as_deref() == Some(color)

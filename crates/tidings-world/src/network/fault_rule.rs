@@ -57,7 +57,7 @@ pub enum Links {
 pub enum LinkFault {
     /// The link delivers neither datagrams nor stream data.
     Cut,
-    /// This fraction of datagrams is lost.
+    /// This fraction of datagrams and stream segments is lost.
     Loss(PerMille),
     /// Datagrams are lost in bursts, as in the Gilbert-Elliott model (Gilbert 1960, Elliott 1963). With each
     /// datagram, the link may switch between a good and a bad state, and only the bad state loses datagrams.
@@ -85,7 +85,8 @@ pub enum LinkFault {
     },
     /// This fraction of datagrams is corrupted by a flipped bit, truncation, or noise at the end.
     Damage(PerMille),
-    /// Datagrams larger than this number of bytes are lost, as on a path with a small MTU.
+    /// Datagrams larger than this number of bytes are lost, as on a path with a small MTU. So are stream
+    /// segments, of up to 1,448 bytes, which stalls a stream at its first large frame.
     Largest(usize),
     /// Streams on the link have this fault. Datagrams are unaffected.
     Streams(StreamFault),
@@ -147,6 +148,13 @@ impl ActiveRule {
 
     pub(super) fn is_cut(&self) -> bool {
         self.rule.trouble == LinkFault::Cut
+    }
+
+    pub(super) fn affects_segments(&self) -> bool {
+        !matches!(
+            self.rule.trouble,
+            LinkFault::Duplicates(_) | LinkFault::Hold { .. } | LinkFault::Wait { .. }
+        )
     }
 
     pub(super) fn stream_fault(&self) -> Option<StreamFault> {

@@ -11,7 +11,7 @@ use tidings_core::{Config, Generation, Key, Lifetime, Request, Value, Version};
 use super::runner::{ScenarioRunner, ScheduledTask};
 use super::{Action, Step, WritePrecondition};
 use crate::run_observer::AcceptedWrite;
-use crate::{DiskAfterCrash, NodeIndex, PausedDelivery};
+use crate::{DiskAfterCrash, NodeIndex, PausedDelivery, ballast};
 
 impl ScenarioRunner<'_> {
     /// Executes a step, and schedules the end of its fault if it has a duration. Returns whether the step had
@@ -343,9 +343,7 @@ impl ScenarioRunner<'_> {
 /// that it differs from the values of other steps.
 fn unique_value(step_index: usize, len: usize) -> String {
     let mut text = format!("{step_index:x}-");
-    while text.len() < len {
-        text.push(char::from(b'a' + u8::try_from(text.len() % 26).unwrap_or_default()));
-    }
+    text += &ballast(step_index as u64, len.saturating_sub(text.len()));
     text.truncate(len.max(1));
     text
 }

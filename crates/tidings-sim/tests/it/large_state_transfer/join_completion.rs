@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tidings_core::{Config, Mode};
-use tidings_sim::{NodeIndex, PausedDelivery, Simulation, StreamFault};
+use tidings_sim::{NodeIndex, PausedDelivery, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
@@ -54,7 +54,7 @@ fn mutually_seeded_new_nodes_join_the_existing_cluster() {
 fn new_node_waits_for_the_seed_to_join() {
     let mut sim = Simulation::new(1);
     let founder = sim.start("old", config(), &[]);
-    sim.set(founder, "db", &"x".repeat(60_000));
+    sim.set(founder, "db", &ballast(0, 60_000));
     sim.network.streams = StreamFault::Slow(8 * SECOND);
     let first = sim.start("first", config(), &[founder]);
     let second = sim.start("second", config(), &[first]);
@@ -97,7 +97,7 @@ fn cold_start_succeeds_with_one_seed_down() {
 fn new_nodes_bootstrap_a_minute_after_the_last_member_crashes() {
     let mut sim = Simulation::new(3);
     let founder = sim.start("old", config(), &[]);
-    sim.set(founder, "db", &"x".repeat(60_000));
+    sim.set(founder, "db", &ballast(0, 60_000));
     sim.network.streams = StreamFault::Stalled;
     let nodes = ["ann", "bob"].map(|name| sim.start(name, config(), &[founder, NodeIndex(1), NodeIndex(2)]));
     sim.run(8 * SECOND);

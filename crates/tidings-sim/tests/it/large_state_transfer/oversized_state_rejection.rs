@@ -2,7 +2,7 @@
 //! why.
 
 use tidings_core::{Config, Mode, RejectionCause};
-use tidings_sim::{NodeIndex, Simulation, StreamFault};
+use tidings_sim::{NodeIndex, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
@@ -18,7 +18,7 @@ fn rejection_cause(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex) -> Opt
 
 fn write_keys(sim: &mut Simulation, owner: NodeIndex, key_count: usize, value_bytes: usize) {
     for index in 0..key_count {
-        sim.set(owner, &format!("key-{index}"), &"x".repeat(value_bytes));
+        sim.set(owner, &format!("key-{index}"), &ballast(index as u64, value_bytes));
     }
 }
 

@@ -5,9 +5,9 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire::{BARE_SAVED_BYTES, decode_bare, encode_bare};
+use tidings_core::wire::{BARE_SAVED_BYTES, decode_bare_envelope, encode_bare_envelope};
 use tidings_core::{
-    Gossiper, Identity, Message, MessageSource, Moment, SavePayload, SaveRequest, Time, Transmit,
+    Envelope, Gossiper, Identity, MessageSource, Moment, NetworkAction, SavePayload, SaveRequest, Time,
 };
 use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher};
 
@@ -48,7 +48,12 @@ impl Simulation {
         let saved = node.state_on_disk.clone();
         let address = node.advertised_address.unwrap_or(node.address);
         let identity = Identity { name: node.name.clone(), address, saved };
-        let core = Gossiper::new(config, identity, rng_seed, node.local_time(now));
+        let time = node.local_time(now);
+        let core = if node.has_legacy_driver {
+            Gossiper::new(config, identity, rng_seed, time)
+        } else {
+            Gossiper::with_extended_config(config, node.extended_config.clone(), identity, rng_seed, time)
+        };
         let mut core = core.expect("the configuration is valid");
         core.set_interner(self.node_record_interner.clone());
         node.core = Some(core);
@@ -159,12 +164,12 @@ impl Simulation {
             return;
         }
         let Some(encryption) = &mut node.datagram_cipher else {
-            match node.codec.decode(&bytes) {
-                Ok(message) => {
+            match node.codec.decode_envelope(&bytes, 0) {
+                Ok(envelope) => {
                     self.deliver_message(
                         node_index,
                         MessageSource::Datagram { from, len: bytes.len() },
-                        message,
+                        envelope,
                     );
                 }
                 Err(_) => self.traffic_counts.refused += 1,
@@ -173,13 +178,14 @@ impl Simulation {
         };
         let received = encryption.receive(self.now, from, &bytes);
         self.flush_encrypted_datagrams(node_index);
-        match received.map(|plaintext| plaintext.map(|plaintext| (decode_bare(&plaintext), plaintext.len())))
-        {
-            Ok(Some((Ok(message), len))) => {
+        match received.map(|plaintext| {
+            plaintext.map(|plaintext| (decode_bare_envelope(&plaintext, 0), plaintext.len()))
+        }) {
+            Ok(Some((Ok(envelope), len))) => {
                 self.deliver_message(
                     node_index,
                     MessageSource::Datagram { from, len: len + BARE_SAVED_BYTES },
-                    message,
+                    envelope,
                 );
             }
             Ok(None) => {}
@@ -187,15 +193,27 @@ impl Simulation {
         }
     }
 
-    pub(crate) fn deliver_message(&mut self, node_index: NodeIndex, source: MessageSource, message: Message) {
+    pub(crate) fn deliver_message(
+        &mut self,
+        node_index: NodeIndex,
+        source: MessageSource,
+        envelope: Envelope,
+    ) {
         if let Some(checker) = &mut self.checker {
-            checker.on_message_received(self.now, node_index, &message);
-            checker.record_join_ack_received(self.now, node_index, &message);
+            checker.on_message_received(self.now, node_index, &envelope.message);
+            checker.record_join_ack_received(self.now, node_index, &envelope.message);
         }
         self.with_observer(|observer, sim| {
-            observer.is_handling_rumor = sim.core(node_index).is_rumor_delivery(&message);
+            observer.is_handling_rumor = sim.core(node_index).is_rumor_delivery(&envelope.message);
         });
-        let result = self.drive_core(node_index, |core, now| core.handle_message(now, source, message));
+        let is_legacy = self.nodes[node_index.0].has_legacy_driver;
+        let result = self.drive_core(node_index, |core, now| {
+            if is_legacy {
+                core.handle_message(now, source, envelope.message)
+            } else {
+                core.handle_envelope(now, source, envelope)
+            }
+        });
         self.with_observer(|observer, _| observer.is_handling_rumor = false);
         self.traffic_counts.refused += u64::from(result.is_err());
     }
@@ -246,12 +264,12 @@ impl Simulation {
             self.schedule_event(now + SimNode::SAVE_DURATION, node_index, event);
         }
         let mut transmit_count = 0_u32;
-        while let Some(transmit) = self.nodes[node_index.0].core_mut().and_then(Gossiper::poll_transmit) {
-            match transmit {
-                Transmit::Datagram { to, message } => self.send_datagram(node_index, to, &message),
-                Transmit::Open { stream, to } => self.open_stream(node_index, stream, to),
-                Transmit::Frame { stream, message } => self.send_frame(node_index, stream, &message),
-                Transmit::Close { stream } => self.close_stream(node_index, stream),
+        while let Some(action) = self.nodes[node_index.0].poll_network_action() {
+            match action {
+                NetworkAction::Datagram { to, envelope } => self.send_datagram(node_index, to, &envelope),
+                NetworkAction::Open { stream, to } => self.open_stream(node_index, stream, to),
+                NetworkAction::Frame { stream, envelope } => self.send_frame(node_index, stream, &envelope),
+                NetworkAction::Close { stream } => self.close_stream(node_index, stream),
             }
             transmit_count += 1;
             if transmit_count == MAX_TRANSMITS_PER_STEP {
@@ -295,9 +313,10 @@ impl Simulation {
         }
     }
 
-    fn send_datagram(&mut self, from: NodeIndex, to: SocketAddr, message: &Message) {
+    fn send_datagram(&mut self, from: NodeIndex, to: SocketAddr, envelope: &Envelope) {
+        let message = &envelope.message;
         let node = &self.nodes[from.0];
-        let bytes = node.codec.encode(message);
+        let bytes = node.codec.encode_envelope(envelope);
         if let Some(checker) = &mut self.checker {
             checker.on_datagram_sent(self.now, from, node, message, bytes.len());
             checker.record_join_message_sent(from, node, message);
@@ -309,7 +328,7 @@ impl Simulation {
         match &mut self.nodes[from.0].datagram_cipher {
             None => self.route_datagram(from, to, bytes, message_type_name(message)),
             Some(encryption) => {
-                encryption.send(self.now, to, encode_bare(message));
+                encryption.send(self.now, to, encode_bare_envelope(envelope));
                 self.flush_encrypted_datagrams(from);
             }
         }

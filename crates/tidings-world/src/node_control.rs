@@ -44,6 +44,8 @@ impl Simulation {
                 node_index.address()
             },
             config,
+            extended_config: self.extended_config.clone(),
+            has_legacy_driver: self.has_legacy_driver,
             advertised_address: None,
             received_bytes: 0,
             seeds: seeds.to_vec(),

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::wire::{FrameDecoder, frame};
-use tidings_core::{Body, Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId};
+use tidings_core::{Body, Envelope, Gossiper, MessageSource, Moment, StreamEnd, StreamId};
 
 use crate::event_queue::SimEvent;
 use crate::network::{DatagramMetadata, StreamFault};
@@ -46,12 +46,13 @@ impl StreamTable {
 #[derive(Debug, Default)]
 struct StreamState {
     peer: Option<StreamEndpoint>,
+    is_initiator: bool,
     send_buffer: SendBuffer,
     /// Whether the node has closed this end, which remains only to send the rest of its data.
     is_closing: bool,
     /// What is on its way to this end. Events are reordered while a node is paused, so they do not carry the data.
     arrivals: VecDeque<Arrival>,
-    /// The bytes of an incomplete frame that have arrived since progress was last reported.
+    /// The bytes of an incomplete frame that have arrived since a legacy driver last reported progress.
     unreported_bytes: usize,
 }
 
@@ -68,7 +69,7 @@ enum Arrival {
 
 /// The delay before a lost connection request, or a segment that keeps getting lost, is sent again.
 const RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
-/// The number of bytes for which a driver calls [`Gossiper::handle_stream_progress`] once.
+/// The number of bytes for which a legacy driver calls [`Gossiper::handle_stream_progress`] once.
 const PROGRESS_REPORT_BYTES: usize = 4 << 10;
 
 /// A future event at one endpoint of a stream.
@@ -112,7 +113,9 @@ impl Simulation {
     pub(crate) fn open_stream(&mut self, node_index: NodeIndex, stream: StreamId, to: SocketAddr) {
         let initiator = self.stream_endpoint(node_index, stream);
         self.traffic_counts.streams += 1;
-        self.streams.by_endpoint.insert(initiator, StreamState::default());
+        self.streams
+            .by_endpoint
+            .insert(initiator, StreamState { is_initiator: true, ..StreamState::default() });
         let arrival_at = self.sample_stream_arrival_time();
         let acceptor = self.node_at_address(to);
         let is_refused = |to: &NodeIndex| self.network.stream_fault(node_index, *to) == StreamFault::Refused;
@@ -139,9 +142,10 @@ impl Simulation {
         );
     }
 
-    pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, message: &Message) {
+    pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, envelope: &Envelope) {
+        let message = &envelope.message;
         let node = &self.nodes[node_index.0];
-        let bytes = node.codec.encode(message);
+        let bytes = node.codec.encode_envelope(envelope);
         self.traffic_counts.record_stream_frame(message);
         if let Some(checker) = &mut self.checker {
             checker.on_stream_frame_sent(self.now, node_index, node, message, bytes.len());
@@ -272,10 +276,14 @@ impl Simulation {
         if state.is_closing {
             return;
         }
-        state.unreported_bytes = if frame.is_some() { 0 } else { state.unreported_bytes + len };
-        if state.unreported_bytes >= PROGRESS_REPORT_BYTES {
-            state.unreported_bytes = 0;
-            self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
+        if state.is_initiator && !self.nodes[node_index.0].has_legacy_driver {
+            self.drive_core(node_index, |core, now| core.handle_stream_bytes(now, stream, len));
+        } else if state.is_initiator {
+            state.unreported_bytes = if frame.is_some() { 0 } else { state.unreported_bytes + len };
+            if state.unreported_bytes >= PROGRESS_REPORT_BYTES {
+                state.unreported_bytes = 0;
+                self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
+            }
         }
         if let Some(bytes) = frame {
             self.receive_frame(endpoint, &bytes);
@@ -311,8 +319,14 @@ impl Simulation {
         let node = &self.nodes[endpoint.node_index.0];
         let mut decoder = FrameDecoder::new(node.config.max_stream_message_len());
         decoder.push(&frame(bytes));
-        let message = decoder.next_message().ok().flatten().and_then(|bytes| node.codec.decode(&bytes).ok());
-        let Some(message) = message else {
+        let decode = |bytes: Vec<u8>| {
+            if node.has_legacy_driver {
+                node.codec.decode(&bytes).ok().map(Envelope::from)
+            } else {
+                node.codec.decode_envelope(&bytes, node.config.max_stream_message_len()).ok()
+            }
+        };
+        let Some(envelope) = decoder.next_message().ok().flatten().and_then(decode) else {
             self.close_stream(endpoint.node_index, endpoint.stream);
             self.drive_core(endpoint.node_index, |core, now| {
                 core.handle_stream_closed(now, endpoint.stream, StreamEnd::Broken);
@@ -320,6 +334,6 @@ impl Simulation {
             return;
         };
         let source = MessageSource::Stream { stream: endpoint.stream, len: bytes.len() };
-        self.deliver_message(endpoint.node_index, source, message);
+        self.deliver_message(endpoint.node_index, source, envelope);
     }
 }

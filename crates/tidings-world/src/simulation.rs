@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Event, Gossiper, Interner, Moment, NodeId, NodeName, Rng, VersionedValue};
+use tidings_core::{
+    Event, ExtendedConfig, Gossiper, Interner, Moment, NodeId, NodeName, Rng, VersionedValue,
+};
 use tidings_encryption::Keyring;
 
 use crate::checker::{Checker, Violation};
@@ -61,6 +63,10 @@ pub struct Simulation {
     /// The encryption keys for nodes that boot from now on, or `None` for no encryption.
     pub(crate) keyring: Option<Keyring>,
     pub(crate) accepts_plaintext: bool,
+    /// The further settings of nodes that are added from now on.
+    pub(crate) extended_config: ExtendedConfig,
+    /// Whether nodes that are added from now on have a legacy driver.
+    pub(crate) has_legacy_driver: bool,
     /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
     pub(crate) captured_datagrams: Option<Vec<CapturedDatagram>>,
     /// The nodes that have handled an input since [`Self::run_until_each`] last tested them, or `None`
@@ -89,6 +95,8 @@ impl Simulation {
             node_record_interner: Interner::default(),
             keyring: None,
             accepts_plaintext: false,
+            extended_config: ExtendedConfig::default(),
+            has_legacy_driver: false,
             captured_datagrams: None,
             nodes_to_recheck: None,
         }
@@ -113,6 +121,18 @@ impl Simulation {
     pub fn set_encryption(&mut self, keyring: Option<Keyring>, accepts_plaintext: bool) {
         self.keyring = keyring;
         self.accepts_plaintext = accepts_plaintext;
+    }
+
+    /// Sets the further settings of all nodes that are added from now on. A node keeps them when it restarts.
+    pub fn set_extended_config(&mut self, config: ExtendedConfig) {
+        self.extended_config = config;
+    }
+
+    /// Selects whether nodes that are added from now on are driven through [`Gossiper::new`],
+    /// [`Gossiper::poll_transmit`] and [`Gossiper::handle_message`]. To its peers, such a node looks like a
+    /// release without compression and health notices. A node keeps its driver when it restarts.
+    pub fn set_legacy_driver(&mut self, is_legacy: bool) {
+        self.has_legacy_driver = is_legacy;
     }
 
     /// Starts capturing all datagrams, including those that the network loses.

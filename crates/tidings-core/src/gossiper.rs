@@ -12,6 +12,8 @@ mod key_writes;
 
 mod key_reads;
 
+mod lookups;
+
 mod membership;
 
 mod persistence;
@@ -30,6 +32,7 @@ mod connectivity_check;
 mod duplicate_name_check;
 mod exchange;
 mod failure_detection;
+mod health_notices;
 mod join;
 mod leave;
 mod leave_state;
@@ -53,6 +56,7 @@ use std::time::Duration;
 use crate::programs::ProgramStates;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::watch_connections::WatchConnections;
+use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::join_progress::JoinProgress;
@@ -108,6 +112,7 @@ pub struct Identity {
 /// | [Writing keys](#writing-keys) | Change this node's own keys. | [`set`](Self::set), [`delete`](Self::delete) |
 /// | [Reading state](#reading-state) | Read the local copy of any node's keys. | [`value`](Self::value), [`snapshot`](Self::snapshot) |
 /// | [Membership](#membership) | List nodes, join, leave and remove nodes. | [`members`](Self::members), [`leave`](Self::leave) |
+/// | [Lookups](#lookups) | Read service registrations, which overtake other writes. | [`lookup_snapshot`](Self::lookup_snapshot) |
 /// | [Topics](#topics) | Publish messages to all nodes, and read them in order. | [`publish`](Self::publish), [`topic_reader`](Self::topic_reader) |
 /// | [Requests](#requests) | Ask another node to change one of its keys. | [`request`](Self::request) |
 /// | [Queries](#queries) | Ask all nodes a question and collect the replies. | [`query`](Self::query) |
@@ -146,6 +151,7 @@ pub struct Gossiper {
     path_mtus: PathMtus,
     address_book: AddressBook,
     rumors: Rumors,
+    health: HealthState,
     programs: ProgramStates,
     flow_control: FlowControl,
     address_validator: AddressValidator,

@@ -134,6 +134,7 @@ pub use types::time::{Moment, Time, WallClock};
 pub use types::version::{ABSENT_REVISION, Generation, Heartbeat, HeartbeatState, Revision, Version};
 pub use wire::MessageCodec;
 pub use wire::envelope::{Envelope, NetworkAction};
+pub use wire::health_notice::HealthNotice;
 pub use wire::message::{
     Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
     Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder, Padding, Piece,

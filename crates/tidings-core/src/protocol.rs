@@ -1,10 +1,12 @@
-//! The rules of the protocol: digests, failure detection, peer selection, rumors and large transfers.
+//! The rules of the protocol: digests, failure detection, health notices, peer selection, rumors and large
+//! transfers.
 //!
 //! These modules operate on the data in `state`. The `Gossiper` state machine calls them, and they do not
 //! depend on it.
 
 pub(crate) mod digest;
 pub(crate) mod failure;
+pub(crate) mod health;
 pub(crate) mod peers;
 pub(crate) mod rumor;
 pub(crate) mod transfer;

@@ -14,6 +14,7 @@ use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::watch_connections::WatchConnections;
+use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::join_progress::JoinProgress;
@@ -106,6 +107,7 @@ impl Gossiper {
             path_mtus: PathMtus::default(),
             address_book: AddressBook::default(),
             rumors: Rumors::new(&config),
+            health: HealthState::default(),
             programs: ProgramStates {
                 requests,
                 queries: QueriesState::default(),
@@ -177,9 +179,10 @@ impl Gossiper {
         let result = match source {
             MessageSource::Datagram { from, len } => {
                 let Message { sender, exchange: exchange_id, body } = envelope.message;
-                let result = self.receive_datagram(
+                let result = self.receive_datagram_with_notice(
                     &DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id },
                     body,
+                    envelope.health_notice,
                 );
                 self.name_checker().query_name_holder_before_refuting(now, from);
                 result
@@ -229,6 +232,7 @@ impl Gossiper {
             // This comes after the round, because a new round refills the retry budget.
             self.reprobe_suspects(now);
             self.rumor_handler().spread_rumors(now);
+            self.advance_health_notices(now);
             self.program_kernel(now).advance_queries();
             self.announce_leave(now);
         }
@@ -245,7 +249,11 @@ impl Gossiper {
     /// message. To its peers, a driver that uses this method looks like a release that has no such sections.
     #[must_use]
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.poll_network_action().map(Transmit::from)
+        // Without its section, a health notice would be an empty message.
+        let is_notice = |action: &NetworkAction| matches!(action, NetworkAction::Datagram { envelope, .. } if envelope.health_notice.is_some());
+        std::iter::from_fn(|| self.poll_network_action())
+            .find(|action| !is_notice(action))
+            .map(Transmit::from)
     }
 
     /// Returns the next membership or key change event, or `None` if the queue is empty.
@@ -271,6 +279,7 @@ impl Gossiper {
             self.detector.broadcast_due_at(),
             self.detector.crash_checks.next_deadline(),
             save_retry_at,
+            self.health.next_deadline(self.schedule.now),
             self.next_leave_deadline(),
             self.streams.next_deadline(),
             self.programs.requests.next_expiry(),

@@ -255,6 +255,7 @@ impl Gossiper {
         self.rejected_owners.on_update(&self.cluster, id);
         summary.has_updates = true;
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);
+        self.update_health_view(id, delta.entries.iter().map(|(key, _)| key));
         self.dispatch_changes(now, id, changes);
         let has_departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
         if has_departed && self.cluster.member_state(id) != Some(MemberState::Departed) {

@@ -126,6 +126,7 @@ impl Gossiper {
         }
         self.outbox.events.extend(event);
         self.detector.forget_node(id);
+        self.health.forget_node(id);
         self.programs.forget_node(id, unfinished_topics);
         self.rtt_estimator.forget_node(id);
         self.address_book.forget_node(id);

@@ -105,7 +105,7 @@ impl Gossiper {
     pub(super) fn commit_write(&mut self, now: Time, version: Version, change: &StateChange) {
         let previous_digest_entry = self.cluster.digest_entry(self.cluster.local_id());
         let own_replica = self.cluster.own_endpoint().replica();
-        let changes = match change {
+        let changes: Vec<_> = match change {
             StateChange::CollectTombstones => Vec::new(),
             // Deleting a value that has expired in the meantime produces no event.
             StateChange::DurableWrite(write) | StateChange::VolatileWrite(write) => {
@@ -116,6 +116,7 @@ impl Gossiper {
         };
         self.cluster.update_own_replica(|replica| change.apply_to(replica, version));
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, previous_digest_entry.id);
+        self.update_health_view(self.cluster.local_id(), changes.iter().map(|(key, ..)| key));
         self.dispatch_changes(now, self.cluster.local_id(), changes);
         let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
         self.tombstone_collector.on_write(has_tombstones, now.moment);
@@ -131,6 +132,7 @@ impl Gossiper {
         self.owner.begin_incarnation(generation, previous_revision);
         self.track_tombstones(now);
         self.programs.begin_incarnation(generation);
+        self.health.forget_node(local_id);
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
         let own_endpoint = self.cluster.own_endpoint_mut();
         own_endpoint.heartbeat = Heartbeat(0);
@@ -169,6 +171,7 @@ impl Gossiper {
     /// node's monotonic clock.
     pub(super) fn expire_values_and_certificates(&mut self, now: Time) {
         self.cluster.expire_death_certificates(now.moment);
+        self.health.expire_values(now.moment);
         if self.own_state().next_expiry() > now.moment {
             return;
         }

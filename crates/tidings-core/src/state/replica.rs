@@ -124,6 +124,14 @@ impl Replica {
         self.entries.after_version(version)
     }
 
+    /// Iterates over the entries from the version and key `first` on, ordered by version and then by key.
+    pub(crate) fn entries_from(
+        &self,
+        first: (Version, Key),
+    ) -> impl DoubleEndedIterator<Item = (&Key, &Entry)> {
+        self.entries.starting_at(first)
+    }
+
     /// Iterates over the entries with a version above `version`, in unspecified order.
     pub(crate) fn unordered_entries_after(&self, version: Version) -> impl Iterator<Item = (&Key, &Entry)> {
         self.entries.unordered_after_version(version)
@@ -147,6 +155,10 @@ impl Replica {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.total_bytes
+    }
+
+    pub(crate) fn size(&self) -> StateSize {
+        StateSize { keys: self.entries.len(), bytes: self.total_bytes }
     }
 
     /// Returns whether this replica and `other` have the same generation, versions and size. For two replicas
@@ -469,8 +481,7 @@ impl Replica {
         &self,
         writes: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
     ) -> StateSize {
-        let size = StateSize { keys: self.entries.len(), bytes: self.total_bytes };
-        size.after_writes(writes, |key| self.entries.get(key.as_str()))
+        self.size().after_writes(writes, |key| self.entries.get(key.as_str()))
     }
 
     /// Returns the number of keys and bytes that the replica would have after collecting all tombstones and

@@ -128,6 +128,21 @@ impl Key {
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with(Self::RESERVED_PREFIX)
     }
+
+    /// The prefix of all [health keys](Self::is_health_key).
+    pub(crate) const HEALTH_PREFIX: &'static str = "service/";
+
+    /// Returns whether this key overtakes its owner's other writes, for
+    /// [lookups](crate::Gossiper::lookup_value). Such a key starts with `service/`, and has at most two slashes
+    /// and 140 bytes. That covers the registrations of instances, but not their load reports.
+    #[must_use]
+    pub fn is_health_key(&self) -> bool {
+        Self::names_health_key(&self.0)
+    }
+
+    pub(crate) fn names_health_key(key: &str) -> bool {
+        key.starts_with(Self::HEALTH_PREFIX) && key.len() <= 140 && key.matches('/').count() <= 2
+    }
 }
 
 impl Borrow<str> for Key {

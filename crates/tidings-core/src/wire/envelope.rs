@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 
+use crate::wire::health_notice::HealthNotice;
 use crate::wire::message::Message;
 use crate::wire::transport::{StreamId, Transmit};
 
@@ -19,11 +20,13 @@ pub struct Envelope {
     /// Whether the deltas of an ACK2 on a stream are compressed. The encoder leaves deltas uncompressed if
     /// compression would not make them shorter.
     pub is_compressed: bool,
+    /// The health notice of an otherwise empty ACK2 in a datagram.
+    pub health_notice: Option<HealthNotice>,
 }
 
 impl From<Message> for Envelope {
     fn from(message: Message) -> Self {
-        Self { message, accepts_compression: false, is_compressed: false }
+        Self { message, accepts_compression: false, is_compressed: false, health_notice: None }
     }
 }
 

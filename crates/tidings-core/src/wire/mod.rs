@@ -19,6 +19,7 @@
 mod compression;
 pub(crate) mod envelope;
 mod field_codecs;
+pub(crate) mod health_notice;
 pub(crate) mod message;
 mod padding;
 mod reader_writer;
@@ -106,8 +107,9 @@ const TAG_ACCEPTS_WATCH: u8 = 31;
 const TAG_CRASHED_NODE: u8 = 32;
 const TAG_ACCEPTS_COMPRESSION: u8 = 33;
 const TAG_COMPRESSED_BATCH: u8 = 34;
+const TAG_HEALTH_NOTICE: u8 = 35;
 /// The highest section tag that this release knows. Later releases add their tags above this value.
-const MAX_KNOWN_TAG: u8 = TAG_COMPRESSED_BATCH;
+const MAX_KNOWN_TAG: u8 = TAG_HEALTH_NOTICE;
 
 /// The reason why received bytes could not be decoded as a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -359,6 +361,9 @@ fn write_envelope(out: &mut Writer, envelope: &Envelope) {
     if matches!(message.body, Body::Fetch(_)) {
         write_flag_section(out, TAG_ACCEPTS_COMPRESSION, envelope.accepts_compression);
     }
+    if let Some(notice) = &envelope.health_notice {
+        out.write_section(TAG_HEALTH_NOTICE, |out| health_notice::write_notice(out, notice));
+    }
 }
 
 fn write_common_sections(out: &mut Writer, message: &Message) {
@@ -569,6 +574,8 @@ fn read_envelope(
         if let Some(body) = sections.read_optional(TAG_COMPRESSED_BATCH, read_batch)? {
             envelope.message.body = body;
             envelope.is_compressed = true;
+        } else {
+            envelope.health_notice = sections.read_optional(TAG_HEALTH_NOTICE, health_notice::read_notice)?;
         }
     }
     sections.skip_unknown_sections()?;

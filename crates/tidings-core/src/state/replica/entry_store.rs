@@ -129,6 +129,20 @@ impl EntryStore {
             .chain(self.filter_list_in_version_order(move |entry| entry.version > version))
     }
 
+    /// Iterates over the entries from the version and key `first` on, ordered by version and then by key.
+    pub(super) fn starting_at(
+        &self,
+        first: (Version, Key),
+    ) -> impl DoubleEndedIterator<Item = (&Key, &Entry)> {
+        let indexed_entries = self.as_indexed().map(|indexed| {
+            indexed.by_version.range(first.clone()..).map(|(_, key)| indexed.key_and_entry(key))
+        });
+        let list_entries = self
+            .filter_list_in_version_order(|_| true)
+            .filter(move |(key, entry)| (entry.version, *key) >= (first.0, &first.1));
+        indexed_entries.into_iter().flatten().chain(list_entries)
+    }
+
     /// Iterates over the entries with a version above `version`, in unspecified order. This is cheaper than
     /// `after_version`, because it does not sort.
     pub(super) fn unordered_after_version(&self, version: Version) -> impl Iterator<Item = (&Key, &Entry)> {
@@ -188,7 +202,7 @@ impl EntryStore {
     fn filter_list_in_version_order(
         &self,
         predicate: impl Fn(&Entry) -> bool,
-    ) -> impl Iterator<Item = (&Key, &Entry)> {
+    ) -> impl DoubleEndedIterator<Item = (&Key, &Entry)> {
         let list = if let Self::SortedList(list) = self { &list[..] } else { &[] };
         let mut matching = Vec::with_capacity(list.len());
         matching.extend(list.iter().filter(|(_, entry)| predicate(entry)));

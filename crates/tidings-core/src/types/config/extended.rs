@@ -10,10 +10,13 @@ pub struct ExtendedConfig {
     /// Whether state that is sent over a stream is compressed, if the peer also allows that. The default is
     /// `true`. Encryption does not hide compressed lengths, which depend on the content.
     pub compression: bool,
+    /// Whether [health keys](crate::Key::is_health_key) overtake their owner's other writes on the way to and
+    /// from this node. The default is `true`. See [`Gossiper::lookup_value`](crate::Gossiper::lookup_value).
+    pub health_notices: bool,
 }
 
 impl Default for ExtendedConfig {
     fn default() -> Self {
-        Self { compression: true }
+        Self { compression: true, health_notices: true }
     }
 }

@@ -1,0 +1,236 @@
+//! Notices that this node lags behind an owner, and sends requests and offers at a bounded rate.
+
+use std::time::Duration;
+
+use crate::gossiper::Gossiper;
+use crate::gossiper::exchange::sender_digest_entry;
+use crate::protocol::health::polls::{HealthPoll, PollStep};
+use crate::types::counter_plausibility;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeId;
+use crate::types::snapshot::MemberState;
+use crate::types::time::{Moment, Time};
+use crate::wire::health_notice::{
+    Cursor, MAX_OFFERED_OWNERS, MAX_PAGES_PER_REQUEST, NoticeBody, PageRequest,
+};
+use crate::wire::message::{Body, Sender};
+use crate::wire::transport::DatagramMetadata;
+
+const TICKS_PER_INTERVAL: u32 = 8;
+/// The maximum number of requests that a tick sends, and also of those that responses prompt between two ticks.
+const MAX_REQUESTS_PER_TICK: u32 = 4;
+/// The number of pages for the first request of a tick, if it begins a listing. The others ask for one page,
+/// because timers do not slow down when the link is full.
+const INITIAL_PAGE_COUNT: u8 = 3;
+/// How often a change is offered in quick succession, in case offers are lost.
+const QUICK_OFFERS: u8 = 3;
+/// The number of gossip intervals between later offers.
+const OFFER_INTERVALS: u32 = 2;
+/// The number of gossip intervals for which an unused view is kept, so that views are rarely built.
+const VIEW_LINGER_INTERVALS: u32 = 30;
+
+impl Gossiper {
+    fn health_poll_period(&self) -> Duration {
+        2 * (self.config.interval / TICKS_PER_INTERVAL)
+    }
+
+    /// Returns the versions that the sender of a message holds, and that lookups on this node lack. A node that
+    /// is joining answers no lookups, so it does not fetch registrations twice.
+    pub(super) fn missing_announced_versions(&self, sender: Sender, body: &Body) -> Vec<DigestEntry> {
+        let (lines, large, deltas): (&[DigestEntry], &[DigestEntry], &[Delta]) = match body {
+            _ if !self.has_joined() => return Vec::new(),
+            Body::Syn(syn) => (&syn.lines, &[], &[]),
+            Body::Ack(ack) => (&ack.lines, &ack.large, &ack.deltas),
+            Body::Ack2(batch) => (&[], &batch.large, &batch.deltas),
+            Body::Push(push) => (&push.lines, &push.large, &push.deltas),
+            Body::Rumor(rumor) => (&rumor.lines, &[], &rumor.deltas),
+            Body::Ask(_) | Body::Piece(_) | Body::FetchPieces(_) | Body::Help(_) | Body::Report(_) => {
+                (&[], &[], &[])
+            }
+            Body::Refusal(_)
+            | Body::Fetch(_)
+            | Body::Who(_)
+            | Body::Namesake(_)
+            | Body::Reply(_)
+            | Body::Receipt(_)
+            | Body::Check(_)
+            | Body::Seen(_)
+            | Body::Watch
+            | Body::Unwatch => return Vec::new(),
+        };
+        let delta_entries = deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() });
+        let announced =
+            lines.iter().chain(large).copied().chain(delta_entries).chain([sender_digest_entry(sender)]);
+        announced.filter(|digest_entry| self.lacks_health_of(digest_entry)).collect()
+    }
+
+    /// Records that the sender of `received` holds `digest_entry`. `is_overdue` says that ordinary gossip has
+    /// already had its time to deliver that version.
+    pub(super) fn on_version_announced(
+        &mut self,
+        received: &DatagramMetadata,
+        digest_entry: &DigestEntry,
+        is_overdue: bool,
+    ) {
+        let &DatagramMetadata { now, sender, .. } = received;
+        if !self.lacks_health_of(digest_entry)
+            || !counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
+            || !self.address_book.can_gossip_with(sender.id)
+            || self.cluster.endpoint(sender.id).is_none()
+        {
+            return;
+        }
+        let is_due = is_overdue || self.is_health_view_ahead(digest_entry.id);
+        let due_at = if is_due { now.moment } else { now.moment + self.health_poll_period() };
+        if self.health.polls.is_empty() && !self.health.has_pending_offers {
+            self.health.next_tick_at = self.health.next_tick_at.max(due_at);
+        }
+        let revision = (digest_entry.generation, digest_entry.max);
+        let poll =
+            self.health.polls.entry(digest_entry.id).or_insert_with(|| HealthPoll::new(revision, due_at));
+        poll.add_source(sender.id, revision);
+    }
+
+    fn is_health_view_ahead(&self, id: NodeId) -> bool {
+        self.health.view(id).zip(self.replica(id)).is_some_and(|(view, replica)| view.is_ahead_of(replica))
+    }
+
+    /// Records a response about owner `id`, and schedules offers if it has changed a key.
+    pub(super) fn on_notice_merged(&mut self, now: Time, id: NodeId) {
+        if let Some(poll) = self.health.polls.get_mut(&id) {
+            poll.on_response();
+        }
+        if self.health.collect_changes(id)
+            && let Some(owner) = self.health.owners.get_mut(&id)
+        {
+            owner.next_offer_at = now.moment;
+            owner.quick_offers = QUICK_OFFERS;
+            self.health.has_pending_offers = true;
+        }
+    }
+
+    /// Asks the sender of `received` for the pages from `cursor` on. Beyond the budget, the next poll does.
+    pub(super) fn continue_listing(&mut self, received: &DatagramMetadata, id: NodeId, cursor: Cursor) {
+        if self.health.follow_up_count < MAX_REQUESTS_PER_TICK {
+            self.health.follow_up_count += 1;
+            let request = self.page_request(id, Some(cursor), MAX_PAGES_PER_REQUEST);
+            self.send_notice_to_peer(received.sender.id, received.exchange_id, request);
+        }
+    }
+
+    fn page_request(&self, id: NodeId, cursor: Option<Cursor>, page_count: u8) -> NoticeBody {
+        let (generation, max) = self.health_revision(id).unwrap_or_default();
+        NoticeBody::Request(PageRequest { revision: DigestEntry { id, generation, max }, page_count, cursor })
+    }
+
+    /// Sends the requests and offers that are due, and drops the views that are no longer needed.
+    pub(in crate::gossiper) fn advance_health_notices(&mut self, now: Time) {
+        if now.moment >= self.health.next_tick_at {
+            self.health.next_tick_at = now.moment + self.config.interval / TICKS_PER_INTERVAL;
+            self.health.follow_up_count = 0;
+            self.send_due_page_requests(now.moment);
+            self.send_due_offers(now.moment);
+            self.drop_unused_health_views(now.moment);
+        }
+    }
+
+    fn send_due_page_requests(&mut self, now: Moment) {
+        let polls = self.health.polls.iter().map(|(&id, poll)| (poll.due_at, id));
+        let mut due_polls: Vec<_> = polls.filter(|(due_at, _)| *due_at <= now).collect();
+        due_polls.sort_unstable();
+        let max_requests = self.detector.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
+        let next_due_at = now + self.health_poll_period();
+        let mut request_count = 0;
+        for (_, id) in due_polls {
+            let held = self.health_revision(id).unwrap_or_default();
+            let is_lagging = self.is_health_view_ahead(id);
+            let Some(poll) = self.health.polls.get_mut(&id) else { continue };
+            poll.due_at = next_due_at;
+            match poll.step(held, is_lagging) {
+                PollStep::Ask(peer) => {
+                    self.request_pages(
+                        now,
+                        id,
+                        peer,
+                        if request_count == 0 { INITIAL_PAGE_COUNT } else { 1 },
+                    );
+                    request_count += 1;
+                }
+                PollStep::Wait => {}
+                PollStep::End => drop(self.health.polls.remove(&id)),
+            }
+            if request_count == max_requests {
+                break;
+            }
+        }
+    }
+
+    /// Asks `peer` to begin a listing of owner `id`, unless an unfinished one can be resumed.
+    fn request_pages(&mut self, now: Moment, id: NodeId, peer: NodeId, page_count: u8) {
+        let unfinished = self.health.owners.get_mut(&id).and_then(|owner| {
+            owner.used_at = now;
+            owner.assembler.retry(&owner.view)
+        });
+        let (peer, request) = match unfinished {
+            Some((source, cursor)) => (source, self.page_request(id, Some(cursor), 1)),
+            None => (peer, self.page_request(id, None, page_count)),
+        };
+        self.send_notice_to_peer(peer, 0, request);
+    }
+
+    /// Offers the views that are ahead of their replicas. Digests do not show them, so a node that hears of an
+    /// owner only through this one would not know that it lags. The offers also reach the owner, which refutes
+    /// versions that it never wrote.
+    fn send_due_offers(&mut self, now: Moment) {
+        let owners = self.health.owners.iter().map(|(&id, owner)| (owner.next_offer_at, id));
+        let mut due_owners: Vec<_> = owners.filter(|(due_at, _)| *due_at <= now).collect();
+        due_owners.sort_unstable();
+        let poll_period = self.health_poll_period();
+        let mut revisions = Vec::new();
+        for (_, id) in due_owners {
+            let is_ahead = self.is_health_view_ahead(id) && !self.rejected_owners.is_rejected_locally(id);
+            let Some(owner) = self.health.owners.get_mut(&id) else { continue };
+            if is_ahead
+                && (owner.quick_offers > 0 || self.cluster.member_state(id) == Some(MemberState::Live))
+            {
+                let (generation, max) = owner.view.newest_revision();
+                revisions.push(DigestEntry { id, generation, max });
+            }
+            owner.quick_offers = owner.quick_offers.saturating_sub(1);
+            let delay =
+                if owner.quick_offers > 0 { poll_period } else { OFFER_INTERVALS * self.config.interval };
+            owner.next_offer_at = now + delay;
+            if revisions.len() == MAX_OFFERED_OWNERS {
+                break;
+            }
+        }
+        self.health.has_pending_offers = self.health.owners.values().any(|owner| owner.quick_offers > 0);
+        if revisions.is_empty() {
+            return;
+        }
+        // The rumor targets are fixed, and might all be of an earlier release.
+        let mut targets = self.rumor_handler().rumor_targets();
+        let partners = self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
+        let random_partner = self.rng.pick(&partners).filter(|id| !targets.contains(id));
+        targets.extend(random_partner);
+        for target in targets {
+            self.send_notice_to_peer(target, 0, NoticeBody::Offer(revisions.clone()));
+        }
+    }
+
+    /// Drops the views whose replicas have caught up. The view of an unreachable owner stays, because a truncated
+    /// delta can take a replica past a key's version without delivering the key, and the rest may never arrive.
+    fn drop_unused_health_views(&mut self, now: Moment) {
+        let linger = VIEW_LINGER_INTERVALS * self.config.interval;
+        let unused = self.health.owners.iter().filter(|(_, owner)| now.since(owner.used_at) >= linger);
+        for id in unused.map(|(&id, _)| id).collect::<Vec<_>>() {
+            if !self.is_health_view_ahead(id)
+                && self.cluster.member_state(id) != Some(MemberState::Unreachable)
+                && let Some(endpoint) = self.cluster.endpoint(id)
+            {
+                self.health.untrack(id, endpoint.replica());
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The data that a node keeps for health notices. All tables hold known nodes only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::listing::PageAssembler;
+use super::polls::HealthPoll;
+use super::view::HealthView;
+use crate::state::replica::Replica;
+use crate::types::key_value::Key;
+use crate::types::node_name::NodeId;
+use crate::types::time::Moment;
+use crate::types::version::Revision;
+
+/// A node's state of the exchange of health notices.
+#[derive(Debug, Default)]
+pub(crate) struct HealthState {
+    /// The owners on which this node, or a peer that asks it, has recently lagged.
+    pub owners: BTreeMap<NodeId, TrackedOwner>,
+    pub polls: BTreeMap<NodeId, HealthPoll>,
+    /// The revision up to which each peer has confirmed this node's own health keys.
+    pub receipts: BTreeMap<NodeId, Revision>,
+    /// The keys whose change the driver has not polled yet.
+    pub changed_keys: BTreeSet<(NodeId, Key)>,
+    /// No value of any view expires before this time.
+    pub next_expiry: Option<Moment>,
+    pub next_tick_at: Moment,
+    pub has_pending_offers: bool,
+    /// The number of listings that were continued since the last tick.
+    pub follow_up_count: u32,
+}
+
+/// The view of one owner, with the state of filling and offering it.
+#[derive(Debug)]
+pub(crate) struct TrackedOwner {
+    pub view: HealthView,
+    pub assembler: PageAssembler,
+    /// When a notice about this owner was last requested, received or served.
+    pub used_at: Moment,
+    pub next_offer_at: Moment,
+    /// How many more offers follow in quick succession, because a notice has changed a key.
+    pub quick_offers: u8,
+}
+
+impl HealthState {
+    pub(crate) fn view(&self, id: NodeId) -> Option<&HealthView> {
+        self.owners.get(&id).map(|owner| &owner.view)
+    }
+
+    /// Returns the state for owner `id`, whose view starts as a copy of the health keys in its `replica`. Call
+    /// [`collect_changes`](Self::collect_changes) afterwards.
+    pub(crate) fn track(&mut self, id: NodeId, replica: &Replica, now: Moment) -> &mut TrackedOwner {
+        let owner = self.owners.entry(id).or_insert_with(|| TrackedOwner {
+            view: HealthView::from_replica(replica),
+            assembler: PageAssembler::default(),
+            used_at: now,
+            next_offer_at: now,
+            quick_offers: 0,
+        });
+        owner.used_at = now;
+        owner
+    }
+
+    /// Queues the changed keys of a view for the driver, and schedules its next expiry. Returns whether any key
+    /// has changed.
+    pub(crate) fn collect_changes(&mut self, id: NodeId) -> bool {
+        let Some(TrackedOwner { view, .. }) = self.owners.get_mut(&id) else { return false };
+        self.next_expiry = Some(view.store().next_expiry().min(self.next_expiry.unwrap_or(Moment::NEVER)));
+        let keys = view.take_changed_keys();
+        let has_changed = !keys.is_empty();
+        self.changed_keys.extend(keys.into_iter().map(|key| (id, key)));
+        has_changed
+    }
+
+    /// Drops the view of owner `id`, so that lookups read its `replica` again.
+    pub(crate) fn untrack(&mut self, id: NodeId, replica: &Replica) {
+        if let Some(owner) = self.owners.get_mut(&id) {
+            owner.view.replace_with(HealthView::from_replica(replica));
+            self.collect_changes(id);
+            self.owners.remove(&id);
+        }
+    }
+
+    pub(crate) fn expire_values(&mut self, now: Moment) {
+        if self.next_expiry.take_if(|expiry| *expiry <= now).is_none() {
+            return;
+        }
+        for owner in self.owners.values_mut() {
+            owner.view.expire(now);
+        }
+        for id in self.owners.keys().copied().collect::<Vec<_>>() {
+            self.collect_changes(id);
+        }
+    }
+
+    pub(crate) fn forget_node(&mut self, id: NodeId) {
+        self.owners.remove(&id);
+        self.polls.remove(&id);
+        self.receipts.remove(&id);
+    }
+
+    /// Returns when the next timer is due. Work that can wait is done whenever another timer fires.
+    pub(crate) fn next_deadline(&self, now: Moment) -> Option<Moment> {
+        let is_busy = self.has_pending_offers || !self.polls.is_empty();
+        is_busy.then(|| self.next_tick_at.max(now)).into_iter().chain(self.next_expiry).min()
+    }
+}

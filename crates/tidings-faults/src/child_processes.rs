@@ -6,13 +6,16 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::fault_plan::{LOW_SIZE_LIMIT_HOST, SEEDLESS_HOST, SHORT_FORGET_AFTER_SECS, SHORT_RETENTION_SECS};
+use crate::fault_plan::{
+    LOW_SIZE_LIMIT_HOST, SEEDLESS_HOST, SHORT_FORGET_AFTER_SECS, SHORT_GRACE_SECS, SHORT_RETENTION_SECS,
+};
 use crate::network_namespaces::Machine;
 use crate::run_history::ClusterCondition::{
     Departed, LowLimits, MaybeOut, Out, PreviousRelease, Process, Running, Seedless,
@@ -71,8 +74,11 @@ impl AgentProcess {
             command.arg("--config").arg(service_definitions::config_file(run, node));
             command.arg("--consul-config-dir").arg(service_definitions::consul_config_dir(run, node));
         }
+        if run.plan.has_encryption {
+            command.arg("--key-file").arg(key_file(run));
+        }
         if run.plan.has_short_retention {
-            command.args(["--grace", "5s"]);
+            command.args(["--grace", &format!("{SHORT_GRACE_SECS}s")]);
             command.args(["--forget-after", &format!("{SHORT_FORGET_AFTER_SECS}s")]);
             command.args(["--retention", &format!("{SHORT_RETENTION_SECS}s")]);
         }
@@ -123,6 +129,18 @@ fn hurry_clients(run: &TestRun, node: Node) {
     if !node.is_pod() {
         run.poll_pace(node).hurry(1.5);
     }
+}
+
+fn key_file(run: &TestRun) -> PathBuf {
+    run.output_dir.join("keys")
+}
+
+/// Generates the encryption key that all agents of the run share.
+pub(crate) fn generate_key_file(run: &TestRun) -> Result<()> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(key_file(run))?;
+    let output = Command::new(&run.agent_binary).args(["keyring", "generate"]).stdout(file).output()?;
+    ensure!(output.status.success(), "could not generate an encryption key");
+    Ok(())
 }
 
 pub(crate) fn data_dir(run: &TestRun, host: Node) -> PathBuf {

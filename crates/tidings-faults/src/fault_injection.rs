@@ -12,12 +12,15 @@ use fastrand::Rng;
 use rustix::process::Signal;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::ballast::{
+    BURST_MESSAGE_BYTES, BURST_MESSAGE_COUNT, FILLER_KEY_COUNT, FILLER_VALUE_BYTES, incompressible_text,
+};
 use crate::child_processes::{AgentProcess, data_dir, send_signal};
 use crate::fault_plan::{Fault, PlannedFault};
 use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
 use crate::run_history::ClusterCondition::{
-    Ballast, CutOff, Degraded, IncomingBlocked, Isolated, LostRegistrations, MessageBurst, OutgoingBlocked,
-    PacketLoss, Paused, Replaced, ReportedLoss,
+    Ballast, CutOff, Degraded, IncomingBlocked, Isolated, LossPercent, LostRegistrations, MessageBurst,
+    OutgoingBlocked, PacketLoss, Paused, Replaced, ReportedLoss, SlowLink, SlowPath,
 };
 use crate::run_history::{HOSTS, Node};
 use crate::service_layout::Service;
@@ -31,8 +34,6 @@ mod service_faults;
 /// crash watch has to reach a verdict.
 const PAUSE_AFTER_RESET_SECS: f64 = 1.0;
 const MAX_SECS_BETWEEN_RESETS: f64 = 5.0;
-const BURST_MESSAGE_COUNT: u32 = 300;
-const FILLER_KEY_COUNT: u32 = 40;
 const DATA_FILES: [&str; 10] = [
     "state-0",
     "state-1",
@@ -79,7 +80,7 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
         Fault::BreakNames { host, killed_service } => {
             service_faults::break_names(run, host, killed_service, duration_secs, &mut rng)
         }
-        Fault::MessageBurst { host } => publish_message_burst(run, host),
+        Fault::MessageBurst { host } => publish_message_burst(run, host, &mut rng),
         Fault::PodChurn { waves, pods_per_wave } => {
             for _ in 0..waves {
                 run_short_lived_pods(run, pods_per_wave, duration_secs / f64::from(waves), &mut rng)?;
@@ -91,8 +92,9 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
         }
         Fault::PacketLoss { percent } => {
             let rule = format!("numgen random mod 100 < {percent}");
-            run.recorder
-                .record_during(&[PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
+            run.recorder.record_during(&[PacketLoss, LossPercent(percent)], || {
+                with_packets_dropped(seed, &[rule], wait_for_fault_end)
+            })
         }
         Fault::LowMtu { host, max_packet_bytes } => {
             let address = Machine::from_host(host).address();
@@ -102,24 +104,38 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             run.recorder
                 .record_during(&[Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
         }
-        Fault::LowBandwidth { host, kbit_per_sec } => run.recorder.record_during(&[Degraded(host)], || {
-            Machine::from_host(host).limit_bandwidth(Some(kbit_per_sec))?;
-            wait_for_fault_end();
-            Machine::from_host(host).limit_bandwidth(None)
-        }),
+        Fault::LowBandwidth { host, kbit_per_sec } => limit_link(run, host, kbit_per_sec, duration_secs),
+        Fault::SlowPath { from, to, kbit_per_sec } => limit_path(run, from, to, kbit_per_sec, duration_secs),
         Fault::ResetConnections { host } => run.recorder.record_during(&[Degraded(host)], || {
             reset_connections_repeatedly(run, host, duration_secs, &mut rng)
         }),
         Fault::RejectTcp { host, pauses_agent } => run
             .recorder
             .record_during(&[Degraded(host)], || reject_tcp(run, host, planned_fault, pauses_agent)),
-        Fault::OversizedState { host } => run
-            .recorder
-            .record_during(&[Ballast(host)], || inflate_state_with_filler_keys(run, host, duration_secs)),
+        Fault::OversizedState { host } => run.recorder.record_during(&[Ballast(host)], || {
+            inflate_state_with_filler_keys(run, host, duration_secs, &mut rng)
+        }),
         Fault::StalledReaders { host, count } => {
             open_stalled_reader_connections(host, count, duration_secs, &mut rng)
         }
     }
+}
+
+fn limit_link(run: &TestRun, node: Node, kbit_per_sec: u32, duration_secs: f64) -> Result<()> {
+    run.recorder.record_during(&[SlowLink { node, kbit_per_sec }], || {
+        Machine::from_host(node).limit_bandwidth(Some(kbit_per_sec))?;
+        sleep_secs(duration_secs);
+        Machine::from_host(node).limit_bandwidth(None)
+    })
+}
+
+fn limit_path(run: &TestRun, from: Node, to: Node, kbit_per_sec: u32, duration_secs: f64) -> Result<()> {
+    let set_limit = |limit| Machine::from_host(to).limit_bandwidth_from(Machine::from_host(from), limit);
+    run.recorder.record_during(&[SlowPath { from, to, kbit_per_sec }], || {
+        set_limit(Some(kbit_per_sec))?;
+        sleep_secs(duration_secs);
+        set_limit(None)
+    })
 }
 
 fn partition_network(
@@ -309,12 +325,17 @@ fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
     Ok(damage)
 }
 
-fn publish_message_burst(run: &TestRun, host: Node) -> Result<()> {
+fn publish_message_burst(run: &TestRun, host: Node, rng: &mut Rng) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let client = AgentClient::new();
     run.recorder.record_during(&[MessageBurst(host)], || {
         for _ in 0..BURST_MESSAGE_COUNT {
-            client.send_request("POST", HTTP_ADDRESS, "/v1/topics/bulk", &"x".repeat(1_000));
+            client.send_request(
+                "POST",
+                HTTP_ADDRESS,
+                "/v1/topics/bulk",
+                &incompressible_text(BURST_MESSAGE_BYTES, rng),
+            );
         }
     });
     Ok(())
@@ -357,7 +378,12 @@ fn run_short_lived_pods(
     Ok(())
 }
 
-fn inflate_state_with_filler_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
+fn inflate_state_with_filler_keys(
+    run: &TestRun,
+    host: Node,
+    duration_secs: f64,
+    rng: &mut Rng,
+) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let client = AgentClient::new();
     for index in 0..FILLER_KEY_COUNT {
@@ -365,7 +391,7 @@ fn inflate_state_with_filler_keys(run: &TestRun, host: Node, duration_secs: f64)
             "PUT",
             HTTP_ADDRESS,
             &format!("/v1/kv/@self/ballast/{index}"),
-            &"x".repeat(60_000),
+            &incompressible_text(FILLER_VALUE_BYTES, rng),
         );
     }
     sleep_secs(duration_secs);

@@ -12,6 +12,9 @@ use fastrand::Rng;
 use crate::run_history::{HOSTS, Node};
 use crate::service_layout::{Instance, Service};
 use crate::time_set::ElapsedSecs;
+use combinations::Combination;
+
+mod combinations;
 
 /// The host that, in some test runs, has a lower limit on state size than the others. The test never loads it
 /// with large filler keys, because they would exceed its own limit.
@@ -25,6 +28,8 @@ const LAST_STABLE_SOAK_HOST: Node = HOSTS[1];
 pub(crate) const SEEDLESS_HOST: Node = HOSTS[2];
 /// The agents' `forget_after` in a run with short retention, in seconds.
 pub(crate) const SHORT_FORGET_AFTER_SECS: f64 = 60.0;
+/// The agents' `grace` in a run with short retention, in seconds.
+pub(crate) const SHORT_GRACE_SECS: f64 = 5.0;
 /// The agents' `retention` in a run with short retention, in seconds.
 pub(crate) const SHORT_RETENTION_SECS: f64 = 10.0;
 /// The agents' `retention` in all other runs, in seconds.
@@ -108,6 +113,12 @@ pub(crate) enum Fault {
     },
     LowBandwidth {
         host: Node,
+        kbit_per_sec: u32,
+    },
+    /// Limits only the packets from one host to another.
+    SlowPath {
+        from: Node,
+        to: Node,
         kbit_per_sec: u32,
     },
     /// Resets the host's TCP connections to other nodes again and again, as a restarting proxy would.
@@ -229,6 +240,7 @@ impl Fault {
             }
             Self::LowMtu { host, .. }
             | Self::LowBandwidth { host, .. }
+            | Self::SlowPath { to: host, .. }
             | Self::ResetConnections { host }
             | Self::RejectTcp { host, pauses_agent: false } => {
                 vec![ExclusiveResource::Link(host)]
@@ -322,6 +334,9 @@ impl fmt::Display for Fault {
             Self::LowBandwidth { host, kbit_per_sec } => {
                 write!(f, "{host}'s link carries {kbit_per_sec} kbit/s")
             }
+            Self::SlowPath { from, to, kbit_per_sec } => {
+                write!(f, "the path from {from} to {to} carries {kbit_per_sec} kbit/s")
+            }
             Self::ResetConnections { host } => write!(f, "{host}'s TCP connections are reset repeatedly"),
             Self::RejectTcp { host, pauses_agent } => {
                 let pause_suffix = if *pauses_agent { " during a short pause" } else { "" };
@@ -357,6 +372,8 @@ pub(crate) struct FaultPlan {
     pub(crate) has_mixed_releases: bool,
     /// Whether [`SEEDLESS_HOST`] runs without seeds.
     pub(crate) has_seedless_host: bool,
+    /// Whether the traffic between nodes is encrypted.
+    pub(crate) has_encryption: bool,
     pub(crate) instances: Vec<Instance>,
     pub(crate) planned_faults: Vec<PlannedFault>,
 }
@@ -371,38 +388,52 @@ impl FaultPlan {
             has_unequal_size_limits: rng.bool(),
             has_mixed_releases: rng.bool(),
             has_seedless_host: rng.bool(),
+            has_encryption: rng.bool(),
             instances: Instance::random_layout(&mut rng),
             planned_faults: Vec::new(),
         };
         // Each seed uses only some kinds of fault, so that particular combinations occur often enough.
-        let mut fault_kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
+        let mut fault_kinds: Vec<_> = (0..Fault::KIND_COUNT + Combination::ALL.len()).collect();
         rng.shuffle(&mut fault_kinds);
         if !is_soak {
             fault_kinds.truncate(rng.usize(6..=12));
         }
-        let mut busy_until = BTreeMap::new();
+        let mut busy_until = BTreeMap::<ExclusiveResource, ElapsedSecs>::new();
         let mut start_at = 0.0;
         while start_at < duration_secs {
-            let fault = Fault::random(fault_kinds[rng.usize(..fault_kinds.len())], &mut rng);
-            let fault_secs = random_duration_secs(&mut rng).min(duration_secs - start_at);
-            let resources = fault.exclusive_resources();
-            let are_resources_free = resources.iter().all(|resource| {
-                busy_until.get(resource).is_none_or(|&busy_until_secs| busy_until_secs < start_at)
-            });
-            if are_resources_free && !(is_soak && fault.restarts_agent_under_leak_check()) {
-                let free_at = start_at + fault_secs + fault.cooldown_secs();
-                busy_until.extend(resources.into_iter().map(|resource| (resource, free_at)));
-                plan.planned_faults.push(PlannedFault {
-                    start_at,
-                    duration_secs: fault_secs,
-                    fault,
-                    seed: rng.u64(..),
-                });
+            let kind_index = fault_kinds[rng.usize(..fault_kinds.len())];
+            let mut group = random_fault_group(kind_index, start_at, &mut rng);
+            let is_possible = |step: &PlannedFault| {
+                let is_free =
+                    |resource| busy_until.get(&resource).is_none_or(|&free_at| free_at < step.start_at);
+                step.start_at < duration_secs
+                    && step.fault.exclusive_resources().into_iter().all(is_free)
+                    && !(is_soak && step.fault.restarts_agent_under_leak_check())
+            };
+            if group.iter().all(is_possible) {
+                for step in &mut group {
+                    step.duration_secs = step.duration_secs.min(duration_secs - step.start_at);
+                    let free_at = step.start_at + step.duration_secs + step.fault.cooldown_secs();
+                    busy_until.extend(
+                        step.fault.exclusive_resources().into_iter().map(|resource| (resource, free_at)),
+                    );
+                }
+                plan.planned_faults.extend(group);
             }
             start_at += rng.f64() * 6.0;
         }
+        plan.planned_faults.sort_by(|left, right| left.start_at.total_cmp(&right.start_at));
         plan
     }
+}
+
+/// Returns one fault, or a [`Combination`] if `kind_index` is beyond the kinds of single faults.
+fn random_fault_group(kind_index: usize, start_at: ElapsedSecs, rng: &mut Rng) -> Vec<PlannedFault> {
+    if let Some(index) = kind_index.checked_sub(Fault::KIND_COUNT) {
+        return Combination::ALL[index].random_faults(start_at, rng);
+    }
+    let fault = Fault::random(kind_index, rng);
+    vec![PlannedFault { start_at, duration_secs: random_duration_secs(rng), fault, seed: rng.u64(..) }]
 }
 
 /// Returns a random duration for a fault, in seconds.
@@ -438,8 +469,9 @@ mod tests {
         let steps: Vec<_> =
             (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).planned_faults).collect();
         let fault_kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
-        // Instance maintenance and node maintenance are two kinds with one variant.
-        assert_eq!(fault_kinds.len(), Fault::KIND_COUNT - 1);
+        // Instance maintenance and node maintenance are two kinds with one variant, and a slow path only
+        // occurs in a combination.
+        assert_eq!(fault_kinds.len(), Fault::KIND_COUNT);
         assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));
     }
 

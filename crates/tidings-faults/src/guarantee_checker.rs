@@ -16,10 +16,12 @@ use cluster_model::ClusterModel;
 
 pub(crate) mod bounds;
 mod cluster_model;
+mod data_volume;
 mod gossip_path;
 mod instance_truth;
 mod key_reads;
 mod known_failures;
+mod link_capacity;
 mod lookup_availability;
 mod observer_knowledge;
 mod resource_usage;
@@ -28,6 +30,7 @@ mod service_lookups;
 #[cfg(test)]
 mod tests;
 mod topic_messages;
+mod transfer_backlog;
 
 pub(crate) use known_failures::KnownFailure;
 pub(crate) use resource_usage::resource_trends;

@@ -138,12 +138,16 @@ fn run_test(args: &Args) -> Result<ExitCode> {
 
     let plan = FaultPlan::generate(seed, args.duration.as_secs_f64(), args.soak);
     let FaultPlan {
-        has_short_retention, has_unequal_size_limits: has_unequal_limits, has_seedless_host, ..
+        has_short_retention,
+        has_unequal_size_limits: has_unequal_limits,
+        has_seedless_host,
+        has_encryption,
+        ..
     } = plan;
     let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
     let fault_count = plan.planned_faults.len();
     println!(
-        "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}, a host without seeds: {has_seedless_host}"
+        "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}, a host without seeds: {has_seedless_host}, encryption: {has_encryption}"
     );
     let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
     let history = run.execute(seed, args.previous.as_deref())?;

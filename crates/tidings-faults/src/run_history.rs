@@ -70,10 +70,16 @@ pub(crate) enum ClusterCondition {
     NamesBroken(Node),
     /// Tombstones, dead members and messages expire during the run.
     ShortRetention,
-    /// The node's link has low bandwidth, drops large packets, or resets or refuses TCP connections.
+    /// The node's link drops large packets, or resets or refuses TCP connections.
     Degraded(Node),
+    /// The node's link is limited in both directions.
+    SlowLink { node: Node, kbit_per_sec: u32 },
+    /// Only the packets from one node to another are limited.
+    SlowPath { from: Node, to: Node, kbit_per_sec: u32 },
     /// The router drops a share of all packets at random.
     PacketLoss,
+    /// The share of packets that `PacketLoss` drops.
+    LossPercent(u32),
     /// The node's limit on state size is too low to hold the megabytes of filler keys (ballast) that another
     /// node may own.
     LowLimits(Node),

@@ -15,7 +15,7 @@ use fastrand::Rng;
 use rustix::process::Signal;
 
 use crate::agent_client::HTTP_ADDRESS;
-use crate::child_processes::{AgentProcess, ServiceProcess};
+use crate::child_processes::{AgentProcess, ServiceProcess, generate_key_file};
 use crate::fault_injection::inject_fault;
 use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault};
 use crate::guarantee_checker::bounds::{SCHEDULING_SECS, SETTLING_SECS};
@@ -138,6 +138,9 @@ impl TestRun {
     pub(crate) fn execute(&'static self, seed: u64, previous_binary: Option<&Path>) -> Result<History> {
         network_namespaces::create_namespaces(Machine::COUNT)?;
         name_resolver::replace_system_resolver(&self.output_dir)?;
+        if self.plan.has_encryption {
+            generate_key_file(self)?;
+        }
         if self.plan.has_short_retention {
             self.recorder.begin_condition(ShortRetention);
         }

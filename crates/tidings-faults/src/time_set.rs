@@ -110,6 +110,10 @@ impl TimeSet {
         self.first_span_ending_after(time).filter(|span| span.start <= time)
     }
 
+    pub(crate) fn contains(&self, time: ElapsedSecs) -> bool {
+        self.span_at(time).is_some()
+    }
+
     /// Returns whether some moment of `window` is in this set.
     pub(crate) fn overlaps(&self, window: Span) -> bool {
         self.first_span_ending_after(window.start).is_some_and(|span| span.start <= window.end)
@@ -123,17 +127,54 @@ impl TimeSet {
     /// Returns the first time at which this set has held for `seconds` in a row since `from`, or
     /// [`DISTANT_FUTURE`] if it never does.
     pub(crate) fn first_stretch_end(&self, from: ElapsedSecs, seconds: f64) -> ElapsedSecs {
-        let stretch_end = |span: Span| Some(span.start.max(from) + seconds).filter(|&end| end <= span.end);
+        self.first_stretch_end_excluding(from, seconds, &Self::default())
+    }
+
+    /// Like `first_stretch_end`, but the `excluded` times neither count towards a stretch nor interrupt it.
+    pub(crate) fn first_stretch_end_excluding(
+        &self,
+        from: ElapsedSecs,
+        seconds: f64,
+        excluded: &Self,
+    ) -> ElapsedSecs {
+        let stretch_end = |span: Span| {
+            let start = span.start.max(from);
+            let mut end = start + seconds;
+            for skipped in excluded.spans().filter(|skipped| skipped.end > start) {
+                if skipped.start >= end {
+                    break;
+                }
+                end += skipped.end - skipped.start.max(start);
+            }
+            (end <= span.end).then_some(end)
+        };
         self.spans().find_map(stretch_end).unwrap_or(DISTANT_FUTURE)
     }
 
     /// Returns the last time from which this set held for `seconds` in a row before `until`, or
-    /// [`DISTANT_PAST`] if it never did.
-    pub(crate) fn last_stretch_start(&self, until: ElapsedSecs, seconds: f64) -> ElapsedSecs {
-        let begun = &self.0[..self.0.partition_point(|span| span.start <= until)];
-        let stretch_start =
-            |span: &Span| Some(span.end.min(until) - seconds).filter(|&start| start >= span.start);
-        begun.iter().rev().find_map(stretch_start).unwrap_or(DISTANT_PAST)
+    /// [`DISTANT_PAST`] if it never did. The `excluded` times neither count towards a stretch nor interrupt it.
+    pub(crate) fn last_stretch_start(
+        &self,
+        until: ElapsedSecs,
+        seconds: f64,
+        excluded: &Self,
+    ) -> ElapsedSecs {
+        let stretch_start = |span: &Span| {
+            let end = span.end.min(until);
+            let mut start = end - seconds;
+            for skipped in excluded.spans_begun_by(end).iter().rev() {
+                if skipped.end <= start {
+                    break;
+                }
+                start -= skipped.end.min(end) - skipped.start;
+            }
+            (start >= span.start).then_some(start)
+        };
+        self.spans_begun_by(until).iter().rev().find_map(stretch_start).unwrap_or(DISTANT_PAST)
+    }
+
+    fn spans_begun_by(&self, time: ElapsedSecs) -> &[Span] {
+        &self.0[..self.0.partition_point(|span| span.start <= time)]
     }
 
     fn first_span_ending_after(&self, time: ElapsedSecs) -> Option<Span> {
@@ -165,7 +206,16 @@ mod tests {
         let times = set(&[(0.0, 5.0), (6.0, 8.0), (10.0, 20.0)]);
         assert_eq!(times.first_stretch_end(3.0, 3.0), 13.0);
         assert_eq!(times.first_stretch_end(18.0, 3.0), DISTANT_FUTURE);
-        assert_eq!(times.last_stretch_start(12.0, 3.0), 2.0);
-        assert_eq!(times.last_stretch_start(2.0, 3.0), DISTANT_PAST);
+        assert_eq!(times.last_stretch_start(12.0, 3.0, &set(&[])), 2.0);
+        assert_eq!(times.last_stretch_start(2.0, 3.0, &set(&[])), DISTANT_PAST);
+    }
+
+    #[test]
+    fn excluded_times_lengthen_a_stretch() {
+        let times = set(&[(0.0, 20.0)]);
+        let excluded = set(&[(1.0, 4.0), (5.0, 7.0), (12.0, 19.0)]);
+        assert_eq!(times.first_stretch_end_excluding(2.0, 3.0, &excluded), 9.0);
+        assert_eq!(times.first_stretch_end_excluding(11.0, 3.0, &excluded), DISTANT_FUTURE);
+        assert_eq!(times.last_stretch_start(15.0, 5.5, &excluded), 4.5);
     }
 }

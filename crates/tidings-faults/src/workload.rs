@@ -7,6 +7,7 @@ use fastrand::Rng;
 use serde::Deserialize;
 
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
+use crate::ballast::incompressible_text;
 use crate::run_history::ClusterCondition::Rejecting;
 use crate::run_history::{Delivery, HOSTS, Key, Node, Publication, Read, RequestOutcome, Value, Write};
 use crate::test_run::{TestRun, sleep_secs};
@@ -39,9 +40,7 @@ pub(crate) fn run_key_writer(run: &TestRun, owner: Node, mut rng: Rng) {
 fn write_key(run: &TestRun, client: &AgentClient, key: Key, value: Option<Value>) {
     let path = format!("/v1/kv/@self/data/{}", key.index);
     let (time, outcome) = run.recorder.run_timed(|| match value {
-        Some(Value { number, len }) => {
-            client.send_request("PUT", HTTP_ADDRESS, &path, &format!("{number:x<len$}"))
-        }
+        Some(value) => client.send_request("PUT", HTTP_ADDRESS, &path, &format_value(value)),
         None => client.send_request("DELETE", HTTP_ADDRESS, &path, ""),
     });
     run.recorder.lock_history().writes.entry(key).or_default().push(Write { time, value, outcome });
@@ -52,9 +51,20 @@ pub(crate) fn parse_key(owner_name: &str, key: &str) -> Option<Key> {
     Some(Key { owner: Node::from_host_name(owner_name)?, index: key.strip_prefix("data/")?.parse().ok()? })
 }
 
+/// Returns the value's number, followed by padding that depends only on the value.
+fn format_value(Value { number, len }: Value) -> String {
+    let prefix = format!("{number}-");
+    let mut rng = Rng::with_seed(u64::from(number) << 32 | len as u64);
+    let padding = incompressible_text(len.saturating_sub(prefix.len()), &mut rng);
+    prefix + &padding
+}
+
 pub(crate) fn parse_value(text: &str) -> Value {
+    let len = text.len();
+    let number = text.split_once('-').and_then(|(number, _)| number.parse().ok());
+    let intact_number = number.filter(|&number| format_value(Value { number, len }) == text);
     // A corrupted value gets a number that was never written, so the checker rejects it.
-    Value { number: text.trim_end_matches('x').parse().unwrap_or(u32::MAX), len: text.len() }
+    Value { number: intact_number.unwrap_or(u32::MAX), len }
 }
 
 #[derive(Deserialize)]

@@ -22,6 +22,9 @@ const PARTNER_CHOICE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS;
 pub(super) const REPAIR_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// For a change to cross a link that drops packets. This is promise L1 of `PROTOCOL.md` for five nodes.
 pub(super) const LOSSY_REPAIR_SECS: f64 = 15.0 * GOSSIP_INTERVAL_SECS;
+/// For a change of health to cross a slow link, whatever the backlog (guarantee 1). Each of two round trips
+/// may wait for a second in the link's queue in both directions.
+pub(super) const CONGESTED_HEALTH_SECS: f64 = REPAIR_SECS + 4.0;
 /// For an instance's failure to take effect across a one-way partition (guarantee 1).
 pub(super) const ONE_WAY_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 
@@ -35,6 +38,8 @@ pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHO
 /// The same while many nodes are crashing. Promise F1 of `PROTOCOL.md` allows 30 intervals, but a cluster of
 /// this size has no need for them.
 pub(super) const MASS_FAILURE_SECS: f64 = 20.0 * GOSSIP_INTERVAL_SECS;
+/// For how long an agent that was cut off waits for its other peers to reappear (`docs/services.md`).
+pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// For how long after a node has recovered the crash watch ignores it (`docs/operations.md`).
 pub(super) const FLAP_DAMPING_SECS: f64 = 60.0 * GOSSIP_INTERVAL_SECS;
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
@@ -43,8 +48,8 @@ pub(super) const HARMLESS_PAUSE_SECS: f64 = 2.0 * GOSSIP_INTERVAL_SECS - SCHEDUL
 
 /// For a starting agent to become ready. Starting agents form a cluster after six intervals (guarantee 3).
 pub(super) const READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + REPAIR_SECS;
-/// The same if the agent fetches the state over a bad link, which it gives up after a minute (guarantee 3).
-pub(super) const BAD_LINK_READY_SECS: f64 = 60.0;
+/// The same if every link that the agent can use drops packets.
+pub(super) const LOSSY_READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + LOSSY_REPAIR_SECS;
 /// For an agent to accept an owner's updates again once the owner has shrunk (`docs/configuration.md`).
 pub(super) const REJECTION_END_SECS: f64 = 30.0;
 /// For an agent to retry the name of an instance that has never had an address.
@@ -54,6 +59,20 @@ pub(super) const NAME_RETRY_SECS: f64 = 60.0;
 pub(super) const HARMLESS_HANG_SECS: f64 = CHECK_TIMEOUT_SECS - SLOW_RESPONSE_SECS - SCHEDULING_SECS;
 /// A native check runs five times as often while its results contradict the instance's health.
 const RECHECK_SECS: f64 = CHECK_INTERVAL_SECS / 5.0;
+
+/// The share of a link's bandwidth that a transfer must achieve. The rest is for headers, retransmissions,
+/// gossip and a competing fetch.
+pub(super) const USABLE_BANDWIDTH_SHARE: f64 = 0.5;
+/// The rate that a transfer must achieve where streams do not work, so that it needs datagram-sized pieces.
+pub(super) const DEGRADED_BYTES_PER_SEC: f64 = 200_000.0;
+
+/// The rate that a transfer must achieve if each lost segment, and each lost acknowledgement, costs TCP's
+/// shortest retransmission timeout.
+pub(super) fn lossy_bytes_per_sec(loss_percent: u32) -> f64 {
+    const SEGMENT_BYTES: f64 = 1_448.0;
+    const MIN_RTO_SECS: f64 = 0.2;
+    SEGMENT_BYTES / (2.0 * f64::from(loss_percent) / 100.0 * MIN_RTO_SECS)
+}
 
 /// For an instance's own agent to notice `outage`. A native check fails after three runs, and a Consul check
 /// after one. With the default settings, these formulas give the 7 and 13 seconds of guarantee 1.

@@ -6,12 +6,14 @@ use std::rc::Rc;
 
 use super::KnownFailure;
 use super::bounds::{HARMLESS_PAUSE_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS};
+use super::data_volume::DataVolume;
 use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
+use super::link_capacity::LinkCapacity;
 use super::observer_knowledge::InheritedKnowledge;
 use crate::run_history::ClusterCondition::{
-    Ballast, CutOff, Degraded, Departed, Isolated, MessageBurst, PacketLoss, Paused, PreviousRelease,
-    Process, Running, Stall,
+    Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
+    PreviousRelease, Process, Running, Stall,
 };
 use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -68,7 +70,10 @@ pub(super) struct NodeTimeline {
     /// A partition certainly separates the node from all others.
     pub(super) alone: TimeSet,
     pub(super) last_views_before_isolation: Vec<LastView>,
-    on_previous_release: TimeSet,
+    pub(super) on_previous_release: TimeSet,
+    /// The agent is active, and keeps up with all data that its links can carry. An agent with low limits may
+    /// reject filler keys, and the previous release may stay with a slow peer.
+    pub(super) dependable_source: TimeSet,
 }
 
 impl NodeTimeline {
@@ -85,12 +90,17 @@ impl NodeTimeline {
         let paused = history.times(Paused(node));
         let other_hosts = HOSTS.into_iter().filter(|&host| host != node);
         let others_isolated = other_hosts.map(|host| history.times(Isolated(host))).collect();
+        let active = serving.minus(&paused).minus(&history.times(Stall));
+        let on_previous_release = history.times(PreviousRelease(node));
+        let maybe_rejecting =
+            history.times(LowLimits(node)).intersection(&history.times_on_any_host(Ballast));
         let isolations = history.spans_for(Isolated(node)).iter();
         Self {
             incarnations,
             process,
             running,
-            active: serving.minus(&paused).minus(&history.times(Stall)),
+            dependable_source: active.minus(&on_previous_release).minus(&maybe_rejecting),
+            active,
             serving,
             long_pauses: paused.longer_than(HARMLESS_PAUSE_SECS),
             paused,
@@ -100,7 +110,7 @@ impl NodeTimeline {
             last_views_before_isolation: isolations
                 .filter_map(|span| LastView::before(history, node, span.start))
                 .collect(),
-            on_previous_release: history.times(PreviousRelease(node)),
+            on_previous_release,
         }
     }
 
@@ -124,8 +134,15 @@ pub(super) struct ClusterModel<'a> {
     pub(super) nodes: BTreeMap<Node, NodeTimeline>,
     pub(super) instances: BTreeMap<Port, InstanceTruth>,
     pub(super) stalls: TimeSet,
-    /// Packets are being lost, or some host's link is degraded.
+    /// Packets are being lost, or some link is slow or degraded.
     pub(super) any_bad_link: TimeSet,
+    pub(super) capacity: LinkCapacity,
+    /// By host.
+    pub(super) volumes: BTreeMap<Node, DataVolume>,
+    /// The result of `upload_backlog` for each host.
+    pub(super) upload_backlogs: BTreeMap<Node, TimeSet>,
+    /// The result of `download_backlog` for each node and the whole cluster's state.
+    pub(super) state_backlogs: BTreeMap<Node, TimeSet>,
     /// Pods have recently died, which they do in groups.
     pub(super) mass_failures: TimeSet,
     /// A fault somewhere in the cluster may keep a push from reaching every node.
@@ -139,7 +156,8 @@ impl<'a> ClusterModel<'a> {
     pub(super) fn new(history: &'a History, excused: &'a [KnownFailure]) -> Self {
         let nodes = node_timelines(history);
         let stalls = history.times(Stall);
-        let any_bad_link = history.times(PacketLoss).union(&history.times_on_any_host(Degraded));
+        let capacity = LinkCapacity::new(history);
+        let any_bad_link = history.times(PacketLoss).union(&capacity.limited_anywhere());
         let pods = nodes.iter().filter(|(node, _)| node.is_pod()).flat_map(|(_, pod)| pod.running.spans());
         let mass_failures: TimeSet =
             pods.map(|life| Span { start: life.end, end: life.end + MASS_FAILURE_SECS }).collect();
@@ -160,11 +178,18 @@ impl<'a> ClusterModel<'a> {
             instances: BTreeMap::new(),
             stalls,
             any_bad_link,
+            capacity,
+            volumes: HOSTS.map(|host| (host, DataVolume::new(history, host))).into(),
+            upload_backlogs: BTreeMap::new(),
+            state_backlogs: BTreeMap::new(),
             mass_failures,
             push_unreliable: faults.move_ends(REPAIR_SECS),
             paths: RefCell::default(),
             inherited_knowledge: RefCell::default(),
         };
+        model.upload_backlogs = HOSTS.map(|host| (host, model.upload_backlog(host))).into();
+        model.state_backlogs =
+            model.nodes.keys().map(|&node| (node, model.download_backlog(node, None))).collect();
         model.instances =
             history.instances.keys().map(|&port| (port, InstanceTruth::new(&model, port))).collect();
         model
@@ -172,6 +197,14 @@ impl<'a> ClusterModel<'a> {
 
     pub(super) fn excuses(&self, known_failure: KnownFailure) -> bool {
         self.excused.contains(&known_failure)
+    }
+
+    /// Returns the times at which packets between two nodes are dropped, or their connections broken.
+    pub(super) fn lossy_times(&self, node: Node, peer: Node) -> TimeSet {
+        [PacketLoss, Degraded(node), Degraded(peer)]
+            .into_iter()
+            .map(|condition| self.history.times(condition))
+            .collect()
     }
 
     pub(super) fn path(&self, observer: Node, owner: Node) -> Rc<GossipPath> {

@@ -1,46 +1,52 @@
 //! When, and how fast, news of one node (the owner) must reach another (the observer).
 
-use super::KnownFailure;
 use super::bounds::{
-    CRASH_WATCH_SECS, FLAP_DAMPING_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS, MASS_FAILURE_SECS, ONE_WAY_SECS,
-    PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS, SILENCE_SECS,
+    CONGESTED_HEALTH_SECS, CRASH_WATCH_SECS, FLAP_DAMPING_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS,
+    MASS_FAILURE_SECS, ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS,
+    SILENCE_SECS,
 };
 use super::cluster_model::ClusterModel;
-use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_FORGET_AFTER_SECS};
+use super::link_capacity::Bottleneck;
+use crate::fault_plan::SHORT_FORGET_AFTER_SECS;
 use crate::run_history::ClusterCondition::{
-    Ballast, CutOff, Degraded, IncomingBlocked, LowLimits, MessageBurst, OutgoingBlocked, PacketLoss,
-    Rejecting, ShortRetention,
+    Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, PacketLoss, Rejecting, ShortRetention,
 };
 use crate::run_history::Node;
 use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span, TimeSet};
 use crate::workload::STATUS_POLL_SECS;
 
-/// The size from which a value may not fit into a datagram together with other updates.
-const LARGE_VALUE_BYTES: usize = 1_000;
-/// For how long an agent stays with one slow transfer, according to guarantee 6.
-const SLOW_TRANSFER_SECS: f64 = 60.0;
-/// For how long an agent stays with a transfer that makes no progress.
+/// For how long the previous release stays with a transfer that makes no progress.
 const STUCK_TRANSFER_SECS: f64 = 10.0;
 
 /// A promise that news arrives once the circumstances in `applies` have lasted for `secs`.
+#[derive(Clone)]
 struct Deadline {
     applies: TimeSet,
     secs: f64,
+    /// The times that do not count towards `secs`.
+    backlog: TimeSet,
 }
 
 /// The deadlines for one kind of news, of which the first to pass counts.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct Deadlines(Vec<Deadline>);
 
 impl Deadlines {
-    fn or(mut self, applies: TimeSet, secs: f64) -> Self {
-        self.0.push(Deadline { applies, secs });
+    fn or(self, applies: TimeSet, secs: f64) -> Self {
+        self.or_behind(&TimeSet::default(), applies, secs)
+    }
+
+    fn or_behind(mut self, backlog: &TimeSet, applies: TimeSet, secs: f64) -> Self {
+        self.0.push(Deadline { applies, secs, backlog: backlog.clone() });
         self
     }
 
     /// Returns the time before which all news must have arrived by `now`.
     pub(super) fn horizon(&self, now: ElapsedSecs) -> ElapsedSecs {
-        let horizons = self.0.iter().map(|deadline| deadline.applies.last_stretch_start(now, deadline.secs));
+        let horizons = self
+            .0
+            .iter()
+            .map(|deadline| deadline.applies.last_stretch_start(now, deadline.secs, &deadline.backlog));
         horizons.fold(DISTANT_PAST, f64::max)
     }
 }
@@ -48,8 +54,10 @@ impl Deadlines {
 /// The timelines of one observer's relation to one owner.
 #[derive(Default)]
 pub(super) struct GossipPath {
-    /// For the owner's changes.
+    /// For the owner's keys and messages, which arrive in order.
     pub(super) updates: Deadlines,
+    /// For what lookups say about the owner's instances, which overtakes a backlog.
+    pub(super) health: Deadlines,
     /// For an instance's failure to take effect, even if its update cannot cross a partition.
     pub(super) withdrawals: Deadlines,
     /// For the observer to notice that the owner does not respond.
@@ -76,27 +84,30 @@ impl GossipPath {
         let observer_times = &model.nodes[&observer];
         let owner_times = &model.nodes[&owner];
         if observer == owner {
+            let updates = Deadlines::default().or(owner_times.active.clone(), PUSH_SECS);
             return Self {
-                updates: Deadlines::default().or(owner_times.active.clone(), PUSH_SECS),
+                health: updates.clone(),
+                updates,
                 out_of_contact: owner_times.serving.complement(),
                 ..Self::default()
             };
         }
         let separated = observer_times.isolated.symmetric_difference(&owner_times.isolated);
         let both_active = observer_times.active.intersection(&owner_times.active);
-        let own_links_bad: TimeSet = [PacketLoss, Degraded(observer), Degraded(owner)]
-            .into_iter()
-            .map(|condition| history.times(condition))
-            .collect();
-        let undisturbed = both_active.minus(&separated).minus(&own_links_bad);
+        let links = LinkConditions::new(model, observer, owner);
+        let undisturbed = both_active.minus(&separated).minus(&links.bad);
         let maybe_rejected = possible_rejections(model, observer, owner, &undisturbed);
-        let flowing_if_connected = both_active.minus(&maybe_rejected).minus(&excused_backlogs(
-            model,
-            observer,
-            owner,
-            &own_links_bad,
-        ));
+        // The answers of the previous release are not judged, but a new agent may inherit its state.
+        let maybe_stuck = observer_times
+            .on_previous_release
+            .intersection(&model.any_bad_link.move_ends(STUCK_TRANSFER_SECS));
+        let flowing_if_connected = both_active.minus(&maybe_rejected).minus(&maybe_stuck);
         let flowing = flowing_if_connected.minus(&separated);
+        let updates = Deadlines::default()
+            .or(flowing.minus(&model.push_unreliable), PUSH_SECS)
+            .or_behind(&links.backlog, flowing.minus(&links.bad), REPAIR_SECS)
+            .or_behind(&links.backlog, flowing.clone(), LOSSY_REPAIR_SECS);
+        let overtaking = flowing.minus(&links.without_notices);
         let unreachable: TimeSet = [
             owner_times.serving.complement(),
             owner_times.long_pauses.clone(),
@@ -108,11 +119,13 @@ impl GossipPath {
         let two_way = history.times(IncomingBlocked).intersection(&history.times(OutgoingBlocked));
         let cut = history.times(CutOff(observer)).symmetric_difference(&history.times(CutOff(owner)));
         Self {
-            updates: Deadlines::default()
-                .or(flowing.minus(&model.push_unreliable), PUSH_SECS)
-                .or(flowing.minus(&own_links_bad), REPAIR_SECS)
-                .or(flowing, LOSSY_REPAIR_SECS),
-            withdrawals: Deadlines::default().or(flowing_if_connected.minus(&own_links_bad), ONE_WAY_SECS),
+            health: updates
+                .clone()
+                .or(overtaking.minus(&links.bad), REPAIR_SECS)
+                .or(overtaking.minus(&links.lossy), CONGESTED_HEALTH_SECS)
+                .or(overtaking, LOSSY_REPAIR_SECS),
+            updates,
+            withdrawals: Deadlines::default().or(flowing_if_connected.minus(&links.bad), ONE_WAY_SECS),
             silence: silence_deadlines(model, observer),
             out_of_contact: unreachable.union(&model.stalls).union(&maybe_rejected),
             // The time counts from the last contact, and a short contact may go unnoticed.
@@ -134,6 +147,41 @@ impl GossipPath {
                 .intersection(&observer_times.active)
                 .delay_starts(PUSH_SECS),
         }
+    }
+}
+
+/// The state of the best route from an owner to an observer.
+struct LinkConditions {
+    /// The route drops packets, or breaks connections.
+    lossy: TimeSet,
+    /// The route is lossy or slow.
+    bad: TimeSet,
+    /// The route may be busy with bulk data.
+    backlog: TimeSet,
+    /// Only nodes on the previous release, which send no health notices, are sure to have the owner's changes.
+    without_notices: TimeSet,
+}
+
+impl LinkConditions {
+    fn new(model: &ClusterModel<'_>, observer: Node, owner: Node) -> Self {
+        let lossy = model.lossy_times(observer, owner);
+        let relayed = model.relay_times(observer, owner);
+        let bad = [
+            lossy.clone(),
+            model.capacity.limited_at(Bottleneck::Link(observer)),
+            model.capacity.limited_at(Bottleneck::Link(owner)),
+            model.capacity.limited_at(Bottleneck::Path { from: owner, to: observer }).minus(&relayed),
+        ];
+        let upload = model.upload_backlogs.get(&owner).cloned().unwrap_or_default();
+        let backlog = if owner.is_pod() {
+            model.state_backlogs[&observer].clone()
+        } else {
+            upload.union(&model.download_backlog(observer, Some(owner)))
+        };
+        // Packet loss slows the relays down as much as the observer.
+        let relays_behind = upload.union(&backlog.intersection(&model.history.times(PacketLoss)));
+        let without_notices = model.nodes[&owner].on_previous_release.minus(&relayed.minus(&relays_behind));
+        Self { lossy, bad: bad.into_iter().collect(), backlog, without_notices }
     }
 }
 
@@ -162,43 +210,6 @@ fn possible_rejections(
     };
     let excused: TimeSet = history.times(Ballast(owner)).spans().filter(is_excused).collect();
     excused.move_ends(REJECTION_END_SECS).intersection(&history.times(LowLimits(observer)))
-}
-
-/// Returns the times at which a known failure holds back the updates of `owner`.
-fn excused_backlogs(
-    model: &ClusterModel<'_>,
-    observer: Node,
-    owner: Node,
-    own_links_bad: &TimeSet,
-) -> TimeSet {
-    let history = model.history;
-    let mut backlogs = TimeSet::default();
-    // Any host may be chosen as the source of a transfer.
-    let held_up = |transfers: TimeSet, bad_link: &TimeSet, max_secs: f64| {
-        let is_slow =
-            |transfer: &Span| bad_link.overlaps(Span { end: transfer.end + REPAIR_SECS, ..*transfer });
-        let slow_transfers: TimeSet = transfers.spans().filter(is_slow).collect();
-        slow_transfers.move_ends(max_secs).intersection(&bad_link.move_ends(STUCK_TRANSFER_SECS))
-    };
-    if model.excuses(KnownFailure::UpdateBehindLargeTransfer) {
-        let writes =
-            history.writes.iter().filter(|(key, _)| key.owner == owner).flat_map(|(_, writes)| writes);
-        let large_writes =
-            writes.filter(|write| write.value.is_some_and(|value| value.len >= LARGE_VALUE_BYTES));
-        let transfers = [
-            large_writes.map(|write| write.time).collect(),
-            history.times(Ballast(owner)),
-            model.nodes[&owner].restarts(),
-            model.nodes[&observer].isolated.symmetric_difference(&model.nodes[&owner].isolated),
-        ];
-        backlogs = held_up(transfers.into_iter().collect(), &model.any_bad_link, SLOW_TRANSFER_SECS)
-            .union(&held_up(history.times_on_any_host(Ballast), own_links_bad, SLOW_TRANSFER_SECS));
-    }
-    if model.excuses(KnownFailure::UpdateBehindMessages) {
-        let bursts = history.times(MessageBurst(owner));
-        backlogs = backlogs.union(&held_up(bursts, &model.any_bad_link, DEFAULT_RETENTION_SECS));
-    }
-    backlogs
 }
 
 /// Returns the times at which the crash watch must have reported a dead process of `owner`, which it does

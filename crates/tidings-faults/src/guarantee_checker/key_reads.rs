@@ -21,7 +21,7 @@ pub(super) fn check_key_reads(model: &ClusterModel<'_>, results: &mut CheckResul
 
 fn check_owner_keys(model: &ClusterModel<'_>, read: &Read, owner: Node, results: &mut CheckResults) {
     let observer = read.observer;
-    let knowledge = model.knowledge(observer, owner, read.time);
+    let knowledge = model.replica_knowledge(observer, owner, read.time);
     let has_joined = model.nodes[&observer]
         .incarnation_at(read.time.start)
         .is_some_and(|run| run.ready_at <= read.time.start);

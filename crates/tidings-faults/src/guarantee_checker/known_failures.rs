@@ -11,20 +11,14 @@ pub(crate) enum KnownFailure {
     FailingUntilFirstCheck,
     KeyReadsBeforeJoining,
     SeedlessAgentReadyAtOnce,
-    JoinOverBadLink,
-    UpdateBehindLargeTransfer,
-    UpdateBehindMessages,
 }
 
 impl KnownFailure {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 4] = [
         Self::PartialStateAfterRestart,
         Self::FailingUntilFirstCheck,
         Self::KeyReadsBeforeJoining,
         Self::SeedlessAgentReadyAtOnce,
-        Self::JoinOverBadLink,
-        Self::UpdateBehindLargeTransfer,
-        Self::UpdateBehindMessages,
     ];
 }
 
@@ -41,9 +35,6 @@ impl fmt::Display for KnownFailure {
             Self::SeedlessAgentReadyAtOnce => {
                 "A restarted agent without seeds answers before it has the state"
             }
-            Self::JoinOverBadLink => "A starting agent keeps fetching the state over a bad link",
-            Self::UpdateBehindLargeTransfer => "Updates wait behind a large transfer on a bad link",
-            Self::UpdateBehindMessages => "Updates wait behind their node's messages on a bad link",
         })
     }
 }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::bounds::{BAD_LINK_READY_SECS, ONE_WAY_SECS, PUSH_SECS, READY_SECS, SILENCE_SECS};
+use super::bounds::{LOSSY_READY_SECS, ONE_WAY_SECS, PUSH_SECS, READY_SECS, REGROUPING_SECS, SILENCE_SECS};
 use super::cluster_model::{ClusterModel, Incarnation};
+use super::link_capacity::Bottleneck;
 use super::service_lookups::may_have_partial_state;
-use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
+use super::{AnswerSource, CheckResults, Rule, Violation};
 use crate::run_history::ClusterCondition::IncomingBlocked;
 use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -83,12 +84,15 @@ fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> 
     let has_contact = || {
         HOSTS.into_iter().any(|peer| peer != observer && model.knowledge(observer, peer, time).is_in_contact)
     };
-    let is_local_and_passing = |&port: &Port| {
-        model.instances[&port].instance.node == observer && is_passing(model, observer, port, time)
+    let must_be_live = |&port: &Port| {
+        let owner = model.instances[&port].instance.node;
+        is_passing(model, observer, port, time)
+            && (owner == observer || model.knowledge(observer, owner, time).is_in_contact)
     };
     match interface {
         LookupInterface::ConsulHealth | LookupInterface::ConsulPassing | LookupInterface::ConsulDns => {
-            has_contact() || expected.iter().any(is_local_and_passing)
+            (has_contact() && !may_await_lost_peers(model, observer, time))
+                || expected.iter().any(must_be_live)
         }
         LookupInterface::HttpCatalog
         | LookupInterface::HttpLive
@@ -98,22 +102,29 @@ fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> 
     }
 }
 
+/// Returns whether `observer` may count as cut off although it has a peer. After contact resumes, it cannot
+/// tell the peers that died from those that have yet to reappear. A bad link can also silence its only peer.
+fn may_await_lost_peers(model: &ClusterModel<'_>, observer: Node, request: Span) -> bool {
+    let timeline = &model.nodes[&observer];
+    let mut losses_of_contact = timeline.isolated.spans().chain(timeline.long_pauses.spans());
+    losses_of_contact.any(|loss| loss.end <= request.end && request.start <= loss.end + REGROUPING_SECS)
+        || (timeline.isolated.overlaps(request)
+            && model.capacity.limited_at(Bottleneck::Link(observer)).overlaps(request))
+}
+
 /// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.
 fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> ElapsedSecs {
     let timeline = &model.nodes[&observer];
     let obstacles = timeline.paused.union(&model.stalls);
+    let backlog = &model.state_backlogs[&observer];
     let deadline_with = |peer: Node| {
+        let lossy = model.lossy_times(observer, peer);
         let peer = &model.nodes[&peer];
         let separated = timeline.isolated.symmetric_difference(&peer.isolated);
         let reachable: TimeSet = peer.running.minus(&peer.paused).minus(&separated).minus(&obstacles);
         let started_at = incarnation.process.start;
-        if model.excuses(KnownFailure::JoinOverBadLink) {
-            let over_good_links =
-                reachable.minus(&model.any_bad_link).first_stretch_end(started_at, READY_SECS);
-            over_good_links.min(reachable.first_stretch_end(started_at, BAD_LINK_READY_SECS))
-        } else {
-            reachable.first_stretch_end(started_at, READY_SECS)
-        }
+        let deadline = reachable.minus(&lossy).first_stretch_end_excluding(started_at, READY_SECS, backlog);
+        deadline.min(reachable.first_stretch_end_excluding(started_at, LOSSY_READY_SECS, backlog))
     };
     HOSTS.into_iter().filter(|&peer| peer != observer).map(deadline_with).fold(DISTANT_FUTURE, f64::min)
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use super::bounds::SCHEDULING_SECS;
 use super::cluster_model::{ClusterModel, Incarnation, NodeTimeline};
-use super::gossip_path::GossipPath;
+use super::gossip_path::{Deadlines, GossipPath};
 use super::{KnownFailure, Rule};
 use crate::run_history::ClusterCondition::Seedless;
 use crate::run_history::Node;
@@ -83,12 +83,28 @@ impl Knowledge {
 }
 
 impl ClusterModel<'_> {
+    /// Returns what the lookups and routes of `observer` must reflect.
     pub(super) fn knowledge(&self, observer: Node, owner: Node, request: Span) -> Knowledge {
+        self.knowledge_by(|path| &path.health, observer, owner, request)
+    }
+
+    /// Returns what the observer's replica must hold. Key reads, key events and joining nodes see the replica.
+    pub(super) fn replica_knowledge(&self, observer: Node, owner: Node, request: Span) -> Knowledge {
+        self.knowledge_by(|path| &path.updates, observer, owner, request)
+    }
+
+    fn knowledge_by(
+        &self,
+        deadlines: fn(&GossipPath) -> &Deadlines,
+        observer: Node,
+        owner: Node,
+        request: Span,
+    ) -> Knowledge {
         let path = self.path(observer, owner);
         let incarnation =
             self.nodes[&observer].incarnation_at(request.start).expect("the observer has started");
         let observer_started_at = incarnation.process.start;
-        let mut update_horizon = path.updates.horizon(request.start);
+        let mut update_horizon = deadlines(&path).horizon(request.start);
         let mut silence_horizon = path.silence.horizon(request.start);
         let is_inherited = update_horizon < observer_started_at;
         let mut is_in_contact = true;
@@ -143,7 +159,7 @@ impl ClusterModel<'_> {
             return InheritedKnowledge::NOTHING;
         }
         for source in sources.into_iter().filter(|&source| source != owner) {
-            let knowledge = self.knowledge(source, owner, Span::at(startup.start));
+            let knowledge = self.replica_knowledge(source, owner, Span::at(startup.start));
             least.update_horizon = least.update_horizon.min(knowledge.window.start);
             least.silence_horizon = least.silence_horizon.min(knowledge.silence_horizon);
             least.is_in_contact &= knowledge.is_in_contact;

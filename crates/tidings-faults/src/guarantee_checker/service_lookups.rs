@@ -85,7 +85,11 @@ impl LookupChecker<'_> {
                 results.record_check(Rule::RegistrationsSurvive, false, || violation);
                 continue;
             };
-            let knowledge = self.model.knowledge(observer, truth.instance.node, lookup.time);
+            let knowledge = if lookup.interface == LookupInterface::Events {
+                self.model.replica_knowledge(observer, truth.instance.node, lookup.time)
+            } else {
+                self.model.knowledge(observer, truth.instance.node, lookup.time)
+            };
             let listing = Listing { lookup, port, health: answer.get(&port).copied(), truth, knowledge };
             let is_expected = expected.contains(&port);
             if is_expected {

@@ -8,6 +8,7 @@ use crate::service_layout::{CheckKind, Instance, Service};
 use crate::time_set::{DISTANT_FUTURE, TimeSet};
 
 mod availability;
+mod bad_links;
 mod failed_instances;
 mod healthy_instances;
 mod keys_and_messages;

@@ -10,12 +10,7 @@ fn a_starting_agent_becomes_ready_in_time() {
     assert_eq!(starting(11.0).fails(HttpLive), Accepted);
     assert_eq!(starting(13.0).fails(HttpLive), Breaks(AgentAnswers));
     assert_eq!(starting(13.0).cut_off(OBSERVER, since(20.0)).fails(HttpLive), Accepted);
-    assert_eq!(
-        starting(13.0).with(Degraded(BYSTANDER), since(20.0)).fails(HttpLive),
-        Known(KnownFailure::JoinOverBadLink)
-    );
-    let stuck = Scenario::new().down(OBSERVER, ago(90.0, 61.0)).never_ready(OBSERVER);
-    assert_eq!(stuck.with(Degraded(BYSTANDER), since(80.0)).fails(HttpLive), Breaks(AgentAnswers));
+    assert_eq!(starting(13.0).with(Degraded(BYSTANDER), since(20.0)).fails(HttpLive), Breaks(AgentAnswers));
 }
 
 #[test]
@@ -56,6 +51,14 @@ fn a_cut_off_agent_gives_consul_clients_an_error_instead_of_an_empty_list() {
     let owner_cut_off = Scenario::new().cut_off(OWNER, since(10.0));
     assert_eq!(owner_cut_off.lists(ConsulPassing, ABSENT), Accepted);
     assert_eq!(owner_cut_off.fails(ConsulPassing), Breaks(AgentAnswers));
+}
+
+#[test]
+fn after_a_partition_an_error_may_briefly_replace_only_an_empty_list() {
+    let healed = |secs_ago| Scenario::new().cut_off(OBSERVER, ago(50.0, secs_ago));
+    assert_eq!(healed(12.0).down(OWNER, since(40.0)).fails(ConsulPassing), Accepted);
+    assert_eq!(healed(14.0).down(OWNER, since(40.0)).fails(ConsulPassing), Breaks(AgentAnswers));
+    assert_eq!(healed(12.0).fails(ConsulPassing), Breaks(AgentAnswers));
 }
 
 #[test]
@@ -117,11 +120,12 @@ fn isolation_in_either_direction_may_not_empty_a_lookup() {
 fn a_backlog_does_not_excuse_emptying_a_list_that_was_live() {
     let scenario = Scenario::new()
         .out(Outage::Maintenance, ago(50.0, 40.0))
-        .with(Degraded(OWNER), since(60.0))
+        .with(SlowLink { node: OWNER, kbit_per_sec: 200 }, since(60.0))
+        .with(PreviousRelease(OWNER), since(NOW))
         .with(Ballast(OWNER), since(60.0))
         .cut_off(OBSERVER, since(10.0));
     let mut history = scenario.history_with_lookup(ConsulPassing, Ok(ABSENT));
-    assert_eq!(judge(&history), Known(KnownFailure::UpdateBehindLargeTransfer));
+    assert_eq!(judge(&history), Accepted);
     history.lookups.push(Lookup {
         observer: OBSERVER,
         interface: LookupInterface::HttpCatalog,

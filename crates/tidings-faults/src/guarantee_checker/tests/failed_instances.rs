@@ -163,21 +163,3 @@ fn a_rejected_or_replaced_node_has_no_live_instances() {
     assert_eq!(replaced(19.0).catalog_lists(DOUBTFUL), Accepted);
     assert_eq!(replaced(21.0).catalog_lists(DOUBTFUL), Breaks(ReplacedNodeNotReturned));
 }
-
-#[test]
-fn a_bad_link_excuses_a_late_change_only_behind_bulk_data() {
-    let late = Scenario::new().out(Outage::Maintenance, since(20.0));
-    let over_bad_link = late.clone().with(Degraded(OBSERVER), since(50.0));
-    let ballast = ago(25.0, 24.0);
-    assert_eq!(
-        over_bad_link.clone().with(Ballast(OWNER), ballast).catalog_lists(LIVE),
-        Known(KnownFailure::UpdateBehindLargeTransfer)
-    );
-    assert_eq!(
-        over_bad_link.clone().with(MessageBurst(OWNER), ballast).catalog_lists(LIVE),
-        Known(KnownFailure::UpdateBehindMessages)
-    );
-    let broken = Breaks(WithdrawnInstanceNotLive);
-    assert_eq!(over_bad_link.with(MessageBurst(BYSTANDER), ballast).catalog_lists(LIVE), broken);
-    assert_eq!(late.with(Ballast(OWNER), ballast).catalog_lists(LIVE), broken);
-}

@@ -8,7 +8,7 @@ use crate::run_history::{Key, Publication, Read, Value, Write};
 /// Judges a read by `reader` that returns the value numbered `returned`, or no value.
 ///
 /// The owner wrote value 1 long ago. It wrote value 2 `secs_ago`, with `outcome`.
-fn judge_read(
+pub(super) fn judge_read(
     scenario: &Scenario,
     (secs_ago, outcome): (f64, RequestOutcome),
     reader: Node,
@@ -69,7 +69,7 @@ fn a_saved_key_never_goes_missing_or_back() {
 }
 
 /// Returns whether [`OBSERVER`] may receive `deliveries` of four messages that were published 100 s ago.
-fn accepts_deliveries(scenario: &Scenario, deliveries: &[Delivery]) -> bool {
+pub(super) fn accepts_deliveries(scenario: &Scenario, deliveries: &[Delivery]) -> bool {
     let mut history = scenario.history();
     let publication = |secs_ago| Publication { time: Span::at(NOW - secs_ago), outcome: Acknowledged };
     history.publications.insert(OWNER, [103.0, 102.0, 101.0, 100.0].map(publication).into());

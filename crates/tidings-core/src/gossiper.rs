@@ -32,6 +32,7 @@ mod connectivity_check;
 mod duplicate_name_check;
 mod exchange;
 mod failure_detection;
+mod fetching;
 mod health_notices;
 mod join;
 mod leave;
@@ -67,8 +68,8 @@ use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::pending_exchanges::PendingExchanges;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::Rumors;
-use crate::protocol::transfer::rejected_owners::RejectedOwners;
-use crate::protocol::transfer::stale_owners::StaleOwners;
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::scheduler::Scheduler;
 use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
@@ -158,8 +159,8 @@ pub struct Gossiper {
     streams: Streams,
     watches: WatchConnections,
     join_progress: JoinProgress,
-    rejected_owners: RejectedOwners,
-    stale_owners: StaleOwners,
+    needs: Needs,
+    scheduler: Scheduler,
     overridden_addresses: OverriddenAddresses,
     name_check: NameConflictDetector,
     schedule: RoundSchedule,

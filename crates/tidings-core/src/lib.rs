@@ -110,7 +110,7 @@ pub use protocol::failure::crash_check::{CrashEvidence, PortCheck};
 pub use protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 pub use protocol::peers::name_conflict::NameConflict;
 pub use protocol::peers::partner_selection::RoundTargets;
-pub use protocol::transfer::rejected_owners::{RejectedOwner, RejectionCause};
+pub use protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
 pub use state::cluster::simulation_support::{Interner, PreloadedMembers};
 pub use state::event::{Event, EventKind, UnreachableCause};
 pub use state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest, SavedChanges, SavedState};

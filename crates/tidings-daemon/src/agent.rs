@@ -416,6 +416,7 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         .forget_after(config.forget_node_after)
         .patience(config.patience_intervals)
         .crash_watch(config.is_crash_watch_enabled)
+        .compression(config.is_compression_enabled)
         .datagram(config.max_datagram_bytes)
         .state_limits(config.max_keys_per_node, config.max_state_bytes_per_node)
         .allow_requests(&config.remote_write_patterns)

@@ -576,7 +576,7 @@ impl Driver {
         while let Some(action) = self.core.poll_network_action() {
             match action {
                 NetworkAction::Datagram { to, envelope } => {
-                    self.transmitter().send_message(to, &envelope).await
+                    self.transmitter().send_message(to, &envelope).await;
                 }
                 NetworkAction::Open { stream, to } => self.transmitter().open_stream(stream, to),
                 NetworkAction::Frame { stream, envelope } => {

@@ -111,6 +111,8 @@ impl PeerStreams {
         self.connect_tasks.spawn(async move {
             let connect_result = timeout(OPEN_CLOSE_TIMEOUT, connector.connect(to)).await;
             let event = match connect_result.map_err(io::Error::from).flatten() {
+                // A fetch that lost its race while connecting must not make the peer send anything.
+                Ok(_) if task.outgoing_messages.is_closed() => return,
                 Ok(stream) => {
                     tokio::spawn(task.run(stream));
                     return;
@@ -286,7 +288,7 @@ impl StreamTask {
             });
             match decoded {
                 Ok(Some((envelope, len))) => {
-                    self.emit_event(StreamEvent::Message(Box::new(envelope), len)).await
+                    self.emit_event(StreamEvent::Message(Box::new(envelope), len)).await;
                 }
                 Ok(None) => return Ok(()),
                 Err(error) => return self.fail_with_invalid_data(error.reason()).await,

@@ -263,6 +263,7 @@ impl DriverStateView<'_> {
         warnings.extend(self.rejected_datagram_warnings(dropped));
         warnings.extend(self.key_mismatch_warning(dropped));
         warnings.extend(self.slow_join_warning());
+        warnings.extend(self.lag_warning());
         warnings.extend(state_transfer_warnings::rejected_update_warnings(self.core));
         warnings.extend(self.blocked_streams_warning(blocked_streams));
         if let Some(limit) = self.core.write_limit().filter(|_| self.core.is_throttling_writes()) {

@@ -3,6 +3,22 @@
 use crate::harness::Agent;
 
 #[test]
+fn state_is_compressed_only_if_both_agents_allow_it() {
+    let value = "v".repeat(60_000);
+    for (at_owner, at_reader, is_compressed) in
+        [("on", "on", true), ("off", "on", false), ("on", "off", false)]
+    {
+        let owner = Agent::start("owner", &["--compression", at_owner]);
+        assert_eq!(owner.request("PUT", "/v1/kv/@self/large", value.as_bytes()).status, 200);
+        let reader = Agent::start_with_seed("reader", &owner, &["--compression", at_reader]);
+        reader.poll_json_until("/v1/members", |members| members[0]["keys"] == 1);
+        assert_eq!(reader.get_json("/v1/kv/owner/large")["value"], value);
+        let stream_bytes = reader.get_json("/v1/status")["received"]["stream_bytes"].as_u64().unwrap();
+        assert_eq!(stream_bytes < 6_000, is_compressed, "{at_owner}, {at_reader}: {stream_bytes}");
+    }
+}
+
+#[test]
 fn largest_value_and_thousands_of_keys_reach_a_new_node() {
     // A watch connection would count as a stream too.
     let owner = Agent::start("rich", &["--crash-watch", "off"]);

@@ -24,7 +24,8 @@ impl Gossiper {
         if !self.is_active() {
             return;
         }
-        self.staleness_tracker().mark_reconnected_replicas_stale(now);
+        self.mark_reconnected_replicas_stale(now);
+        self.schedule_fetches(now);
         self.refute_generation_claims(now);
         self.program_kernel(now).process_request_changes();
         for AliveReport { recipient, subject, alive_at } in std::mem::take(&mut self.outbox.alive_reports) {

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Gossiper;
 use crate::protocol::failure::unresponsive_nodes::UnresponsiveNodes;
-use crate::protocol::transfer::rejected_owners::RejectedOwner;
+use crate::protocol::transfer::needs::rejections::RejectedOwner;
 use crate::state::cluster::endpoint_state::EndpointState;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
@@ -104,10 +104,18 @@ impl Gossiper {
     /// This node's copies of their keys are out of date.
     #[must_use]
     pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
-        let rejections = self.rejected_owners.active_rejections(&self.cluster, self.schedule.now);
+        let rejections = self.needs.active_rejections(&self.cluster, self.schedule.now);
         let mut owners: Vec<_> = rejections.map(|(owner, _)| owner.clone()).collect();
         owners.sort_by(|left, right| left.name.cmp(&right.name));
         owners
+    }
+
+    /// Returns the live nodes whose updates this node knows of and is still waiting for, each with the time
+    /// that its updates are taking to arrive. [Rejected owners](Self::rejected_owners) are not included.
+    #[must_use]
+    pub fn lag_by_owner(&self, now: Moment) -> BTreeMap<NodeName, Duration> {
+        let lags = self.needs.lags(&self.cluster, now);
+        lags.filter_map(|(id, lag)| Some((self.cluster.endpoint(id)?.name().clone(), lag))).collect()
     }
 
     /// Returns how much longer the death certificate of node `id` is kept, or `None` if there is no

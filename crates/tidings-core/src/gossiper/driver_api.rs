@@ -25,8 +25,8 @@ use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::pending_exchanges::PendingExchanges;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::Rumors;
-use crate::protocol::transfer::rejected_owners::RejectedOwners;
-use crate::protocol::transfer::stale_owners::StaleOwners;
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::scheduler::Scheduler;
 use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
@@ -119,8 +119,8 @@ impl Gossiper {
             streams: Streams::new(&config),
             watches: WatchConnections::default(),
             join_progress: JoinProgress::default(),
-            rejected_owners: RejectedOwners::default(),
-            stale_owners: StaleOwners::default(),
+            needs: Needs::default(),
+            scheduler: Scheduler::default(),
             overridden_addresses: OverriddenAddresses::default(),
             name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
             schedule: RoundSchedule::new(now, &config, &mut rng),
@@ -187,7 +187,7 @@ impl Gossiper {
                 self.name_checker().query_name_holder_before_refuting(now, from);
                 result
             }
-            MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, envelope.message),
+            MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, envelope),
         };
         if let Err(error) = result {
             self.count_drop(error.reason());
@@ -220,7 +220,7 @@ impl Gossiper {
             self.name_checker().advance_name_check(now);
         }
         if self.is_active() {
-            self.transfer_handler().expire_streams(now);
+            self.expire_transfers(now);
             self.program_kernel(now).expire_requests();
             // This comes first, so that the failed probe of a crashed node starts no indirect probes.
             self.detection_handler(now).convict_crashed_nodes();
@@ -282,6 +282,8 @@ impl Gossiper {
             self.health.next_deadline(self.schedule.now),
             self.next_leave_deadline(),
             self.streams.next_deadline(),
+            self.scheduler.next_deadline(),
+            self.needs.next_pull_at(),
             self.programs.requests.next_expiry(),
         ];
         optional_deadlines

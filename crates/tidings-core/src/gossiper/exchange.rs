@@ -14,6 +14,8 @@ use super::{Gossiper, RoundBudget};
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest::{self, AckSizeLimits, SynResponse};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
+use crate::protocol::transfer::needs::fetches::Bulk;
+use crate::protocol::transfer::scheduler::Subject;
 use crate::protocol::transfer::tcp_streams::FetchScope;
 use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::config::Mode;
@@ -156,7 +158,7 @@ impl Gossiper {
         self.merge_failure_evidence(now, sender.id, &syn.evidence);
         self.check_own_digest_entry(now, &syn.lines);
         let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
-        self.staleness_tracker().record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
+        self.record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
         self.on_reported_over_limit_updates(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
@@ -300,7 +302,7 @@ impl Gossiper {
                 && !(is_validated && is_large(digest_entry))
         };
         let missing_entries: Vec<DigestEntry> = listed_entries.filter(is_missing).copied().collect();
-        self.staleness_tracker().record_newer_peer_versions(now, sender.id, &missing_entries);
+        self.record_newer_peer_versions(now, sender.id, &missing_entries);
         self.compare_summaries(sender.id, push.summary);
         if has_gap || !missing_entries.is_empty() {
             for digest_entry in &missing_entries {
@@ -316,7 +318,7 @@ impl Gossiper {
             self.schedule.last_caught_up_at = now.moment;
         }
         if is_validated {
-            self.transfer_handler().start_fetch(now, from, sender.id, &push.large, false);
+            self.request_fetches(now, from, sender.id, &push.large, Bulk::Oversized);
         }
     }
 
@@ -349,16 +351,12 @@ impl Gossiper {
         }
         self.merge_failure_evidence(now, sender.id, &ack.evidence);
         self.check_own_digest_entry(now, &ack.lines);
-        self.staleness_tracker().record_newer_peer_versions(
-            now,
-            sender.id,
-            ack.lines.iter().chain(&ack.large),
-        );
+        self.record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.has_caught_up |= !self.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
-        self.rejected_owners.on_owner_response(&sender_digest_entry(sender));
+        self.needs.on_rejected_owner_response(&sender_digest_entry(sender));
         if !self.needs_deep_digest {
             self.deep_digest_attempts = 0;
         }
@@ -372,19 +370,16 @@ impl Gossiper {
         self.raise_expected_cluster_size(now, &ack.deltas, &ack.lines, ack.has_much);
         let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
-        self.staleness_tracker().on_reported_missing_versions(now, &ack.outdated);
+        self.on_reported_missing_versions(now, &ack.outdated);
         for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
             self.schedule_pull_if_behind(digest_entry);
         }
         self.leave_handler().check_leave_confirmation(&sender_digest_entry(sender), &exchange, ack);
         let large_owners = self.missing_updates().owners_to_stream(ack);
-        let has_started_fetch = self.transfer_handler().start_fetch(
-            now,
-            exchange.peer_address,
-            sender.id,
-            &large_owners,
-            ack.has_much || needs_everything,
-        );
+        self.request_fetches(now, exchange.peer_address, sender.id, &large_owners, Bulk::Oversized);
+        if ack.has_much || needs_everything {
+            self.request_full_fetch(now, exchange.peer_address, sender);
+        }
         // The last of several datagrams may overtake the others. In push mode and pull mode, many rounds may
         // pass before this node asks the same peer again.
         let is_still_missing =
@@ -392,10 +387,17 @@ impl Gossiper {
         let is_behind = has_gap || ack.lines.iter().any(is_still_missing);
         if !is_behind && !self.needs_deep_digest && !ack.has_much {
             self.schedule.last_caught_up_at = now.moment;
+            if ack.large.is_empty() && !needs_everything {
+                self.on_caught_up_with(sender.id);
+            }
         }
+        // Further exchanges would only duplicate a fetch of everything, so the scheduler decides first.
+        let is_initial_fetch_running = !self.has_joined() && self.scheduler.is_fetching(Subject::Everything);
+        self.schedule_fetches(now);
+        let has_started_fetch = self.scheduler.is_fetching(Subject::Everything);
         let is_incomplete = self.needs_deep_digest || (self.config.mode != Mode::PushPull && is_behind);
-        let has_more =
-            ack.cookie.is_some() || (is_incomplete && !ack.deltas.is_empty() && !has_started_fetch);
+        let has_more = (ack.cookie.is_some() && !is_initial_fetch_running)
+            || (is_incomplete && !ack.deltas.is_empty() && !has_started_fetch);
         if has_more && self.round_budget.repeat_exchanges > 0 {
             self.round_budget.repeat_exchanges -= 1;
             self.send_syn(
@@ -413,22 +415,27 @@ impl Gossiper {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         self.on_direct_contact(now, sender);
         let owner = batch.deltas.first().map(|delta| delta.owner);
-        let is_offered = owner.is_some_and(|id| self.rumors.is_update_awaited_from_rumor(id, exchange_id));
+        let is_offered = owner.is_some_and(|id| self.needs.is_update_awaited_from_rumor(id, exchange_id));
         self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.has_caught_up);
         let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
         for digest_entry in &batch.large {
-            self.rumors.stop_awaiting_update(digest_entry.id);
+            self.needs.stop_awaiting_update(digest_entry.id);
         }
-        let mut large_owners = self.remaining_topic_backlogs(received, &batch.deltas);
-        large_owners.extend(&batch.large);
+        let backlogs = self.remaining_topic_backlogs(received, &batch.deltas);
         if self.address_validator.is_validated(from, now.moment) {
             let has_much = batch.has_much
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
-            self.transfer_handler().start_fetch(now, from, sender.id, &large_owners, has_much);
+            self.request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
+            self.request_fetches(now, from, sender.id, &batch.large, Bulk::Oversized);
+            if has_much {
+                self.request_full_fetch(now, from, sender);
+            }
         } else if self.round_budget.repair_pulls > 0
-            && large_owners.iter().any(|digest_entry| self.transfer_handler().should_fetch(now, digest_entry))
+            && backlogs.iter().chain(&batch.large).any(|entry| {
+                self.should_fetch(now, entry) && !self.scheduler.is_fetching(Subject::Owner(entry.id))
+            })
             && self.address_validator.try_charge_rate_limit(from, 4, now.moment)
         {
             // The response to this repair will validate the sender's address. The repair is charged to that

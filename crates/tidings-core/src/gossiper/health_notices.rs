@@ -207,7 +207,7 @@ impl Gossiper {
         let id = digest_entry.id;
         self.health_revision(id).is_some_and(|held| Some(held) < digest_entry.replica_revision())
             && id != self.cluster.local_id()
-            && !self.rejected_owners.is_rejected_locally(id)
+            && !self.needs.is_rejected_locally(id)
     }
 
     /// Returns a multiple of an owner's size limits. Notices may fill a view to twice these limits, which is the

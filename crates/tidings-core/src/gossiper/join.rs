@@ -6,14 +6,15 @@
 
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
+use super::over_limit_owners::is_replica_behind;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::join_progress::{JoinProgress, SEEDS_PER_ROUND};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
-use crate::protocol::transfer::rejected_owners::RejectedOwners;
-use crate::protocol::transfer::tcp_streams::Streams;
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::scheduler::{Scheduler, Subject};
+use crate::protocol::transfer::tcp_streams::OutboundStream;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
-use crate::types::counter_plausibility;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Time;
@@ -26,8 +27,8 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.address_book,
-            rejected_owners: &self.rejected_owners,
-            streams: &self.streams,
+            needs: &mut self.needs,
+            scheduler: &self.scheduler,
             needs_deep_digest: self.needs_deep_digest,
             join_progress: &mut self.join_progress,
         }
@@ -56,8 +57,8 @@ pub(super) struct JoinTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
     address_book: &'a AddressBook,
-    rejected_owners: &'a RejectedOwners,
-    streams: &'a Streams,
+    needs: &'a mut Needs,
+    scheduler: &'a Scheduler,
     needs_deep_digest: bool,
     join_progress: &'a mut JoinProgress,
 }
@@ -73,13 +74,13 @@ impl JoinTracker<'_> {
             && !self.join_progress.is_fetching_initial_state()
             && self.join_progress.starts_new_cluster.unwrap_or_else(has_no_contacts)
         {
-            self.join_progress.mark_joined();
+            self.mark_joined();
         }
         self.join_progress.join_status(now.moment, self.config)
     }
 
     /// Updates the join progress from an ACK. Call it after `reconcile_summaries` and before the ACK's deltas
-    /// are applied. Returns whether to fetch the sender's whole state over a stream.
+    /// are applied. Returns whether the sender should be a source of the whole state.
     pub(super) fn on_ack(
         &mut self,
         now: Time,
@@ -91,21 +92,27 @@ impl JoinTracker<'_> {
             return false;
         }
         let source = (sender.id, sender.head.generation);
-        if let Some(join_status) = ack.newcomer {
+        let was_founding = self.join_progress.is_founding();
+        let is_enough_to_join = if let Some(join_status) = ack.newcomer {
             let seed_count =
                 self.address_book.usable_seeds().len() + self.address_book.remembered_addresses().len();
-            if !self.join_progress.on_unjoined_peer_answer(
+            self.join_progress.on_unjoined_peer_answer(
                 source,
                 join_status,
                 exchange.sent_at,
                 now.moment,
                 seed_count,
                 self.config,
-            ) {
-                return false;
-            }
+            )
         } else {
             self.join_progress.on_joined_peer_answer(source, now.moment);
+            true
+        };
+        if was_founding && !self.join_progress.is_founding() {
+            self.needs.clear_join_targets();
+        }
+        if !is_enough_to_join {
+            return false;
         }
         // An ACK that accounts for the difference between the summaries lists every owner for which the
         // sender is ahead.
@@ -119,22 +126,34 @@ impl JoinTracker<'_> {
                 .copied()
                 .chain(delta_entries)
                 .chain([sender_digest_entry(sender)]);
-            let is_needed = |digest_entry: &DigestEntry| {
-                digest_entry.id != self.cluster.local_id()
-                    && digest_entry.certificate_heartbeat().is_none()
-                    && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
-            };
-            self.join_progress.add_sync_target(listed_entries.filter(is_needed).collect());
+            self.needs
+                .set_join_targets(listed_entries.filter(|entry| is_replica_behind(self.cluster, now, entry)));
         }
-        self.join_progress.is_sync_overdue(now.moment, self.config) && self.streams.is_idle()
+        self.scheduler.is_fetching(Subject::Everything)
+            || self.scheduler.is_idle() && self.join_progress.is_sync_overdue(now.moment, self.config)
     }
 
     /// Marks this node as joined once it has caught up with one of the peers that it is syncing from. Owners
     /// whose state exceeds this node's limits do not block the join.
     pub(super) fn join_if_caught_up(&mut self) {
-        self.join_progress.prune_reached_sync_targets(|digest_entry| {
-            self.cluster.compare_digest_entry(digest_entry).is_ge()
-                || self.rejected_owners.is_rejected_locally(digest_entry.id)
-        });
+        if self.needs.has_reached_join_targets() {
+            self.mark_joined();
+        }
+    }
+
+    /// Records that `sender` has finished its response on `stream`. Marks this node as joined if that was the
+    /// whole state of a suitable peer.
+    pub(super) fn on_stream_complete(&mut self, stream: &OutboundStream, sender: Sender) {
+        if stream.sync_peer == Some((sender.id, sender.head.generation))
+            && self.join_progress.sync_started_at().is_some_and(|started_at| started_at <= stream.opened_at)
+        {
+            self.mark_joined();
+        }
+    }
+
+    fn mark_joined(&mut self) {
+        self.join_progress.mark_joined();
+        self.needs.clear_join_targets();
+        self.needs.cancel_fetch(Subject::Everything);
     }
 }

@@ -143,11 +143,7 @@ impl Gossiper {
             } else {
                 self.apply_remote_delta(now, from, delta, &mut summary);
                 self.programs.queries.count_traced_write_copies(delta, arrival_path);
-                self.staleness_tracker().record_newer_peer_versions(
-                    now,
-                    from,
-                    [&DigestEntry { max: delta.max, ..digest_entry }],
-                );
+                self.record_newer_peer_versions(now, from, [&DigestEntry { max: delta.max, ..digest_entry }]);
             }
         }
         summary
@@ -210,13 +206,12 @@ impl Gossiper {
             delta.introduction.as_ref().is_some_and(|introduction| introduction.is_unreachable);
         let changes = match result {
             MergeResult::Unchanged if delta.digest_entry().certificate_heartbeat().is_some() => {
-                self.rumors.stop_awaiting_update(id);
+                self.needs.stop_awaiting_update(id);
                 self.on_death_certificate_for_known_node(now, from, delta);
                 return;
             }
             MergeResult::Unchanged => return,
             MergeResult::Rejected(reason) => {
-                self.rumors.stop_awaiting_update(id);
                 summary.has_rejected_delta |= self.rejection_tracker().on_refused_delta(now, delta, reason);
                 self.count_drop(reason);
                 return;
@@ -252,7 +247,6 @@ impl Gossiper {
             }
         };
         self.streams.on_owner_updated(id);
-        self.rejected_owners.on_update(&self.cluster, id);
         summary.has_updates = true;
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);
         self.update_health_view(id, delta.entries.iter().map(|(key, _)| key));

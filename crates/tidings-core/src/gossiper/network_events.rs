@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 
 use super::Gossiper;
+use crate::protocol::transfer::tcp_streams::MIN_PROGRESS_BYTES;
 use crate::types::config::AddressFamily;
 use crate::types::node_name::NodeName;
 use crate::types::time::Time;
@@ -44,8 +45,9 @@ impl Gossiper {
     /// frames, and a stream has stalled if one frame takes more than ten seconds.
     pub fn handle_stream_bytes(&mut self, now: Time, stream: StreamId, len: usize) {
         self.begin_call(now);
-        if len > 0 {
-            self.streams.record_progress(stream, now.moment);
+        if let Some(outbound) = self.streams.outbound.get_mut(&stream) {
+            outbound.on_bytes(len, now.moment);
+            self.scheduler.on_bytes(outbound.fetch.id, len);
         }
         self.end_call(now);
     }
@@ -53,7 +55,7 @@ impl Gossiper {
     /// Reports that a few more kilobytes of a frame have arrived on `stream`, for drivers that do not
     /// [count the bytes](Self::handle_stream_bytes).
     pub fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
-        self.handle_stream_bytes(now, stream, 4 << 10);
+        self.handle_stream_bytes(now, stream, MIN_PROGRESS_BYTES);
     }
 
     /// Reports that `stream` was closed by the peer or has failed, with `end` as the reason.
@@ -61,7 +63,7 @@ impl Gossiper {
         self.begin_call(now);
         self.streams.inbound.remove(&stream);
         if let Some(outbound) = self.streams.outbound.remove(&stream) {
-            self.transfer_handler().on_stream_failed(now, outbound, end);
+            self.on_stream_failed(now, &outbound.fetch, end);
         }
         self.on_watch_closed(now, stream);
         self.end_call(now);

@@ -9,10 +9,10 @@ use super::over_limit_owners::{MAX_REPORTED_OWNERS, is_replica_behind};
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
 use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::transfer::rejected_owners::RejectedOwners;
-use crate::protocol::transfer::stale_owners::{ReplicaLag, StaleOwners};
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::needs::fetches::Source;
+use crate::protocol::transfer::needs::staleness::ReplicaLag;
 use crate::state::cluster::Cluster;
-use crate::state::outbox::Outbox;
 use crate::types::config::Config;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
@@ -28,25 +28,13 @@ const UPDATE_WAIT_INTERVALS: u32 = 3;
 const MAX_PROBES_PER_ROUND: usize = 4;
 
 impl Gossiper {
-    /// Returns the handler that records which updates this node has missed.
-    pub(super) fn staleness_tracker(&mut self) -> StalenessTracker<'_> {
-        StalenessTracker {
-            config: &self.config,
-            cluster: &self.cluster,
-            address_book: &self.address_book,
-            stale_owners: &mut self.stale_owners,
-            outbox: &mut self.outbox,
-        }
-    }
-
     /// Returns a read-only view of the updates that this node is known to lack.
     pub(super) fn missing_updates(&self) -> MissingUpdates<'_> {
         MissingUpdates {
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.address_book,
-            rejected_owners: &self.rejected_owners,
-            stale_owners: &self.stale_owners,
+            needs: &self.needs,
             detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
@@ -60,7 +48,6 @@ impl Gossiper {
     /// Asks owners directly for updates that gossip has not delivered. Either the updates arrive, or the
     /// failed probes show that the owner cannot be reached.
     pub(super) fn probe_lagging_owners(&mut self, now: Time) {
-        self.stale_owners.expire(&self.cluster, self.has_joined(), now.moment);
         let is_due = |&(id, lag): &(NodeId, ReplicaLag)| {
             let is_overdue = match lag {
                 ReplicaLag::NotYetRequested { since, .. } => now.moment.since(since) >= self.config.interval,
@@ -70,7 +57,7 @@ impl Gossiper {
             is_overdue && self.address_book.can_gossip_with(id) && !self.missing_updates().is_link_one_way(id)
         };
         let overdue_owners =
-            self.stale_owners.lagging_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
+            self.needs.doubted_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
         let probe_targets: Vec<_> = overdue_owners.take(MAX_PROBES_PER_ROUND).collect();
         for id in probe_targets {
             self.detection_handler(now).queue_extra_probe(id);
@@ -80,24 +67,72 @@ impl Gossiper {
     /// Records a response from owner `id`. Call it before the owner's count of missed responses is reset,
     /// because that count decides whether this node's replica of the owner was outdated.
     pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
-        if self.stale_owners.is_tracked(id) {
+        if self.needs.is_doubted(id) {
             let is_outdated = self
                 .missing_updates()
                 .outdated_replica_lags(now.moment)
                 .any(|(outdated_id, _)| outdated_id == id);
-            self.stale_owners.on_owner_response(id, is_outdated);
+            self.needs.on_owner_response(id, is_outdated);
         }
+    }
+
+    /// Records which of `peer`'s `digest_entries` are newer than this node's replicas, with the peer as a
+    /// source. A replica is also doubted if the updates might not arrive, because the peer has missed a
+    /// response.
+    pub(super) fn record_newer_peer_versions<'a>(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        digest_entries: impl IntoIterator<Item = &'a DigestEntry>,
+    ) {
+        self.mark_reconnected_replicas_stale(now);
+        for &held in digest_entries {
+            if !is_replica_behind(&self.cluster, now, &held) || self.cluster.endpoint(held.id).is_none() {
+                continue;
+            }
+            self.needs.record_lag(held, now.moment);
+            let is_unanswered = self.address_book.wrong_address_hints(peer).missed_answers > 0;
+            if (is_unanswered || self.needs.is_doubted(held.id)) && !self.has_health_up_to(&held) {
+                self.needs.on_missing_version(held, now.moment);
+            }
+            if let Some(address) = self.routes().sendable_address(peer)
+                && self.address_validator.is_validated(address, now.moment)
+            {
+                self.needs.add_source(Source { peer, address, held, heard_at: now.moment });
+            }
+        }
+    }
+
+    /// Handles a peer's report of other nodes' updates that the peer knows of but cannot fetch. Records the
+    /// updates that this node lacks too.
+    pub(super) fn on_reported_missing_versions(&mut self, now: Time, reported: &[DigestEntry]) {
+        self.mark_reconnected_replicas_stale(now);
+        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            if is_replica_behind(&self.cluster, now, digest_entry) && !self.has_health_up_to(digest_entry) {
+                self.needs.on_peer_cannot_fetch(&self.cluster, *digest_entry);
+            }
+        }
+    }
+
+    /// Marks the replicas of nodes with which contact has just resumed as possibly out of date.
+    pub(super) fn mark_reconnected_replicas_stale(&mut self, now: Time) {
+        for id in std::mem::take(&mut self.outbox.reconnected_nodes) {
+            self.needs.on_contact_resumed(id, now.moment + UPDATE_WAIT_INTERVALS * self.config.interval);
+        }
+    }
+
+    fn has_health_up_to(&self, digest_entry: &DigestEntry) -> bool {
+        self.health_revision(digest_entry.id) >= digest_entry.known_revision()
     }
 
     /// Compares this node's replica of a message's sender with `digest_entry`, which the sender gave for its
     /// own state, and records whether the replica is up to date. Call it after the message has been handled.
     pub(super) fn compare_replica_with_owner(&mut self, now: Time, digest_entry: DigestEntry) {
-        self.staleness_tracker().record_newer_peer_versions(now, digest_entry.id, [&digest_entry]);
-        if self.stale_owners.is_tracked(digest_entry.id)
-            && self.cluster.compare_digest_entry(&digest_entry).is_eq()
+        self.record_newer_peer_versions(now, digest_entry.id, [&digest_entry]);
+        if self.cluster.compare_digest_entry(&digest_entry).is_eq()
             && !self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config)
         {
-            self.stale_owners.confirm_up_to_date(digest_entry.id);
+            self.needs.confirm_up_to_date(digest_entry.id);
         }
     }
 }
@@ -108,8 +143,7 @@ pub(super) struct MissingUpdates<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
     address_book: &'a AddressBook,
-    rejected_owners: &'a RejectedOwners,
-    stale_owners: &'a StaleOwners,
+    needs: &'a Needs,
     detection_rules: DetectionRules<'a>,
 }
 
@@ -120,7 +154,7 @@ impl MissingUpdates<'_> {
     }
 
     fn outdated_replica_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
-        self.stale_owners.lagging_owners(self.cluster, now).filter(move |&(id, lag)| match lag {
+        self.needs.doubted_owners(self.cluster, now).filter(move |&(id, lag)| match lag {
             ReplicaLag::PossiblyBehind { .. }
             | ReplicaLag::CatchingUp { .. }
             | ReplicaLag::ReportedByPeer { .. } => true,
@@ -187,10 +221,8 @@ impl MissingUpdates<'_> {
     /// that its replica is out of date only when it happens to gossip with the node that wrote the updates,
     /// which takes minutes in a large cluster.
     pub(super) fn over_limit_updates_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
-        let missing_entries = self
-            .rejected_owners
-            .active_rejections(self.cluster, self.detection_rules.now)
-            .map(|(_, missing)| missing);
+        let missing_entries =
+            self.needs.active_rejections(self.cluster, self.detection_rules.now).map(|(_, missing)| missing);
         self.select_entries_to_report(
             missing_entries.filter(|digest_entry| self.cluster.endpoint(digest_entry.id).is_some()).collect(),
             max_bytes,
@@ -206,7 +238,7 @@ impl MissingUpdates<'_> {
     pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
             delta.through < delta.max
-                && self.rejected_owners.is_rejected_locally(delta.owner)
+                && self.needs.is_rejected_locally(delta.owner)
                 && self.cluster.endpoint(delta.owner).is_some()
                 && ack.large.iter().all(|large_entry| large_entry.id != delta.owner)
         };
@@ -216,59 +248,5 @@ impl MissingUpdates<'_> {
             .copied()
             .chain(rejected_deltas.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))
             .collect()
-    }
-}
-
-/// Records which updates this node has missed.
-pub(super) struct StalenessTracker<'a> {
-    config: &'a Config,
-    cluster: &'a Cluster,
-    address_book: &'a AddressBook,
-    stale_owners: &'a mut StaleOwners,
-    outbox: &'a mut Outbox,
-}
-
-impl StalenessTracker<'_> {
-    /// Handles a peer's report of other nodes' updates that the peer knows of but cannot fetch. Records the
-    /// updates that this node lacks too.
-    pub(super) fn on_reported_missing_versions(&mut self, now: Time, reported: &[DigestEntry]) {
-        self.mark_reconnected_replicas_stale(now);
-        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
-            if is_replica_behind(self.cluster, now, digest_entry) {
-                self.stale_owners.on_peer_cannot_fetch(self.cluster, *digest_entry);
-            }
-        }
-    }
-
-    /// Marks the replicas of nodes with which contact has just resumed as possibly out of date.
-    pub(super) fn mark_reconnected_replicas_stale(&mut self, now: Time) {
-        for id in std::mem::take(&mut self.outbox.reconnected_nodes) {
-            self.stale_owners
-                .on_contact_resumed(id, now.moment + UPDATE_WAIT_INTERVALS * self.config.interval);
-        }
-    }
-
-    /// Records which of `peer`'s `digest_entries` are newer than this node's replicas. An entry is recorded
-    /// only if its updates might not arrive: the peer has missed a response, or the owner is already tracked
-    /// as possibly outdated.
-    pub(super) fn record_newer_peer_versions<'a>(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        digest_entries: impl IntoIterator<Item = &'a DigestEntry>,
-    ) {
-        self.mark_reconnected_replicas_stale(now);
-        let is_unanswered = self.address_book.wrong_address_hints(peer).missed_answers > 0;
-        if !is_unanswered && self.stale_owners.is_empty() {
-            return;
-        }
-        for digest_entry in digest_entries {
-            if (is_unanswered || self.stale_owners.is_tracked(digest_entry.id))
-                && self.cluster.endpoint(digest_entry.id).is_some()
-                && is_replica_behind(self.cluster, now, digest_entry)
-            {
-                self.stale_owners.on_missing_version(*digest_entry, now.moment);
-            }
-        }
     }
 }

@@ -4,8 +4,8 @@
 //! follows up on the rejections that peers report in their SYNs.
 
 use super::Gossiper;
-use crate::protocol::peers::join_progress::JoinProgress;
-use crate::protocol::transfer::rejected_owners::{RejectedOwner, RejectedOwners, RejectionCause};
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::counter_plausibility;
@@ -25,12 +25,7 @@ const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
 impl Gossiper {
     /// Returns the handler that records which received updates this node rejected for exceeding its limits.
     pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
-        RejectionTracker {
-            config: &self.config,
-            cluster: &self.cluster,
-            rejected_owners: &mut self.rejected_owners,
-            join_progress: &mut self.join_progress,
-        }
+        RejectionTracker { config: &self.config, cluster: &self.cluster, needs: &mut self.needs }
     }
 
     /// Handles a peer's report of updates that exceed the peer's limits, by asking the owners of these
@@ -39,7 +34,7 @@ impl Gossiper {
         for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
             let is_live = self.cluster.member_state(digest_entry.id) == Some(MemberState::Live);
             if !is_live
-                || self.rejected_owners.is_rejected_locally(digest_entry.id)
+                || self.needs.is_rejected_locally(digest_entry.id)
                 || !is_replica_behind(&self.cluster, now, digest_entry)
             {
                 continue;
@@ -47,7 +42,7 @@ impl Gossiper {
             let Some(name) = self.cluster.endpoint(digest_entry.id).map(|owner| owner.name().clone()) else {
                 continue;
             };
-            self.rejected_owners.record_peer_rejection(
+            self.needs.record_peer_rejection(
                 name,
                 *digest_entry,
                 now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval,
@@ -71,15 +66,14 @@ pub(super) fn is_replica_behind(cluster: &Cluster, now: Time, digest_entry: &Dig
 pub(super) struct RejectionTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    rejected_owners: &'a mut RejectedOwners,
-    join_progress: &'a mut JoinProgress,
+    needs: &'a mut Needs,
 }
 
 impl RejectionTracker<'_> {
     /// Records that this node refused to apply `delta` for `reason`. Returns whether that was because the
     /// delta exceeds this node's limits.
     pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
-        self.join_progress.prune_reached_sync_targets(|target| target.id == delta.owner);
+        self.needs.on_refused_update(delta.owner);
         let cause = match reason {
             "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
             "too_large" if self.key_count_after_delta(delta) > 2 * self.config.max_keys => {
@@ -115,7 +109,7 @@ impl RejectionTracker<'_> {
         if let Some(name) = name
             && is_replica_behind(self.cluster, now, &missing)
         {
-            self.rejected_owners.record_local_rejection(
+            self.needs.record_local_rejection(
                 self.cluster,
                 RejectedOwner { name, cause },
                 missing,

@@ -137,7 +137,7 @@ impl Gossiper {
         }
         self.search_for_joined_node(now);
         self.retry_advertised_address(now);
-        self.rejected_owners.expire(&self.cluster, now.moment);
+        self.expire_needs(now);
         self.probe_lagging_owners(now);
         self.maintain_watches(now);
     }
@@ -172,7 +172,7 @@ impl Gossiper {
         // A push gets no response, but only a response shows whether the peer has joined or holds updates
         // that others reject.
         let needs_response =
-            !self.is_generation_accepted() || !self.has_joined() || !self.rejected_owners.is_empty();
+            !self.is_generation_accepted() || !self.has_joined() || self.needs.has_rejections();
         match self.config.mode {
             Mode::Push if !needs_response => {
                 self.send_push(now, address, None, self.routes().max_datagram_bytes(peer_id));

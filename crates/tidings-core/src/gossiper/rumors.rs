@@ -22,6 +22,7 @@ use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::{
     MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring_overlay,
 };
+use crate::protocol::transfer::needs::Needs;
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::types::config::Config;
@@ -86,6 +87,7 @@ impl Gossiper {
             has_caught_up: self.has_caught_up,
             new_node_counts: &mut self.schedule.new_node_counts,
             rumors: &mut self.rumors,
+            needs: &mut self.needs,
             address_validator: &mut self.address_validator,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
@@ -221,21 +223,22 @@ pub(super) struct RumorHandler<'a> {
     has_caught_up: bool,
     new_node_counts: &'a mut NewNodeCounts,
     rumors: &'a mut Rumors,
+    needs: &'a mut Needs,
     address_validator: &'a mut AddressValidator,
     rng: &'a mut Rng,
     outbox: &'a mut Outbox,
 }
 
 impl RumorHandler<'_> {
-    /// Queues a rumor about an owner whose replica has just been updated. `previous` is the owner's digest
-    /// entry before the update. The node `from` already has the update.
+    /// Settles the needs for an owner whose replica has just been updated, and queues a rumor about it.
+    /// `previous` is the owner's digest entry before the update. The node `from` already has the update.
     ///
     /// Until this node has caught up with the cluster, it relays only its own updates and the updates that it
     /// received as rumors, because other nodes already know the rest.
     pub(super) fn queue_rumor(&mut self, now: Time, previous: &DigestEntry, from: NodeId) {
         let digest_entry = self.cluster.digest_entry(previous.id);
-        let was_offered = self.rumors.is_update_awaited(digest_entry.id);
-        self.rumors.on_update_applied(&digest_entry, now.moment);
+        let was_offered = self.needs.is_update_awaited(digest_entry.id);
+        self.needs.on_update(self.cluster, digest_entry.id, now.moment);
         let is_own = digest_entry.id == self.cluster.local_id();
         self.new_node_counts.this_round += u32::from(previous.known_revision().is_none());
         // While local health is degraded, updates that came by a round or a stream are left to the rounds.
@@ -553,7 +556,7 @@ impl RumorHandler<'_> {
             let is_lacking = digest_entry.id != self.cluster.local_id()
                 && self.cluster.compare_digest_entry(digest_entry).is_lt()
                 && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry);
-            if is_lacking && self.rumors.record_offer(class, digest_entry, offerer, retry_at) {
+            if is_lacking && self.needs.record_offer(class, digest_entry, offerer, retry_at) {
                 missing_owners.push(digest_entry.id);
             }
         }
@@ -595,12 +598,12 @@ impl RumorHandler<'_> {
     /// Asks other nodes for the updates that a rumor advertised but that have not arrived. After too many
     /// attempts, an update is left to the gossip rounds.
     fn retry_pulls(&mut self, now: Time) {
-        if self.rumors.rumor_and_awaited_update_counts().1 == 0 {
+        if self.needs.pull_count() == 0 {
             return;
         }
         let timeout = self.pull_timeout();
         for ((offerer, class), owners) in
-            self.rumors.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
+            self.needs.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
         {
             self.send_rumor_pull(now, class, offerer, &owners);
         }

@@ -64,9 +64,10 @@ impl Gossiper {
     #[must_use]
     pub fn is_rumor_delivery(&self, message: &Message) -> bool {
         if let Body::Ack2(batch) = &message.body {
-            return batch.deltas.first().is_some_and(|delta| {
-                self.rumors.is_update_awaited_from_rumor(delta.owner, message.exchange)
-            });
+            return batch
+                .deltas
+                .first()
+                .is_some_and(|delta| self.needs.is_update_awaited_from_rumor(delta.owner, message.exchange));
         }
         matches!(message.body, Body::Rumor(_))
     }
@@ -137,8 +138,8 @@ impl Gossiper {
                 + self.programs.queries.unpolled_count(),
             requests: self.programs.requests.len(),
             queries: self.programs.queries.len(),
-            hot: self.rumors.rumor_and_awaited_update_counts().0,
-            wanted: self.rumors.rumor_and_awaited_update_counts().1,
+            hot: self.rumors.hot_count(),
+            wanted: self.needs.pull_count(),
         }
     }
     /// Lets this node share identical node records with all gossipers in this process that use the same

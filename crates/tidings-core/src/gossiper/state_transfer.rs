@@ -3,23 +3,24 @@
 //! A node opens a stream (TCP) and sends a FETCH if it lacks a large part of one owner's state, or much of
 //! the cluster's state. The peer responds with frames of deltas and ends with an empty frame. Where streams
 //! do not work, for example behind a firewall, the node instead fetches each delta in datagram-sized pieces.
+//! `fetching.rs` decides what to fetch, and from whom.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::peer_routing::RouteTable;
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::delta_pieces::{PieceRequest, ReassemblyOutcome};
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::needs::rejections::RejectionCause;
 use crate::protocol::transfer::over_limit_deltas::{AppendOutcome, OverLimitDeltas};
-use crate::protocol::transfer::rejected_owners::{RejectedOwners, RejectionCause};
-use crate::protocol::transfer::tcp_streams::{FetchScope, OutboundStream, Streams};
+use crate::protocol::transfer::scheduler::{FetchEnd, FetchId, PlannedFetch, Route, Subject, Transport};
+use crate::protocol::transfer::tcp_streams::{OutboundStream, Streams};
 use crate::state::cluster::Cluster;
-use crate::state::cluster::endpoint_state::EndpointState;
 use crate::state::event::EventKind;
 use crate::state::outbox::{self, Outbox};
 use crate::state::owner::flow_control::FlowControl;
@@ -31,8 +32,7 @@ use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
-use crate::types::version::{Heartbeat, HeartbeatState};
-use crate::wire::envelope::NetworkAction;
+use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, FetchPieces, Message, Piece, Sender};
 use crate::wire::size;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId};
@@ -45,9 +45,6 @@ const MAX_FRAME_BYTES: usize = 64 << 10;
 const PIECEWISE_MIN_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
 /// The maximum size of a FETCH request on a stream, in bytes.
 const MAX_FETCH_REQUEST_BYTES: usize = 256 << 10;
-/// A node fetches a peer's whole state if it lacks the updates of at least this many owners. Gossip resolves
-/// smaller differences with a sketch (an invertible Bloom lookup table).
-const FULL_FETCH_MIN_OWNERS: usize = 32;
 
 impl Gossiper {
     /// Returns the handler that opens and serves streams, and requests deltas in datagram-sized pieces where
@@ -57,17 +54,10 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             rtt_estimator: &self.rtt_estimator,
-            routes: RouteTable {
-                now: self.schedule.now,
-                config: &self.config,
-                cluster: &self.cluster,
-                address_book: &self.address_book,
-                overridden_addresses: &self.overridden_addresses,
-                path_mtus: &self.path_mtus,
-            },
+            allows_compression: self.extended_config.compression,
             streams: &mut self.streams,
-            rejected_owners: &mut self.rejected_owners,
-            join_progress: &mut self.join_progress,
+            needs: &self.needs,
+            join_progress: &self.join_progress,
             flow_control: &mut self.flow_control,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
@@ -80,9 +70,9 @@ impl Gossiper {
         now: Time,
         stream: StreamId,
         len: usize,
-        message: Message,
+        envelope: Envelope,
     ) -> Result<(), RejectedMessageError> {
-        let Message { sender, body, .. } = message;
+        let Message { sender, body, .. } = envelope.message;
         if self.watches.contains(stream) {
             self.watch_handler().on_message(stream, sender, &body);
             return Ok(());
@@ -97,14 +87,14 @@ impl Gossiper {
             None
         };
         if let Some(error) = rejection {
-            self.transfer_handler().close_stream(stream);
+            self.abort_stream(now, stream);
             return Err(error);
         }
         let expects_request =
             self.streams.inbound.get(&stream).is_some_and(|inbound| inbound.unsent_peer_entries.is_none());
         let expects_response = self.streams.outbound.contains_key(&stream);
         if expects_request && let Body::Fetch(fetch) = &body {
-            self.transfer_handler().receive_fetch(now, stream, sender, fetch);
+            self.transfer_handler().receive_fetch(now, stream, fetch, envelope.accepts_compression);
         } else if matches!(body, Body::Watch | Body::Unwatch) && !expects_response {
             if expects_request && body == Body::Watch && self.is_crash_watch_active() {
                 self.watch_handler().accept(stream, sender);
@@ -115,7 +105,7 @@ impl Gossiper {
         } else if expects_response && let Body::Ack2(batch) = &body {
             self.receive_fetch_response(now, stream, len, sender, batch);
         } else {
-            self.transfer_handler().close_stream(stream);
+            self.abort_stream(now, stream);
             return Err(RejectedMessageError::Unsolicited);
         }
         Ok(())
@@ -151,31 +141,62 @@ impl Gossiper {
             .map(|digest_entry| digest_entry.id);
         let updated_owners: Vec<_> = updated_owners.collect();
         let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
-        outbound.updated_owners.extend(updated_owners);
-        outbound.bytes_received += len;
-        if batch.deltas.is_empty() {
-            self.join_progress.on_stream_complete(stream, (sender.id, sender.head.generation));
+        let fetch = outbound.fetch.id;
+        self.scheduler.on_bytes(fetch, outbound.count_message(len));
+        if outbound.over_limit_deltas.is_none() {
+            self.scheduler.on_applied(fetch, !updated_owners.is_empty(), now.moment);
         }
+        outbound.updated_owners.extend(updated_owners);
+        let subjects = &outbound.fetch.subjects;
         let is_only_owner_too_large =
-            is_owner_too_large && !outbound.is_full_fetch && outbound.requested_owners.len() == 1;
+            is_owner_too_large && subjects.len() == 1 && !subjects.contains(&Subject::Everything);
         if batch.deltas.is_empty() || is_only_owner_too_large {
-            let peer_address = outbound.peer_address;
-            // Fetches that brought nothing are not repeated immediately.
-            let mut futile_fetches: Vec<_> = outbound
-                .requested_owners
-                .difference(&outbound.updated_owners)
-                .map(|&owner| (owner, FetchScope::SingleOwner))
-                .collect();
-            if outbound.is_full_fetch && outbound.updated_owners.is_empty() {
-                futile_fetches.push((outbound.peer_id, FetchScope::AllOwners));
-            }
-            for fetch in futile_fetches {
-                self.streams.back_off_fetch(fetch, now.moment);
-            }
-            self.streams.record_success(peer_address);
-            self.transfer_handler().close_stream(stream);
+            let Some(outbound) = self.transfer_handler().close_stream(stream) else { return };
+            self.streams.record_success(outbound.fetch.route.address);
+            self.on_fetch_complete(now, fetch, &outbound.updated_owners);
+            self.join_tracker().on_stream_complete(&outbound, sender);
         } else if outbound.is_over_byte_or_time_limit(now.moment) {
             self.transfer_handler().close_stream(stream);
+            self.scheduler.on_end(fetch, FetchEnd::Interrupted, now.moment);
+        }
+    }
+
+    /// Closes a stream on which an unacceptable message has arrived.
+    fn abort_stream(&mut self, now: Time, stream: StreamId) {
+        if let Some(outbound) = self.transfer_handler().close_stream(stream) {
+            self.on_fetch_failed(now, outbound.fetch.id);
+        }
+    }
+
+    /// Ends the transfers that have timed out, and requests overdue pieces again.
+    pub(super) fn expire_transfers(&mut self, now: Time) {
+        if self.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
+            return;
+        }
+        for stream in self.streams.timed_out_streams(now.moment) {
+            if let Some(outbound) = self.transfer_handler().close_stream(stream) {
+                self.on_stream_failed(now, &outbound.fetch, StreamEnd::Stalled);
+            }
+        }
+        for fetch in self.streams.reassembler.take_failed_fetches(now.moment) {
+            self.on_fetch_failed(now, fetch);
+        }
+        let timeout = self.transfer_handler().piece_timeout();
+        for request in self.streams.reassembler.poll_retries(now.moment, timeout) {
+            self.transfer_handler().request_pieces(request);
+        }
+    }
+
+    /// Records the failure of an outbound stream. If streams to that address now count as blocked, the peer
+    /// remains a source, from which the scheduler fetches in pieces.
+    pub(super) fn on_stream_failed(&mut self, now: Time, fetch: &PlannedFetch, end: StreamEnd) {
+        let Route { peer, address, .. } = fetch.route;
+        self.count_drop("stream_failed");
+        if self.streams.record_failure(address, end, now.moment) {
+            self.emit_event(now, peer, EventKind::StreamFailed { address, end });
+            self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
+        } else {
+            self.on_fetch_failed(now, fetch.id);
         }
     }
 
@@ -250,28 +271,39 @@ impl Gossiper {
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         let timeout = self.transfer_handler().piece_timeout();
-        match self.streams.reassembler.on_piece(from, exchange_id, piece, now.moment, timeout) {
+        let fetch = self.streams.reassembler.find_fetch(from, exchange_id, piece);
+        let fetch = fetch.ok_or(RejectedMessageError::Unsolicited)?;
+        let outcome = self.streams.reassembler.on_piece(fetch, piece, now.moment, timeout);
+        if !matches!(outcome, ReassemblyOutcome::Ignored) {
+            self.scheduler.on_bytes(fetch, piece.bytes.len());
+        }
+        match outcome {
             ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),
-            ReassemblyOutcome::Incomplete => {}
+            ReassemblyOutcome::Ignored | ReassemblyOutcome::Incomplete => {}
             ReassemblyOutcome::RequestMore(request) => self.transfer_handler().request_pieces(request),
             ReassemblyOutcome::Complete(delta) => {
                 self.on_direct_contact(now, sender);
-                let held_before = self.cluster.digest_entry(delta.owner);
+                let owner = delta.owner;
                 let held_by_peer = DigestEntry { max: delta.max, ..delta.digest_entry() };
-                if self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]).has_rejected_delta {
-                    self.streams.back_off_fetch((piece.line.id, FetchScope::SingleOwner), now.moment);
-                } else if self.cluster.compare_digest_entry(&held_before).is_gt() {
-                    // Ask the same peer for the rest. With any other peer, this node would first try a
-                    // stream, and might wait for its timeout before each further version.
-                    self.transfer_handler().start_fetch(now, from, sender.id, &[held_by_peer], false);
+                let summary = self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]);
+                self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
+                let has_advanced = self.cluster.compare_digest_entry(&piece.line).is_gt();
+                if has_advanced && self.should_fetch(now, &held_by_peer) {
+                    self.transfer_handler().fetch_in_pieces(now, fetch, from, owner);
+                } else {
+                    self.on_fetch_complete(now, fetch, &BTreeSet::from_iter(has_advanced.then_some(owner)));
                 }
             }
             ReassemblyOutcome::TooLong(missing, name) => {
                 self.rejection_tracker().record_rejection(now, missing, name, RejectionCause::Bytes);
-                self.streams.back_off_fetch((missing.id, FetchScope::SingleOwner), now.moment);
+                self.needs.on_refused_update(missing.id);
+                self.on_fetch_complete(now, fetch, &BTreeSet::new());
                 self.count_drop("too_large");
             }
-            ReassemblyOutcome::Invalid(reason) => self.count_drop(reason),
+            ReassemblyOutcome::Invalid(reason) => {
+                self.on_fetch_failed(now, fetch);
+                self.count_drop(reason);
+            }
         }
         Ok(())
     }
@@ -291,65 +323,43 @@ pub(super) struct TransferHandler<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
     rtt_estimator: &'a RttEstimator,
-    routes: RouteTable<'a>,
+    allows_compression: bool,
     streams: &'a mut Streams,
-    rejected_owners: &'a mut RejectedOwners,
-    join_progress: &'a mut JoinProgress,
+    needs: &'a Needs,
+    join_progress: &'a JoinProgress,
     flow_control: &'a mut FlowControl,
     rng: &'a mut Rng,
     outbox: &'a mut Outbox,
 }
 
 impl TransferHandler<'_> {
-    /// Starts fetching the state of `large_owners` (owners whose updates do not fit into a datagram) from
-    /// `peer_id`. Also fetches that peer's whole state if `wants_full_fetch` is set. Returns whether a fetch
-    /// of the whole state is now in progress.
-    pub(super) fn start_fetch(
-        &mut self,
-        now: Time,
-        from: SocketAddr,
-        peer_id: NodeId,
-        large_owners: &[DigestEntry],
-        wants_full_fetch: bool,
-    ) -> bool {
-        // A full fetch includes the large owners, and a second copy would halve the speed of a slow link.
-        let is_covering_fetch = |outbound: &OutboundStream| {
-            outbound.is_full_fetch && (outbound.peer_id == peer_id || !self.join_progress.has_joined())
-        };
-        if self.streams.outbound.values().any(is_covering_fetch) {
-            return true;
+    /// Sends the first request of `fetch`, on a new stream or in a datagram.
+    pub(super) fn start_fetch(&mut self, now: Time, fetch: &PlannedFetch) {
+        let Route { peer, address, transport } = fetch.route;
+        let mut owners = fetch.subjects.iter().filter_map(|subject| subject.owner());
+        if transport == Transport::Pieces
+            && let Some(owner) = owners.next()
+        {
+            self.fetch_in_pieces(now, fetch.id, address, owner);
+            return;
         }
-        let mut digest_entries = Vec::new();
-        for offered in large_owners {
-            if self.should_fetch(now, offered) {
-                self.rejected_owners.on_fetch_started(offered, now.moment);
-                digest_entries.push(self.cluster.digest_entry(offered.id));
-            }
+        let lines = owners.map(|owner| self.cluster.digest_entry(owner)).collect();
+        let window =
+            if fetch.subjects.contains(&Subject::Everything) { self.digest_for_full_fetch() } else { None };
+        let is_whole_state = window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX));
+        let sync_peer = self.join_progress.sync_peer(peer).filter(|_| is_whole_state);
+        let stream = self.streams.open(fetch.clone(), sync_peer, now.moment);
+        self.outbox.transmits.push_back(NetworkAction::Open { stream, to: address });
+        self.send_frame(stream, Body::Fetch(Fetch { lines, window }));
+    }
+
+    pub(super) fn close_fetch(&mut self, fetch: FetchId) {
+        self.streams.reassembler.close(fetch);
+        if let Some((&stream, _)) =
+            self.streams.outbound.iter().find(|(_, outbound)| outbound.fetch.id == fetch)
+        {
+            self.close_stream(stream);
         }
-        let is_backed_off = self.streams.is_fetch_backed_off((peer_id, FetchScope::AllOwners), now.moment);
-        let is_full_fetch = wants_full_fetch && !is_backed_off && !self.streams.has_full_fetch();
-        if digest_entries.is_empty() && !is_full_fetch {
-            return self.streams.has_full_fetch();
-        }
-        let to = self.routes.stream_address(peer_id).unwrap_or(from);
-        if self.streams.is_blocked(to, now.moment) {
-            for digest_entry in digest_entries {
-                self.fetch_in_pieces(now, from, digest_entry);
-            }
-            return false;
-        }
-        let requested_owners: BTreeSet<_> =
-            digest_entries.iter().map(|digest_entry| digest_entry.id).collect();
-        let opened = self.streams.open(to, peer_id, requested_owners, is_full_fetch, now.moment);
-        if let Some(stream) = opened {
-            let window = if is_full_fetch { self.digest_for_full_fetch() } else { None };
-            if window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX)) {
-                self.join_progress.on_full_state_stream_opened(stream, peer_id);
-            }
-            self.outbox.transmits.push_back(NetworkAction::Open { stream, to });
-            self.send_frame(stream, Body::Fetch(Fetch { lines: digest_entries, window }));
-        }
-        self.streams.has_full_fetch()
     }
 
     /// Returns the digest that this node sends to fetch a peer's whole state. Updates that exceed this node's
@@ -357,63 +367,37 @@ impl TransferHandler<'_> {
     fn digest_for_full_fetch(&self) -> Option<DigestWindow> {
         let mut window = digest::build_window(self.cluster, NodeId(0), MAX_FETCH_REQUEST_BYTES)?;
         for digest_entry in &mut window.lines {
-            *digest_entry = self.rejected_owners.missing_entry(digest_entry.id).unwrap_or(*digest_entry);
+            *digest_entry = self.needs.rejected_entry(digest_entry.id).unwrap_or(*digest_entry);
         }
         Some(window)
     }
 
-    /// Returns whether this node should fetch the state that `digest_entry` describes. The state must be
-    /// plausible and newer than the local replica, and no fetch of it may be running or in backoff.
-    pub(super) fn should_fetch(&self, now: Time, digest_entry: &DigestEntry) -> bool {
-        let heartbeat_state = HeartbeatState { generation: digest_entry.generation, heartbeat: Heartbeat(0) };
-        digest_entry.id != self.cluster.local_id()
-            && counter_plausibility::are_counters_plausible(now.wall, heartbeat_state, digest_entry.max)
-            && self.cluster.compare_digest_entry(digest_entry).is_lt()
-            && !self.streams.is_fetching(digest_entry.id)
-            && (!self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment)
-                || self.rejected_owners.is_worth_refetching(digest_entry, now.moment))
-    }
-
     fn send_frame(&mut self, stream: StreamId, body: Body) {
-        let message = outbox::build_message(self.cluster, 0, body);
-        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope: message.into() });
+        let mut envelope = Envelope::from(outbox::build_message(self.cluster, 0, body));
+        match self.streams.inbound.get(&stream) {
+            Some(inbound) => envelope.is_compressed = inbound.is_compressed,
+            None => envelope.accepts_compression = self.allows_compression,
+        }
+        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
     }
 
-    fn close_stream(&mut self, stream: StreamId) {
-        self.streams.outbound.remove(&stream);
-        self.streams.inbound.remove(&stream);
+    /// Closes `stream`. If this node opened it, returns its state, so that the caller can end its fetch.
+    fn close_stream(&mut self, stream: StreamId) -> Option<OutboundStream> {
         self.outbox.transmits.push_back(NetworkAction::Close { stream });
+        self.streams.inbound.remove(&stream);
+        self.streams.outbound.remove(&stream)
     }
 
     /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
     /// is no evidence that its sender is running.
-    fn receive_fetch(&mut self, now: Time, stream: StreamId, sender: Sender, fetch: &Fetch) {
+    fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, accepts_compression: bool) {
         let peer_lacks =
             digest::find_outdated_peer_entries(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
         if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
             inbound.unsent_peer_entries = Some(peer_lacks.into());
+            inbound.is_compressed = accepts_compression && self.allows_compression;
         }
         self.serve_next_frame(now, stream);
-        self.fetch_from_requester_if_behind(now, sender.id, fetch);
-    }
-
-    /// Fetches the state of the node that sent `fetch`, if the request shows that this node lacks the updates
-    /// of many nodes.
-    ///
-    /// This happens only if one of this node's own streams has recently failed. Otherwise this node is
-    /// already fetching from some peer. The condition also keeps nodes that join together from all fetching
-    /// from each other, since each has something that another lacks.
-    fn fetch_from_requester_if_behind(&mut self, now: Time, from: NodeId, fetch: &Fetch) {
-        if self.streams.blocked_addresses(now.moment).next().is_none() {
-            return;
-        }
-        let Some(address) = self.cluster.endpoint(from).map(EndpointState::address) else { return };
-        let requester_entries = fetch.window.iter().flat_map(|window| &window.lines);
-        if requester_entries.filter(|digest_entry| self.should_fetch(now, digest_entry)).count()
-            >= FULL_FETCH_MIN_OWNERS
-        {
-            self.start_fetch(now, address, from, &[], true);
-        }
     }
 
     /// Sends the next frame of deltas on the inbound `stream`. An empty frame ends the response and closes
@@ -458,59 +442,20 @@ impl TransferHandler<'_> {
         }
     }
 
-    /// Closes the streams that have timed out, and requests the overdue pieces (datagram-sized fragments) of
-    /// large deltas again.
-    pub(super) fn expire_streams(&mut self, now: Time) {
-        if self.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
-            return;
-        }
-        for stream in self.streams.timed_out_streams(now.moment) {
-            let outbound = self.streams.outbound.remove(&stream);
-            self.close_stream(stream);
-            if let Some(outbound) = outbound {
-                self.on_stream_failed(now, outbound, StreamEnd::Stalled);
-            }
-        }
-        for request in self.streams.reassembler.poll_retries(now.moment, self.piece_timeout()) {
-            self.request_pieces(request);
-        }
-    }
-
-    /// Records the failure of an outbound stream. If streams to that address now count as blocked, the deltas
-    /// requested on the stream are fetched over UDP instead, in datagram-sized pieces.
-    pub(super) fn on_stream_failed(&mut self, now: Time, outbound: OutboundStream, end: StreamEnd) {
-        let OutboundStream { peer_address, peer_id, requested_owners, .. } = outbound;
-        self.outbox.count_dropped_message("stream_failed");
-        if self.streams.record_failure(peer_address, end, now.moment) {
-            self.outbox.emit_event(
-                self.cluster,
-                now.wall,
-                peer_id,
-                EventKind::StreamFailed { address: peer_address, end },
-            );
-            let gossip_address = self.cluster.endpoint(peer_id).map_or(peer_address, EndpointState::address);
-            for owner in requested_owners {
-                let digest_entry = self.cluster.digest_entry(owner);
-                self.fetch_in_pieces(now, gossip_address, digest_entry);
-            }
-        }
-    }
-
     /// Returns how long to wait for the next piece (datagram-sized fragment) of a large delta before
     /// requesting the piece again.
     fn piece_timeout(&self) -> Duration {
         self.rtt_estimator.response_timeout(None, self.config.interval)
     }
 
-    fn fetch_in_pieces(&mut self, now: Time, to: SocketAddr, digest_entry: DigestEntry) {
+    fn fetch_in_pieces(&mut self, now: Time, fetch: FetchId, to: SocketAddr, owner: NodeId) {
+        let digest_entry = self.cluster.digest_entry(owner);
         #[allow(clippy::cast_possible_truncation)] // The low 32 bits are random too.
         let exchange_id = self.rng.next_u64() as u32;
         let retry_at = now.moment + self.piece_timeout();
         let request =
-            self.streams.reassembler.start_fetch(digest_entry, to, exchange_id, now.moment, retry_at);
-        if let Some(request) = request {
-            self.request_pieces(request);
-        }
+            self.streams.reassembler.start_fetch(fetch, digest_entry, to, exchange_id, now.moment, retry_at);
+        self.request_pieces(request);
     }
 
     fn request_pieces(&mut self, request: PieceRequest) {

@@ -5,6 +5,7 @@
 //! stream that fails costs no time.
 
 use super::Gossiper;
+use crate::protocol::transfer::needs::fetches::Bulk;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::wire::transport::DatagramMetadata;
@@ -13,13 +14,13 @@ use crate::wire::transport::DatagramMetadata;
 const MIN_STREAMED_BACKLOG: u64 = 64;
 
 impl Gossiper {
-    /// Opens a stream to the sender of a topic rumor, if this node is far behind on any `offered` publisher.
+    /// Requests a fetch of each publisher in a topic rumor on which this node is far behind.
     pub(super) fn fetch_topic_backlogs(&mut self, received: &DatagramMetadata, offered: &[DigestEntry]) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         let backlogs: Vec<_> =
             offered.iter().copied().filter(|entry| self.should_stream_backlog(received, entry)).collect();
         if !backlogs.is_empty() && self.address_validator.is_validated(from, now.moment) {
-            self.transfer_handler().start_fetch(now, from, sender.id, &backlogs, false);
+            self.request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
         }
     }
 
@@ -31,7 +32,7 @@ impl Gossiper {
     ) -> Vec<DigestEntry> {
         deltas
             .iter()
-            .filter(|delta| self.rumors.is_update_awaited(delta.owner))
+            .filter(|delta| self.needs.is_update_awaited(delta.owner))
             .filter(|delta| delta.entries.iter().any(|(key, _)| key.is_publication()))
             .map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() })
             .filter(|entry| self.should_stream_backlog(received, entry))

@@ -3,14 +3,13 @@
 //! An owner (the node that wrote an update) is *hot* while this node still has to spread that update. An idle
 //! node pushes the update along the [`broadcast_tree`]. Unlike in Demers et al., other rumors by default do
 //! not carry the update. They only *offer* it, by sending a digest entry along the [`ring_overlay`], and
-//! receivers request what they lack. This module tracks the updates to spread, the updates that were
-//! requested, and the send budgets. Rumors only add speed: if one is lost or dropped, anti-entropy delivers
-//! the update.
+//! receivers request what they lack. This module tracks the updates to spread and the send budgets. Rumors
+//! only add speed: if one is lost or dropped, anti-entropy delivers the update.
 
 pub(crate) mod broadcast_tree;
 pub(crate) mod ring_overlay;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -22,12 +21,9 @@ use crate::types::version::Version;
 
 /// The maximum number of nodes whose updates one queue holds for spreading. The same limit applies to the
 /// nodes whose updates this node has requested and is waiting for.
-const MAX_TRACKED_OWNERS: usize = 1_024;
+pub(crate) const MAX_TRACKED_OWNERS: usize = 1_024;
 /// The maximum number of peers that a rumor remembers as already having its update.
 const MAX_INFORMED_PEERS: usize = 16;
-/// The maximum number of peers that are remembered as sources for one missing update, because their rumors
-/// announced it.
-const MAX_OFFERING_PEERS: usize = 4;
 /// The maximum number of requests for publications per second to one peer. This is half of what a peer
 /// accepts from one address, because beyond that limit it would drop this node's probes too.
 const MAX_TOPIC_PULLS_PER_PEER: u32 = 128;
@@ -40,9 +36,6 @@ pub(crate) const MIN_RELAY_DELAY: Duration = Duration::from_millis(5);
 /// The limit to which the time between sends grows under a high update rate, if round-trip times are short.
 pub(crate) const MAX_RELAY_DELAY: Duration = Duration::from_millis(40);
 
-/// The owners whose updates should be requested, grouped by the peer to ask and by the budget to charge.
-type RequestsByOfferingPeer = BTreeMap<(OfferingPeer, RumorClass), Vec<NodeId>>;
-
 /// The kind of updates that a rumor carries. Topic publications have a separate budget, so that they never
 /// delay other updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,17 +46,13 @@ pub(crate) enum RumorClass {
     Topics,
 }
 
-/// One node's rumor state: the updates that it has to spread, and the updates that peers have announced to it
-/// but that have not arrived yet.
+/// The updates that one node has to spread, and its send budgets.
 ///
-/// Invariants: `update_request_schedule` contains exactly the owners in `awaited_updates`, each at its
-/// `next_request_at`. No owner has a rumor in both queues.
+/// Invariant: no owner has a rumor in both queues.
 #[derive(Debug)]
 pub(crate) struct Rumors {
     state_queue: RumorQueue,
     topic_queue: RumorQueue,
-    awaited_updates: BTreeMap<NodeId, AwaitedUpdate>,
-    update_request_schedule: BTreeSet<(Moment, NodeId)>,
     /// The rate limits for the peers that were recently asked for publications.
     topic_pull_budgets: BTreeMap<SocketAddr, SendBudget>,
 }
@@ -105,20 +94,6 @@ pub(crate) struct HotRumor {
     pub send_count: u32,
     /// The number of sends to random peers that turned out to have the update already.
     pub redundant_send_count: u32,
-}
-
-/// An update that a peer announced to this node in a rumor, and that has not arrived yet.
-#[derive(Debug, Clone)]
-struct AwaitedUpdate {
-    class: RumorClass,
-    /// The newest digest entry that any peer has offered for the owner.
-    newest_offered_entry: DigestEntry,
-    /// The peers that offered the update. Requests rotate among them.
-    offering_peers: Vec<OfferingPeer>,
-    /// The number of requests sent so far.
-    request_count: u32,
-    /// The time at which to request the update again.
-    next_request_at: Moment,
 }
 
 /// A peer that offered an update in a rumor.
@@ -204,8 +179,6 @@ impl Rumors {
         Self {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
-            awaited_updates: BTreeMap::new(),
-            update_request_schedule: BTreeSet::new(),
             topic_pull_budgets: BTreeMap::new(),
         }
     }
@@ -318,129 +291,14 @@ impl Rumors {
         self.topic_queue.hot_rumors.retain(|_, rumor| rumor.queued_at >= cutoff);
     }
 
-    /// Records that `offerer` has offered `offered_entry`, which is newer than the local replica. Returns
-    /// whether to request the update now, in which case a retry is scheduled for `retry_at`. Returns `false`
-    /// if a request is already pending, or if too many updates are awaited.
-    pub(crate) fn record_offer(
-        &mut self,
-        class: RumorClass,
-        offered_entry: &DigestEntry,
-        offerer: OfferingPeer,
-        retry_at: Moment,
-    ) -> bool {
-        if let Some(awaited) = self.awaited_updates.get_mut(&offered_entry.id) {
-            if class == RumorClass::MembershipAndKeys {
-                awaited.class = class;
-            }
-            if awaited.newest_offered_entry.known_revision() < offered_entry.known_revision() {
-                awaited.newest_offered_entry = *offered_entry;
-                awaited.offering_peers.clear();
-            }
-            if awaited.offering_peers.len() < MAX_OFFERING_PEERS
-                && !awaited.offering_peers.iter().any(|existing| existing.address == offerer.address)
-            {
-                awaited.offering_peers.push(offerer);
-            }
-            return false;
-        }
-        if self.awaited_updates.len() >= MAX_TRACKED_OWNERS {
-            return false;
-        }
-        self.awaited_updates.insert(
-            offered_entry.id,
-            AwaitedUpdate {
-                class,
-                newest_offered_entry: *offered_entry,
-                offering_peers: vec![offerer],
-                request_count: 1,
-                next_request_at: retry_at,
-            },
-        );
-        self.update_request_schedule.insert((retry_at, offered_entry.id));
-        true
-    }
-
-    /// Returns whether this node is waiting for an update of the node `owner_id`, and a rumor with the
-    /// exchange id `offer_token` announced that update.
-    pub(crate) fn is_update_awaited_from_rumor(&self, owner_id: NodeId, offer_token: u32) -> bool {
-        let offerers = self.awaited_updates.get(&owner_id).map_or(&[][..], |awaited| &awaited.offering_peers);
-        offerers.iter().any(|offerer| offerer.offer_token == offer_token)
-    }
-
-    /// Returns whether this node is waiting for an update of the node `owner_id` that a rumor announced.
-    pub(crate) fn is_update_awaited(&self, owner_id: NodeId) -> bool {
-        self.awaited_updates.contains_key(&owner_id)
-    }
-
-    /// Records that the local replica has reached `local_entry`. Stops waiting if that includes the newest
-    /// version that any rumor announced. Otherwise schedules a request for the rest at `request_at`.
-    pub(crate) fn on_update_applied(&mut self, local_entry: &DigestEntry, request_at: Moment) {
-        let Some(awaited) = self.awaited_updates.get_mut(&local_entry.id) else { return };
-        if awaited.newest_offered_entry.known_revision() <= local_entry.known_revision() {
-            self.stop_awaiting_update(local_entry.id);
-        } else {
-            self.update_request_schedule.remove(&(awaited.next_request_at, local_entry.id));
-            self.update_request_schedule.insert((request_at, local_entry.id));
-            awaited.next_request_at = request_at;
-            if awaited.class == RumorClass::Topics {
-                // Publications may expire before the next round, so only fruitless requests count.
-                awaited.request_count = 0;
-            }
-        }
-    }
-
-    /// Returns the requests for missing updates that are due at `now`. Successive requests for one update
-    /// rotate among the peers that announced it and whose addresses are validated.
-    ///
-    /// Each request is rescheduled after `retry_delay`, plus a quarter of that for every earlier request. An
-    /// update is abandoned after `max_requests` requests, or if there is no such peer to ask.
-    pub(crate) fn poll_due_update_requests(
-        &mut self,
-        now: Moment,
-        retry_delay: Duration,
-        max_requests: u32,
-    ) -> RequestsByOfferingPeer {
-        let mut due_owners = Vec::new();
-        while self.update_request_schedule.first().is_some_and(|(request_at, _)| *request_at <= now) {
-            due_owners.extend(self.update_request_schedule.pop_first().map(|(_, owner_id)| owner_id));
-        }
-        due_owners.sort_unstable();
-        let mut requests = RequestsByOfferingPeer::new();
-        for owner_id in due_owners {
-            let Some(awaited) = self.awaited_updates.get_mut(&owner_id) else { continue };
-            awaited.offering_peers.retain(|offerer| offerer.is_validated);
-            if awaited.request_count >= max_requests || awaited.offering_peers.is_empty() {
-                self.awaited_updates.remove(&owner_id);
-                continue;
-            }
-            awaited.offering_peers.rotate_left(1);
-            requests.entry((awaited.offering_peers[0], awaited.class)).or_default().push(owner_id);
-            awaited.next_request_at = now + retry_delay + retry_delay * awaited.request_count / 4;
-            self.update_request_schedule.insert((awaited.next_request_at, owner_id));
-            awaited.request_count += 1;
-        }
-        requests
-    }
-
-    /// Returns the time of the next scheduled rumor or request, or `Moment::NEVER` if there is none.
+    /// Returns the time of the next scheduled rumor, or `Moment::NEVER` if there is none.
     pub(crate) fn next_deadline(&self) -> Moment {
-        let next_send_at = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
-        self.update_request_schedule
-            .first()
-            .map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
+        self.state_queue.next_send_at().min(self.topic_queue.next_send_at())
     }
 
-    /// Returns the number of queued rumors, and the number of nodes whose announced updates this node is
-    /// waiting for.
-    pub(crate) fn rumor_and_awaited_update_counts(&self) -> (usize, usize) {
-        (self.state_queue.hot_rumors.len() + self.topic_queue.hot_rumors.len(), self.awaited_updates.len())
-    }
-
-    /// Stops waiting for an owner's update, for example because it arrives another way or was rejected.
-    pub(crate) fn stop_awaiting_update(&mut self, owner_id: NodeId) {
-        if let Some(awaited) = self.awaited_updates.remove(&owner_id) {
-            self.update_request_schedule.remove(&(awaited.next_request_at, owner_id));
-        }
+    /// Returns the number of queued rumors.
+    pub(crate) fn hot_count(&self) -> usize {
+        self.state_queue.hot_rumors.len() + self.topic_queue.hot_rumors.len()
     }
 }
 
@@ -500,66 +358,13 @@ impl SendBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::version::Generation;
-
-    const RETRY_DELAY: Duration = Duration::from_millis(15);
 
     fn new_rumors() -> Rumors {
         Rumors::new(&Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") })
     }
 
-    fn offering_peer(port: u16) -> OfferingPeer {
-        OfferingPeer { address: ([10, 0, 0, 1], port).into(), offer_token: port.into(), is_validated: true }
-    }
-
-    fn digest_entry(version: u64) -> DigestEntry {
-        DigestEntry { id: NodeId(1), generation: Generation(1), max: Version(version) }
-    }
-
     fn at_millis(millis: u64) -> Moment {
         Moment::default() + Duration::from_millis(millis)
-    }
-
-    #[test]
-    fn update_requests_rotate_among_offering_peers_until_retry_limit() {
-        let mut rumors = new_rumors();
-        assert!(rumors.record_offer(
-            RumorClass::MembershipAndKeys,
-            &digest_entry(2),
-            offering_peer(1),
-            at_millis(15)
-        ));
-        assert!(!rumors.record_offer(
-            RumorClass::MembershipAndKeys,
-            &digest_entry(2),
-            offering_peer(2),
-            at_millis(16)
-        ));
-        assert!(rumors.poll_due_update_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
-        for (now, expected_port) in [(15, 2), (34, 1)] {
-            let requests = rumors.poll_due_update_requests(at_millis(now), RETRY_DELAY, 3);
-            assert_eq!(
-                requests,
-                BTreeMap::from([(
-                    (offering_peer(expected_port), RumorClass::MembershipAndKeys),
-                    vec![NodeId(1)]
-                )])
-            );
-        }
-        assert!(rumors.poll_due_update_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
-        assert!(!rumors.is_update_awaited(NodeId(1)), "it is given up");
-        assert_eq!(rumors.next_deadline(), Moment::NEVER);
-    }
-
-    #[test]
-    fn update_requests_repeat_until_the_offered_version_arrives() {
-        let mut rumors = new_rumors();
-        rumors.record_offer(RumorClass::MembershipAndKeys, &digest_entry(5), offering_peer(1), at_millis(15));
-        rumors.on_update_applied(&digest_entry(4), at_millis(7));
-        assert_eq!(rumors.next_deadline(), at_millis(7));
-        rumors.on_update_applied(&digest_entry(5), at_millis(8));
-        assert!(!rumors.is_update_awaited(NodeId(1)));
-        assert_eq!(rumors.next_deadline(), Moment::NEVER);
     }
 
     #[test]
@@ -593,15 +398,9 @@ mod tests {
                 at_millis(0),
                 at_millis(0),
             );
-            rumors.record_offer(
-                RumorClass::MembershipAndKeys,
-                &DigestEntry { id: NodeId(id), ..digest_entry(1) },
-                offering_peer(1),
-                at_millis(1),
-            );
             rumors.record_informed_peer(NodeId(1), NodeId(id));
         }
-        assert_eq!(rumors.rumor_and_awaited_update_counts(), (MAX_TRACKED_OWNERS, MAX_TRACKED_OWNERS));
+        assert_eq!(rumors.hot_count(), MAX_TRACKED_OWNERS);
         assert_eq!(rumors.hot_rumor(NodeId(1)).unwrap().informed_peers.len(), MAX_INFORMED_PEERS);
     }
 }

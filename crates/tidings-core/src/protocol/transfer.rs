@@ -1,12 +1,11 @@
-//! The transfer of state that is too large for datagrams, over TCP (`tcp_streams`) or, where that fails, in
-//! UDP pieces (`delta_pieces`).
+//! How a node obtains the state that it knows it lacks.
 //!
-//! The other modules track replicas that are known to be incomplete: `rejected_owners` and
-//! `over_limit_deltas` for owners that exceed this node's limits, and `stale_owners` for owners whose updates
-//! this node may have missed.
+//! Messages update the table of `needs`. If state is too large for datagrams, the `scheduler` decides from
+//! which peers to fetch it, over TCP (`tcp_streams`) or, where that fails, in UDP pieces (`delta_pieces`).
+//! `over_limit_deltas` merges the deltas of an owner that exceeded this node's limits.
 
 pub(crate) mod delta_pieces;
+pub(crate) mod needs;
 pub(crate) mod over_limit_deltas;
-pub(crate) mod rejected_owners;
-pub(crate) mod stale_owners;
+pub(crate) mod scheduler;
 pub(crate) mod tcp_streams;

@@ -14,7 +14,7 @@ mod outgoing_deltas;
 pub(crate) mod recent_changes;
 pub(crate) mod simulation_support;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod value_expiry;
 
 use std::collections::BTreeSet;

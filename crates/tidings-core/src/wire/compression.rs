@@ -45,3 +45,32 @@ pub(super) fn read_batch(content: &mut Reader<'_>, max_expanded_len: usize) -> R
     unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
     if sections.0.is_empty() { Ok(body) } else { Err(INVALID) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::digest_entry::DigestEntry;
+    use crate::types::node_name::NodeId;
+
+    fn section(stated_len: usize, plain: &[u8]) -> Vec<u8> {
+        let mut out = Writer::from_buffer(Vec::new());
+        out.write_varint(stated_len as u64);
+        out.write_bytes(&lz4_flex::block::compress(plain));
+        out.into_bytes()
+    }
+
+    #[test]
+    fn the_stated_length_must_be_true_and_within_the_limit() {
+        let entry = DigestEntry::unknown(NodeId(7));
+        let batch = DeltaBatch { large: vec![entry; 100], ..DeltaBatch::default() };
+        let mut plain = Writer::from_buffer(Vec::new());
+        super::super::write_ack2(&mut plain, &batch);
+        let plain = plain.into_bytes();
+        let read = |stated_len, limit| read_batch(&mut Reader::new(&section(stated_len, &plain)), limit);
+        assert_eq!(read(plain.len(), plain.len()), Ok(Body::Ack2(batch)));
+        assert_eq!(read(plain.len(), plain.len() - 1), Err(WireError::TooLong));
+        for stated_len in [0, plain.len() - 1, plain.len() + 1, usize::MAX / 2] {
+            assert!(matches!(read(stated_len, usize::MAX), Err(WireError::Malformed(_))), "{stated_len}");
+        }
+    }
+}

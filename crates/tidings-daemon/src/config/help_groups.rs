@@ -47,6 +47,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
             "fanout",
             "mode",
             "datagram",
+            "compression",
             "hold",
             "flow_control",
             "rumors",

@@ -748,6 +748,17 @@ pub const SETTINGS: &[SettingSpec] = &[
         to_json: |config| json!(if config.is_crash_watch_enabled { "on" } else { "off" }),
     },
     SettingSpec {
+        key: "compression",
+        value_name: "ON|OFF",
+        help: "Whether to compress large transfers between nodes. Encryption does not hide compressed lengths",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.is_compression_enabled, parse_on_off(value)?)
+        },
+        to_json: |config| json!(if config.is_compression_enabled { "on" } else { "off" }),
+    },
+    SettingSpec {
         key: "datagram",
         value_name: "SIZE",
         help: "The maximum size of a gossip UDP datagram. Lower this if your network drops large datagrams, \

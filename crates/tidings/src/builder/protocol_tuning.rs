@@ -139,6 +139,16 @@ impl Builder {
         self
     }
 
+    /// Sets whether large transfers are compressed, if the peer allows that too. The default is `true`.
+    ///
+    /// Encryption does not hide compressed lengths. Turn compression off on all nodes if their values include
+    /// both secrets and text that an eavesdropper can choose.
+    #[must_use]
+    pub fn compression(mut self, is_enabled: bool) -> Self {
+        self.extended_config.compression = is_enabled;
+        self
+    }
+
     /// Sets how long this node batches its own writes. The default is 20 ms.
     ///
     /// A write that follows at least this long after the previous one is sent at once. Any other write waits

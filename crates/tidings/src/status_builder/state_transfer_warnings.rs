@@ -1,6 +1,7 @@
 //! Status warnings and log messages for when the state of other nodes does not arrive.
 //!
-//! The causes are updates that exceed a node's limits, a join that does not finish, and blocked streams.
+//! The causes are updates that exceed a node's limits, a join that does not finish, slow links, and blocked
+//! streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,8 @@ use crate::status::BlockedStream;
 /// The number of gossip rounds after which the status warns that the node has not joined. Most nodes join in
 /// their first round.
 const ROUNDS_BEFORE_JOIN_WARNING: u64 = 3;
+/// The number of gossip intervals for which a known update may be missing before the status warns.
+const INTERVALS_BEFORE_LAG_WARNING: u32 = 30;
 
 /// The nodes whose updates this node currently rejects. The set is kept so that the start and the end of each
 /// rejection are logged only once.
@@ -103,6 +106,20 @@ impl DriverStateView<'_> {
                     .into()
             })
         }
+    }
+
+    /// Returns a warning that names the nodes whose updates have been missing for long, if there are any.
+    pub(super) fn lag_warning(&self) -> Option<String> {
+        let mut lags = self.core.lag_by_owner(self.now.moment);
+        lags.retain(|_, lag| *lag >= INTERVALS_BEFORE_LAG_WARNING * self.core.config().interval);
+        let seconds = lags.values().max()?.as_secs();
+        let names: Vec<_> = lags.keys().map(ToString::to_string).collect();
+        Some(format!(
+            "this node is lagging behind {}: updates from there take {seconds} s or more to arrive, so \
+             their keys and messages are out of date here. Check the bandwidth and packet loss of this \
+             node's links, or write less",
+            format_name_list(&names)
+        ))
     }
 
     /// Returns a warning about the addresses to which streams fail, if there are any.

@@ -101,6 +101,9 @@ impl Gossiper {
         if let Some(poll) = self.health.polls.get_mut(&id) {
             poll.on_response();
         }
+        if let Some(revision) = self.health_revision(id) {
+            self.needs.on_health_revision(id, revision);
+        }
         if self.health.collect_changes(id)
             && let Some(owner) = self.health.owners.get_mut(&id)
         {
@@ -189,7 +192,7 @@ impl Gossiper {
         let poll_period = self.health_poll_period();
         let mut revisions = Vec::new();
         for (_, id) in due_owners {
-            let is_ahead = self.is_health_view_ahead(id) && !self.rejected_owners.is_rejected_locally(id);
+            let is_ahead = self.is_health_view_ahead(id) && !self.needs.is_rejected_locally(id);
             let Some(owner) = self.health.owners.get_mut(&id) else { continue };
             if is_ahead
                 && (owner.quick_offers > 0 || self.cluster.member_state(id) == Some(MemberState::Live))

@@ -39,7 +39,7 @@ impl RumorHandler<'_> {
         let delay = if is_own { self.config.hold } else { self.rng.random_fraction_of(relay_delay) };
         let may_push = matches!(self.config.mongering, RumorSpread::Ring { .. })
             && self.detector.local_health.backoff_level() == 0
-            && !self.rumors.is_update_awaited(previous.id);
+            && !self.needs.is_update_awaited(previous.id);
         let hold = self.config.hold.max(MIN_RELAY_DELAY);
         // On slow links, batches are up to one link latency apart, so a short gap does not mean idleness.
         let slow_rtt = self.rtt_estimator.smoothed_rtt().filter(|rtt| *rtt / 2 > MAX_RELAY_DELAY);

@@ -8,12 +8,10 @@
 use std::time::Duration;
 
 use crate::types::config::Config;
-use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Generation;
 use crate::wire::message::JoinStatus;
-use crate::wire::transport::StreamId;
 
 /// The number of seeds that a new node contacts in each round of its search for a joined node.
 pub(crate) const SEEDS_PER_ROUND: usize = 8;
@@ -34,6 +32,8 @@ const SEED_RETRY_INTERVALS: u32 = 5;
 /// The number of gossip intervals after which a joining node stops relying on datagrams, and fetches the
 /// whole state on a stream.
 const STREAM_FALLBACK_INTERVALS: u32 = 3;
+/// The maximum number of peers that are remembered as having the whole state.
+const MAX_SYNC_PEERS: usize = 32;
 
 /// The id and generation of a peer from which a joining node fetches the cluster state.
 pub(crate) type InitialSyncPeer = (NodeId, Generation);
@@ -65,27 +65,15 @@ struct SearchForJoinedPeer {
 }
 
 /// The state of a joining node's first fetch of the cluster state. The node has joined as soon as a stream
-/// has delivered the whole state, or its replicas have caught up with `first_target` or `latest_target`.
+/// has delivered the whole state, or its replicas have reached the join targets in the table of needs.
 #[derive(Debug)]
 struct InitialSync {
     started_at: Moment,
     /// Whether the state comes from other new nodes, because the search found no joined node.
     is_starting_new_cluster: bool,
-    /// The peer that the state is fetched from, which is the one that responded most recently.
-    source: InitialSyncPeer,
-    /// The stream that is fetching a peer's whole state, together with that peer. `None` if no such stream
-    /// was opened.
-    full_state_stream: Option<(StreamId, InitialSyncPeer)>,
-    /// The versions that this node must reach to have joined, as first reported by a peer. They stay fixed,
-    /// because this node might never reach a target that moves with every write.
-    first_target: Option<TargetVersions>,
-    /// The versions that this node must reach to have joined, as most recently reported by a peer. This is a
-    /// fallback in case `first_target` cannot be reached.
-    latest_target: Option<TargetVersions>,
+    /// The peers whose state is enough to join, most recent first.
+    peers: Vec<InitialSyncPeer>,
 }
-
-/// The versions that this node still has to fetch in order to join, as a peer's digest entries.
-type TargetVersions = Vec<DigestEntry>;
 
 impl JoinProgress {
     pub(crate) fn has_joined(&self) -> bool {
@@ -113,7 +101,7 @@ impl JoinProgress {
             .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
     }
 
-    /// Records a response from a node that has already joined, and chooses it as the peer to fetch the
+    /// Records a response from a node that has already joined, and remembers it as a peer to fetch the
     /// cluster state from.
     pub(crate) fn on_joined_peer_answer(&mut self, source: InitialSyncPeer, now: Moment) {
         self.joined_peer_answered_at = Some(now);
@@ -160,16 +148,12 @@ impl JoinProgress {
     }
 
     fn set_sync_source(&mut self, source: InitialSyncPeer, now: Moment, is_founding: bool) {
-        let new_sync = InitialSync {
-            started_at: now,
-            is_starting_new_cluster: is_founding,
-            source,
-            full_state_stream: None,
-            first_target: None,
-            latest_target: None,
-        };
+        let new_sync =
+            InitialSync { started_at: now, is_starting_new_cluster: is_founding, peers: Vec::new() };
         let sync = self.initial_sync.get_or_insert(new_sync);
-        sync.source = source;
+        sync.peers.retain(|(id, _)| *id != source.0);
+        sync.peers.insert(0, source);
+        sync.peers.truncate(MAX_SYNC_PEERS);
         sync.is_starting_new_cluster = is_founding;
     }
 
@@ -195,43 +179,19 @@ impl JoinProgress {
             .is_some_and(|sync| now.since(sync.started_at) >= STREAM_FALLBACK_INTERVALS * config.interval)
     }
 
-    /// Records the versions that this node must reach to have joined. `target` holds all of a peer's digest
-    /// entries that are newer than the local ones.
-    pub(crate) fn add_sync_target(&mut self, target: TargetVersions) {
-        if let Some(sync) = &mut self.initial_sync {
-            let slot =
-                if sync.first_target.is_none() { &mut sync.first_target } else { &mut sync.latest_target };
-            *slot = Some(target);
-        }
+    /// Returns when the current attempt to fetch the cluster state began, or `None` if there is none. An
+    /// attempt to found a cluster is abandoned when a joined node turns out to exist.
+    pub(crate) fn sync_started_at(&self) -> Option<Moment> {
+        self.initial_sync.as_ref().map(|sync| sync.started_at)
     }
 
-    /// Removes the digest entries that this node has caught up with from `first_target` and `latest_target`.
-    /// Marks this node as joined if either list becomes empty.
-    pub(crate) fn prune_reached_sync_targets(&mut self, is_entry_reached: impl Fn(&DigestEntry) -> bool) {
-        let Some(sync) = &mut self.initial_sync else { return };
-        let mut is_any_target_reached = false;
-        for target in [&mut sync.first_target, &mut sync.latest_target].into_iter().flatten() {
-            target.retain(|digest_entry| !is_entry_reached(digest_entry));
-            is_any_target_reached |= target.is_empty();
-        }
-        if is_any_target_reached {
-            self.mark_joined();
-        }
+    /// Returns whether this node is catching up with other new nodes, in order to found a cluster with them.
+    pub(crate) fn is_founding(&self) -> bool {
+        self.initial_sync.as_ref().is_some_and(|sync| sync.is_starting_new_cluster)
     }
 
-    /// Records that `stream` fetches the whole state of the node `id`, if that is the peer from which this
-    /// joining node fetches the cluster state.
-    pub(crate) fn on_full_state_stream_opened(&mut self, stream: StreamId, id: NodeId) {
-        if let Some(sync) = self.initial_sync.as_mut().filter(|sync| sync.source.0 == id) {
-            sync.full_state_stream = Some((stream, sync.source));
-        }
-    }
-
-    /// Records that `sender` has finished sending on `stream`. Marks this node as joined if that stream was
-    /// the initial full fetch.
-    pub(crate) fn on_stream_complete(&mut self, stream: StreamId, sender: InitialSyncPeer) {
-        if self.initial_sync.as_ref().is_some_and(|sync| sync.full_state_stream == Some((stream, sender))) {
-            self.mark_joined();
-        }
+    /// Returns the incarnation of the node `id` if fetching its whole state is enough to join.
+    pub(crate) fn sync_peer(&self, id: NodeId) -> Option<InitialSyncPeer> {
+        self.initial_sync.as_ref()?.peers.iter().copied().find(|(peer, _)| *peer == id)
     }
 }

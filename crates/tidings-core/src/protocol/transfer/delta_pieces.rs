@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::protocol::transfer::scheduler::FetchId;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::{NodeId, NodeName};
+use crate::types::node_name::NodeName;
 use crate::types::time::Moment;
 use crate::wire;
 use crate::wire::message::{FetchPieces, Piece};
@@ -27,12 +28,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The receiving side of transfers that split a large delta into datagram-sized pieces. It reassembles one
-/// delta per owner.
-///
-/// Invariant: it holds at most [`Self::MAX_CONCURRENT_DELTAS`] deltas, each of at most `max_delta_len` bytes.
+/// delta, of at most `max_delta_len` bytes, for each of the scheduler's fetches.
 #[derive(Debug)]
 pub(crate) struct DeltaReassembler {
-    partial_deltas_by_owner: BTreeMap<NodeId, PartialDelta>,
+    partial_deltas: BTreeMap<FetchId, PartialDelta>,
     max_delta_len: usize,
 }
 
@@ -68,6 +67,8 @@ pub(crate) struct PieceRequest {
 pub(crate) enum ReassemblyOutcome {
     /// The piece matches no pending request.
     Unsolicited,
+    /// The piece is a duplicate, or could not be buffered.
+    Ignored,
     /// The delta is still incomplete, and more of the requested pieces are expected.
     Incomplete,
     /// All requested pieces have arrived, and the caller should send this request for the next ones.
@@ -140,38 +141,36 @@ impl PartialDelta {
 }
 
 impl DeltaReassembler {
-    const MAX_CONCURRENT_DELTAS: usize = 4;
     /// The maximum number of times in a row that a request is repeated without progress.
     const MAX_RETRIES: u32 = 8;
 
     pub(crate) fn new(max_delta_len: usize) -> Self {
-        Self { partial_deltas_by_owner: BTreeMap::new(), max_delta_len }
+        Self { partial_deltas: BTreeMap::new(), max_delta_len }
     }
 
-    pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
-        self.partial_deltas_by_owner.contains_key(&owner)
+    pub(crate) fn close(&mut self, fetch: FetchId) {
+        self.partial_deltas.remove(&fetch);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.partial_deltas_by_owner.is_empty()
+    /// Returns the fetch that requested `piece`, if there is one.
+    pub(crate) fn find_fetch(&self, from: SocketAddr, exchange_id: u32, piece: &Piece) -> Option<FetchId> {
+        self.partial_deltas.iter().find_map(|(&fetch, partial)| {
+            let request = (partial.peer_address, partial.exchange_id, partial.digest_entry);
+            (request == (from, exchange_id, piece.line)).then_some(fetch)
+        })
     }
 
     /// Starts to fetch the delta that follows `digest_entry` from `peer_address`, and returns the first
-    /// request to send. Returns `None` if that owner is already being fetched, or if too many transfers are
-    /// in progress.
+    /// request to send.
     pub(crate) fn start_fetch(
         &mut self,
+        fetch: FetchId,
         digest_entry: DigestEntry,
         peer_address: SocketAddr,
         exchange_id: u32,
         now: Moment,
         retry_at: Moment,
-    ) -> Option<PieceRequest> {
-        if self.partial_deltas_by_owner.len() >= Self::MAX_CONCURRENT_DELTAS
-            || self.is_fetching(digest_entry.id)
-        {
-            return None;
-        }
+    ) -> PieceRequest {
         let mut partial = PartialDelta {
             digest_entry,
             peer_address,
@@ -185,26 +184,21 @@ impl DeltaReassembler {
             pieces_outstanding: 0,
         };
         let request = partial.next_request(retry_at);
-        self.partial_deltas_by_owner.insert(digest_entry.id, partial);
-        Some(request)
+        self.partial_deltas.insert(fetch, partial);
+        request
     }
 
     /// Handles a received piece. If the delta is still incomplete, the request is repeated unless another
     /// piece arrives within `timeout`.
     pub(crate) fn on_piece(
         &mut self,
-        source_address: SocketAddr,
-        exchange_id: u32,
+        fetch: FetchId,
         piece: &Piece,
         now: Moment,
         timeout: Duration,
     ) -> ReassemblyOutcome {
         let owner = piece.line.id;
-        let matches_request = |partial: &&mut PartialDelta| {
-            (partial.peer_address, partial.exchange_id, partial.digest_entry)
-                == (source_address, exchange_id, piece.line)
-        };
-        let Some(partial) = self.partial_deltas_by_owner.get_mut(&owner).filter(matches_request) else {
+        let Some(partial) = self.partial_deltas.get_mut(&fetch) else {
             return ReassemblyOutcome::Unsolicited;
         };
         let is_last_piece = piece.offset as usize + piece.bytes.len() == piece.total as usize;
@@ -212,18 +206,18 @@ impl DeltaReassembler {
             if piece.offset > 0 {
                 return ReassemblyOutcome::Incomplete; // Wait for the first piece, because only that one identifies the owner.
             }
-            self.partial_deltas_by_owner.remove(&owner);
+            self.partial_deltas.remove(&fetch);
             return match wire::peek_delta_owner(&piece.bytes) {
                 Ok((entry, name)) if entry.id == owner => ReassemblyOutcome::TooLong(entry, name),
                 Ok(_) | Err(_) => ReassemblyOutcome::Invalid("too_large"),
             };
         }
         if piece.bytes.len() < MIN_PIECE_LEN && !is_last_piece {
-            self.partial_deltas_by_owner.remove(&owner);
+            self.partial_deltas.remove(&fetch);
             return ReassemblyOutcome::Invalid("too_large");
         }
         if !partial.insert_piece(piece, now) {
-            return ReassemblyOutcome::Incomplete;
+            return ReassemblyOutcome::Ignored;
         }
         if partial.contiguous_bytes.len() < piece.total as usize {
             // On a slow link, the rest of the burst is still in transit, and an early retry would only add
@@ -235,7 +229,7 @@ impl DeltaReassembler {
                 ReassemblyOutcome::Incomplete
             };
         }
-        let Some(partial) = self.partial_deltas_by_owner.remove(&owner) else {
+        let Some(partial) = self.partial_deltas.remove(&fetch) else {
             return ReassemblyOutcome::Unsolicited;
         };
         if crc32fast::hash(&partial.contiguous_bytes) != piece.checksum {
@@ -252,23 +246,31 @@ impl DeltaReassembler {
         }
     }
 
+    /// Removes and returns the fetches that have stalled or have used up their retries.
+    pub(crate) fn take_failed_fetches(&mut self, now: Moment) -> Vec<FetchId> {
+        let mut failed = Vec::new();
+        self.partial_deltas.retain(|&fetch, partial| {
+            let is_exhausted = partial.retry_at <= now && partial.retry_count >= Self::MAX_RETRIES;
+            let has_failed = is_exhausted || partial.stall_deadline <= now;
+            failed.extend(has_failed.then_some(fetch));
+            !has_failed
+        });
+        failed
+    }
+
     /// Returns the requests that must be repeated at `now`, and schedules their next retries after at least
-    /// `timeout`. Abandons transfers that have stalled or have used up their retries.
+    /// `timeout`.
     pub(crate) fn poll_retries(&mut self, now: Moment, timeout: Duration) -> Vec<PieceRequest> {
-        for partial in self.partial_deltas_by_owner.values_mut().filter(|partial| partial.retry_at <= now) {
+        let mut requests = Vec::new();
+        for partial in self.partial_deltas.values_mut().filter(|partial| partial.retry_at <= now) {
             partial.retry_count += 1;
+            requests.push(partial.next_request(now + partial.retry_delay(timeout)));
         }
-        self.partial_deltas_by_owner
-            .retain(|_, partial| partial.retry_count <= Self::MAX_RETRIES && partial.stall_deadline > now);
-        let due_deltas = self.partial_deltas_by_owner.values_mut().filter(|partial| partial.retry_at <= now);
-        due_deltas.map(|partial| partial.next_request(now + partial.retry_delay(timeout))).collect()
+        requests
     }
 
     pub(crate) fn next_retry_at(&self) -> Option<Moment> {
-        self.partial_deltas_by_owner
-            .values()
-            .map(|partial| partial.retry_at.min(partial.stall_deadline))
-            .min()
+        self.partial_deltas.values().map(|partial| partial.retry_at.min(partial.stall_deadline)).min()
     }
 }
 

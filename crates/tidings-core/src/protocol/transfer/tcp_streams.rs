@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::protocol::peers::join_progress::InitialSyncPeer;
 use crate::protocol::transfer::delta_pieces::{DeltaReassembler, EncodedDeltaCache};
 use crate::protocol::transfer::over_limit_deltas::OverLimitDeltas;
+use crate::protocol::transfer::scheduler::{PlannedFetch, Subject};
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -19,8 +21,8 @@ use crate::wire::transport::{StreamEnd, StreamId};
 /// The open streams of a node, their failure history, and the UDP transfers (deltas split into datagram-sized
 /// pieces) that replace streams where those fail.
 ///
-/// Invariant: at most [`Self::MAX_OUTBOUND_STREAMS`] outbound and [`Self::MAX_INBOUND_STREAMS`] inbound
-/// streams are open.
+/// Invariant: at most [`Self::MAX_INBOUND_STREAMS`] inbound streams are open. The scheduler limits the
+/// outbound ones.
 #[derive(Debug)]
 pub(crate) struct Streams {
     last_stream_id: u64,
@@ -38,19 +40,19 @@ pub(crate) struct Streams {
 /// A stream that this node opened to fetch state from a peer.
 #[derive(Debug)]
 pub(crate) struct OutboundStream {
-    pub peer_address: SocketAddr,
-    pub peer_id: NodeId,
-    /// The owners whose state was explicitly requested on this stream.
-    pub requested_owners: BTreeSet<NodeId>,
-    /// Whether the stream also requests the state of all other owners.
-    pub is_full_fetch: bool,
+    pub fetch: PlannedFetch,
+    /// The incarnation of the peer, if its complete response is enough for this node to join.
+    pub sync_peer: Option<InitialSyncPeer>,
     /// The owners for which updates have arrived since the stream was opened.
     pub updated_owners: BTreeSet<NodeId>,
-    pub bytes_received: usize,
+    /// The total length of the complete messages that have arrived.
+    message_bytes: usize,
+    /// The number of bytes that have arrived, including those of an incomplete message.
+    received_bytes: usize,
     /// The merged deltas of an owner that exceed the limits if applied one by one. `None` if no delta is held
     /// back.
     pub over_limit_deltas: Option<OverLimitDeltas>,
-    opened_at: Moment,
+    pub opened_at: Moment,
     /// The time at which the last complete message arrived or, before the first one, at which the stream was
     /// opened.
     last_message_at: Moment,
@@ -73,6 +75,8 @@ pub(crate) struct InboundStream {
     /// The peer's digest entries for the owners that still have to be sent. `None` until the peer's request
     /// arrives.
     pub unsent_peer_entries: Option<VecDeque<DigestEntry>>,
+    /// Whether both nodes allow the responses to be compressed.
+    pub is_compressed: bool,
     /// The time at which the first response was sent. `None` before that.
     pub first_response_at: Option<Moment>,
     /// The time at which the stream is closed. Each response extends this by its transfer time at
@@ -88,15 +92,34 @@ struct StreamFailures {
     last_failure: StreamEnd,
 }
 
-/// The time without incoming data after which a stream counts as stalled.
+/// The number of bytes of an incomplete message that count as progress.
+pub(crate) const MIN_PROGRESS_BYTES: usize = 4 << 10;
+/// The time without progress after which a stream counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which an outbound stream is closed at the next message boundary. The rest is fetched on a
-/// new stream, perhaps from a faster peer.
+/// new stream, which limits how long heartbeats and expiring values can age in socket buffers.
 const MAX_STREAM_DURATION: Duration = Duration::from_secs(60);
 /// The lowest read rate at which a peer is still served, in bytes per second.
 const MIN_BYTES_PER_SECOND: u64 = 1 << 10;
 
 impl OutboundStream {
+    /// Records that `len` bytes have arrived.
+    pub(crate) fn on_bytes(&mut self, len: usize, now: Moment) {
+        let received_bytes = self.received_bytes.saturating_add(len);
+        if received_bytes / MIN_PROGRESS_BYTES > self.received_bytes / MIN_PROGRESS_BYTES {
+            self.stall_deadline = now + STALL_TIMEOUT;
+        }
+        self.received_bytes = received_bytes;
+    }
+
+    /// Counts a complete message of `len` bytes, and returns how many of them the driver had not reported.
+    pub(crate) fn count_message(&mut self, len: usize) -> usize {
+        self.message_bytes = self.message_bytes.saturating_add(len);
+        let unreported_bytes = self.message_bytes.saturating_sub(self.received_bytes);
+        self.received_bytes += unreported_bytes;
+        unreported_bytes
+    }
+
     /// Records that a complete message has arrived. If the message took longer than [`STALL_TIMEOUT`],
     /// returns the time since the previous message. The heartbeats in such a slow message are older than
     /// their stated age.
@@ -110,7 +133,7 @@ impl OutboundStream {
     /// Returns whether the stream has exceeded its byte limit or its time limit. The time limit does not
     /// apply while deltas are held back in `over_limit_deltas` to be merged.
     pub(crate) fn is_over_byte_or_time_limit(&self, now: Moment) -> bool {
-        self.bytes_received > Streams::MAX_BYTES_PER_STREAM
+        self.message_bytes > Streams::MAX_BYTES_PER_STREAM
             || self.over_limit_deltas.is_none() && now.since(self.opened_at) >= MAX_STREAM_DURATION
     }
 }
@@ -128,8 +151,6 @@ impl InboundStream {
 }
 
 impl Streams {
-    /// The maximum number of concurrent streams that this node opens.
-    const MAX_OUTBOUND_STREAMS: usize = 4;
     /// The maximum number of concurrent streams that this node accepts.
     const MAX_INBOUND_STREAMS: usize = 16;
     /// The number of received bytes after which an outbound stream is closed. The next stream fetches the
@@ -155,34 +176,27 @@ impl Streams {
         }
     }
 
-    /// Registers a new outbound stream to a peer, and returns its id. Returns `None` if too many outbound
-    /// streams are open.
+    /// Registers a new outbound stream for `fetch`, and returns its id.
     pub(crate) fn open(
         &mut self,
-        peer_address: SocketAddr,
-        peer_id: NodeId,
-        requested_owners: BTreeSet<NodeId>,
-        is_full_fetch: bool,
+        fetch: PlannedFetch,
+        sync_peer: Option<InitialSyncPeer>,
         now: Moment,
-    ) -> Option<StreamId> {
-        if self.outbound.len() >= Self::MAX_OUTBOUND_STREAMS {
-            return None;
-        }
+    ) -> StreamId {
         let id = self.allocate_stream_id();
         let outbound_stream = OutboundStream {
-            peer_address,
-            peer_id,
-            requested_owners,
-            is_full_fetch,
+            fetch,
+            sync_peer,
             updated_owners: BTreeSet::new(),
-            bytes_received: 0,
+            message_bytes: 0,
+            received_bytes: 0,
             over_limit_deltas: None,
             opened_at: now,
             last_message_at: now,
             stall_deadline: now + STALL_TIMEOUT,
         };
         self.outbound.insert(id, outbound_stream);
-        Some(id)
+        id
     }
 
     /// Registers a stream that a peer has opened, and returns its id. Returns `None` if too many inbound
@@ -196,6 +210,7 @@ impl Streams {
             id,
             InboundStream {
                 unsent_peer_entries: None,
+                is_compressed: false,
                 first_response_at: None,
                 close_deadline: now + STALL_TIMEOUT,
             },
@@ -247,7 +262,7 @@ impl Streams {
         for outbound_stream in self
             .outbound
             .values_mut()
-            .filter(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
+            .filter(|outbound_stream| outbound_stream.fetch.subjects.contains(&Subject::Owner(owner)))
         {
             outbound_stream.updated_owners.insert(owner);
         }
@@ -256,23 +271,6 @@ impl Streams {
     /// Returns whether `fetch_target` must not be fetched at `now`, because an earlier fetch brought nothing.
     pub(crate) fn is_fetch_backed_off(&self, fetch_target: (NodeId, FetchScope), now: Moment) -> bool {
         self.fetch_backoffs.get(&fetch_target).is_some_and(|(backoff_end, _)| *backoff_end > now)
-    }
-
-    /// Returns whether the state of `owner` was explicitly requested in a running transfer, on a stream or in
-    /// datagram-sized pieces over UDP.
-    pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
-        self.reassembler.is_fetching(owner)
-            || self.outbound.values().any(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
-    }
-
-    /// Returns whether no fetch is in progress, on a stream or in datagram-sized pieces over UDP.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.outbound.is_empty() && self.reassembler.is_empty()
-    }
-
-    /// Returns whether an outbound stream is fetching the state of all owners.
-    pub(crate) fn has_full_fetch(&self) -> bool {
-        self.outbound.values().any(|outbound_stream| outbound_stream.is_full_fetch)
     }
 
     /// Returns the outbound and inbound streams whose deadlines have passed at `now`.

@@ -19,7 +19,7 @@ pub(super) fn heartbeat_state(generation: u64, heartbeat: u64) -> HeartbeatState
 }
 
 /// Returns the cluster of a node that knows no other node, with a limit of `max_nodes` nodes.
-pub(super) fn single_node_cluster(name: &str, max_nodes: usize) -> Cluster {
+pub(crate) fn single_node_cluster(name: &str, max_nodes: usize) -> Cluster {
     let name = NodeName::new(name).unwrap();
     let id = name.id();
     let now = Moment::default();
@@ -31,7 +31,7 @@ pub(super) fn single_node_cluster(name: &str, max_nodes: usize) -> Cluster {
 
 /// Returns a delta with one write of the node `name` in generation 1. The delta for version 1 also introduces
 /// the node.
-pub(super) fn delta_with_one_write(name: &str, version: u64) -> Delta {
+pub(crate) fn delta_with_one_write(name: &str, version: u64) -> Delta {
     let name = NodeName::new(name).unwrap();
     let owner = name.id();
     let introduction = Introduction {

@@ -4,9 +4,9 @@
 //! The local replicas of these owners are out of date although the owners may be live. The node therefore
 //! reports them to its user and its peers until it has caught up.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::{Needs, raise_target};
 use crate::state::cluster::Cluster;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::{NodeId, NodeName};
@@ -49,42 +49,51 @@ pub enum RejectionCause {
     Peers,
 }
 
-/// The owners whose updates this node or its peers have rejected, by id.
-///
-/// Invariant: at most [`MAX_UNKNOWN_OWNERS`] of them were unknown when they were added.
-#[derive(Debug, Default)]
-pub(crate) struct RejectedOwners(BTreeMap<NodeId, OwnerRejection>);
-
 #[derive(Debug)]
-struct OwnerRejection {
+pub(super) struct OwnerRejection {
     owner: RejectedOwner,
     /// The digest entry of the rejected update. The owner counts as rejected until the local replica reaches
     /// this version.
-    missing_entry: DigestEntry,
+    pub(super) missing_entry: DigestEntry,
     /// The time from which the owner is listed as rejected. If this node itself rejected the owner's updates,
     /// this is the last time that it did so.
     reportable_since: Moment,
     /// The digest entry up to which the owner's state was last fetched, and the time of that fetch. `None`
     /// before the first fetch.
-    last_fetch: Option<(DigestEntry, Moment)>,
+    pub(super) last_fetch: Option<(DigestEntry, Moment)>,
 }
 
-impl RejectedOwners {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+impl OwnerRejection {
+    /// Returns whether the rejection is recent enough to be kept for an unknown owner or incarnation.
+    pub(super) fn is_recent(&self, now: Moment) -> bool {
+        now.since(self.reportable_since) < UNKNOWN_OWNER_RETENTION
+    }
+}
+
+impl Needs {
+    pub(crate) fn has_rejections(&self) -> bool {
+        self.rejections().next().is_some()
+    }
+
+    fn rejections(&self) -> impl Iterator<Item = &OwnerRejection> {
+        self.by_owner.values().filter_map(|need| need.rejection.as_ref())
+    }
+
+    fn rejection(&self, id: NodeId) -> Option<&OwnerRejection> {
+        self.get(id)?.rejection.as_ref()
     }
 
     /// Returns whether this node itself has rejected an update of the owner `id`, and has not caught up
     /// since.
     pub(crate) fn is_rejected_locally(&self, id: NodeId) -> bool {
-        self.missing_entry(id).is_some()
+        self.rejected_entry(id).is_some()
     }
 
     /// Returns the digest entry of the update of the node `id` that this node rejected for exceeding its
     /// limits, if there is one.
-    pub(crate) fn missing_entry(&self, id: NodeId) -> Option<DigestEntry> {
+    pub(crate) fn rejected_entry(&self, id: NodeId) -> Option<DigestEntry> {
         let local_rejection =
-            self.0.get(&id).filter(|rejection| rejection.owner.cause != RejectionCause::Peers);
+            self.rejection(id).filter(|rejection| rejection.owner.cause != RejectionCause::Peers);
         local_rejection.map(|rejection| rejection.missing_entry)
     }
 
@@ -97,18 +106,20 @@ impl RejectedOwners {
         missing_entry: DigestEntry,
         now: Moment,
     ) {
-        if let Some(rejection) = self.0.get_mut(&missing_entry.id) {
-            if missing_entry.known_revision() > rejection.missing_entry.known_revision() {
-                rejection.missing_entry = missing_entry;
-            }
-            rejection.owner = owner;
-            rejection.reportable_since = now;
-        } else if cluster.endpoint(missing_entry.id).is_some() || self.0.len() < MAX_UNKNOWN_OWNERS {
-            self.0.insert(
-                missing_entry.id,
-                OwnerRejection { owner, missing_entry, reportable_since: now, last_fetch: None },
-            );
+        let id = missing_entry.id;
+        let is_known = cluster.endpoint(id).is_some() || self.rejection(id).is_some();
+        if !is_known && self.rejections().count() >= MAX_UNKNOWN_OWNERS {
+            return;
         }
+        self.update_or_insert(id, |need| {
+            let mut rejection =
+                OwnerRejection { owner, missing_entry, reportable_since: now, last_fetch: None };
+            if let Some(previous) = &need.rejection {
+                raise_target(&mut rejection.missing_entry, previous.missing_entry);
+                rejection.last_fetch = previous.last_fetch;
+            }
+            need.rejection = Some(rejection);
+        });
     }
 
     /// Records that a peer has rejected the update that `missing_entry` describes. From `effective_since` on,
@@ -120,57 +131,32 @@ impl RejectedOwners {
         effective_since: Moment,
     ) {
         let owner = RejectedOwner { name, cause: RejectionCause::Peers };
-        self.0.entry(missing_entry.id).or_insert(OwnerRejection {
-            owner,
-            missing_entry,
-            reportable_since: effective_since,
-            last_fetch: None,
+        self.update_or_insert(missing_entry.id, |need| {
+            need.rejection.get_or_insert(OwnerRejection {
+                owner,
+                missing_entry,
+                reportable_since: effective_since,
+                last_fetch: None,
+            });
         });
-    }
-
-    /// Ends the rejection of the owner `id` if an accepted update has brought its replica up to the missing
-    /// version.
-    pub(crate) fn on_update(&mut self, cluster: &Cluster, id: NodeId) {
-        let Some(rejection) = self.0.get(&id) else { return };
-        if cluster.compare_digest_entry(&rejection.missing_entry).is_ge() {
-            self.0.remove(&id);
-        }
     }
 
     /// Handles a direct response from a rejected owner. `owner_entry` is the owner's digest entry for itself.
     /// If a peer reported rejecting a higher version, that report is dropped, because the owner never wrote
     /// that version.
-    pub(crate) fn on_owner_response(&mut self, owner_entry: &DigestEntry) {
+    pub(crate) fn on_rejected_owner_response(&mut self, owner_entry: &DigestEntry) {
         let is_report_ahead = self
-            .0
-            .get(&owner_entry.id)
+            .rejection(owner_entry.id)
             .is_some_and(|rejection| rejection.missing_entry.known_revision() > owner_entry.known_revision());
         if is_report_ahead && !self.is_rejected_locally(owner_entry.id) {
-            self.0.remove(&owner_entry.id);
-        }
-    }
-
-    /// Drops the rejections that have been resolved or whose owners were forgotten, and those of unknown
-    /// owners that have not been rejected recently.
-    pub(crate) fn expire(&mut self, cluster: &Cluster, now: Moment) {
-        self.0.retain(|&id, rejection| {
-            cluster.compare_digest_entry(&rejection.missing_entry).is_lt()
-                && (cluster.endpoint(id).is_some()
-                    || now.since(rejection.reportable_since) < UNKNOWN_OWNER_RETENTION)
-        });
-    }
-
-    /// Records that this node has started to fetch an owner up to the version in `offered_entry`.
-    pub(crate) fn on_fetch_started(&mut self, offered_entry: &DigestEntry, now: Moment) {
-        if let Some(rejection) = self.0.get_mut(&offered_entry.id) {
-            rejection.last_fetch = Some((*offered_entry, now));
+            self.update(owner_entry.id, |need| need.rejection = None);
         }
     }
 
     /// Returns whether to fetch a rejected owner's state again. This requires that a peer's digest entry for
     /// it, `offered_entry`, is newer than at the last fetch, and that [`MIN_REFETCH_INTERVAL`] has passed.
     pub(crate) fn is_worth_refetching(&self, offered_entry: &DigestEntry, now: Moment) -> bool {
-        let last_fetch = self.0.get(&offered_entry.id).and_then(|rejection| rejection.last_fetch);
+        let last_fetch = self.rejection(offered_entry.id).and_then(|rejection| rejection.last_fetch);
         last_fetch.is_some_and(|(fetched_entry, fetched_at)| {
             offered_entry.known_revision() > fetched_entry.known_revision()
                 && now.since(fetched_at) >= MIN_REFETCH_INTERVAL
@@ -189,11 +175,10 @@ impl RejectedOwners {
     ) -> impl Iterator<Item = (&RejectedOwner, DigestEntry)> {
         let is_active = move |rejection: &&OwnerRejection| {
             let DigestEntry { id, generation, .. } = rejection.missing_entry;
-            let is_restarted = generation > cluster.digest_entry(id).generation
-                && now.since(rejection.reportable_since) < UNKNOWN_OWNER_RETENTION;
+            let is_restarted = generation > cluster.digest_entry(id).generation && rejection.is_recent(now);
             rejection.reportable_since <= now
                 && (is_restarted || cluster.member_state(id) == Some(MemberState::Live))
         };
-        self.0.values().filter(is_active).map(|rejection| (&rejection.owner, rejection.missing_entry))
+        self.rejections().filter(is_active).map(|rejection| (&rejection.owner, rejection.missing_entry))
     }
 }

@@ -4,22 +4,17 @@
 //! running and still have an outdated replica of its keys. For example, the replica may list a service
 //! instance that was taken out of service during a partition.
 
-use std::collections::BTreeMap;
-
+use super::Needs;
 use crate::state::cluster::Cluster;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
+use crate::types::version::Revision;
 
 /// Once this many owners are tracked as stale, a peer's report about an owner that this node does not know is
 /// ignored.
 const UNKNOWN_OWNER_TRACKING_LIMIT: usize = 64;
-
-/// The owners whose local replicas may be out of date. Only known nodes are tracked, apart from a bounded
-/// number that peers have reported.
-#[derive(Debug, Default)]
-pub(crate) struct StaleOwners(BTreeMap<NodeId, ReplicaLag>);
 
 /// The reason why the local replica of an owner is, or may be, out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,25 +32,30 @@ pub(crate) enum ReplicaLag {
     ReportedByPeer { missing: DigestEntry },
 }
 
-impl StaleOwners {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+impl Needs {
+    /// Returns whether the local replica of `id` is tracked as possibly outdated.
+    pub(crate) fn is_doubted(&self, id: NodeId) -> bool {
+        self.doubt(id).is_some()
     }
 
-    pub(crate) fn is_tracked(&self, id: NodeId) -> bool {
-        self.0.contains_key(&id)
+    fn doubt(&self, id: NodeId) -> Option<ReplicaLag> {
+        self.get(id)?.doubt
+    }
+
+    fn set_doubt(&mut self, id: NodeId, doubt: ReplicaLag) {
+        self.update_or_insert(id, |need| need.doubt = Some(doubt));
     }
 
     /// Records that contact with the node `id` has resumed. Its replica counts as possibly outdated until
     /// `deadline`, unless the node confirms its version sooner.
     pub(crate) fn on_contact_resumed(&mut self, id: NodeId, deadline: Moment) {
-        self.0.insert(id, ReplicaLag::PossiblyBehind { until: deadline });
+        self.set_doubt(id, ReplicaLag::PossiblyBehind { until: deadline });
     }
 
     /// Records that a peer has `missing_entry`, a version of an owner that this node lacks.
     pub(crate) fn on_missing_version(&mut self, missing_entry: DigestEntry, now: Moment) {
-        let lag = match self.0.get(&missing_entry.id) {
-            Some(&ReplicaLag::PossiblyBehind { until }) if now < until => {
+        let lag = match self.doubt(missing_entry.id) {
+            Some(ReplicaLag::PossiblyBehind { until }) if now < until => {
                 ReplicaLag::CatchingUp { missing: missing_entry }
             }
             Some(ReplicaLag::PossiblyBehind { .. }) | None => {
@@ -69,54 +69,55 @@ impl StaleOwners {
                 | ReplicaLag::ReportedByPeer { .. },
             ) => return,
         };
-        self.0.insert(missing_entry.id, lag);
+        self.set_doubt(missing_entry.id, lag);
     }
 
     /// Records a peer's report that it cannot fetch `missing_entry`. The owner may still be unknown here if
     /// this node is joining.
     pub(crate) fn on_peer_cannot_fetch(&mut self, cluster: &Cluster, missing_entry: DigestEntry) {
-        let has_capacity =
-            cluster.endpoint(missing_entry.id).is_some() || self.0.len() < UNKNOWN_OWNER_TRACKING_LIMIT;
-        if has_capacity && !matches!(self.0.get(&missing_entry.id), Some(ReplicaLag::CatchingUp { .. })) {
-            self.0.insert(missing_entry.id, ReplicaLag::ReportedByPeer { missing: missing_entry });
+        let has_capacity = cluster.endpoint(missing_entry.id).is_some()
+            || self.count(|need| need.doubt.is_some()) < UNKNOWN_OWNER_TRACKING_LIMIT;
+        if has_capacity && !matches!(self.doubt(missing_entry.id), Some(ReplicaLag::CatchingUp { .. })) {
+            self.set_doubt(missing_entry.id, ReplicaLag::ReportedByPeer { missing: missing_entry });
         }
     }
 
     /// Stops tracking the owner `id`, because the owner itself has stated a version that this node already
     /// has.
     pub(crate) fn confirm_up_to_date(&mut self, id: NodeId) {
-        self.0.remove(&id);
+        self.update(id, |need| {
+            need.doubt = None;
+            need.lag = None;
+        });
+    }
+
+    /// Ends the doubt about the owner `id` if its health keys have reached the missing version. Lookups are
+    /// then right, although the other keys are still in transit.
+    pub(crate) fn on_health_revision(&mut self, id: NodeId, revision: Revision) {
+        let missing = self.doubt(id).and_then(ReplicaLag::missing);
+        if missing.is_some_and(|missing| missing.known_revision() <= Some(revision)) {
+            self.update(id, |need| need.doubt = None);
+        }
     }
 
     /// Records that the owner `id` has responded, so its updates can be requested. If the owner already
     /// counts as outdated, it remains so until those updates have arrived.
     pub(crate) fn on_owner_response(&mut self, id: NodeId, is_outdated: bool) {
-        if let Some(&(ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing })) =
-            self.0.get(&id)
+        if let Some(ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing }) =
+            self.doubt(id)
         {
-            self.0.remove(&id);
-            if is_outdated {
-                self.0.insert(id, ReplicaLag::CatchingUp { missing });
-            }
+            self.update(id, |need| need.doubt = is_outdated.then_some(ReplicaLag::CatchingUp { missing }));
         }
-    }
-
-    /// Stops tracking the owners whose replicas are up to date. Once this node has joined, also drops unknown
-    /// owners.
-    pub(crate) fn expire(&mut self, cluster: &Cluster, has_joined: bool, now: Moment) {
-        self.0.retain(|&id, lag| {
-            (!has_joined || cluster.endpoint(id).is_some()) && !lag.is_resolved(cluster, now)
-        });
     }
 
     /// Returns the live owners whose local replicas are, or may be, out of date at `now`, each with the
     /// reason.
-    pub(crate) fn lagging_owners(
+    pub(crate) fn doubted_owners(
         &self,
         cluster: &Cluster,
         now: Moment,
     ) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
-        let tracked_owners = self.0.iter().map(|(&id, &lag)| (id, lag));
+        let tracked_owners = self.by_owner.iter().filter_map(|(&id, need)| Some((id, need.doubt?)));
         tracked_owners.filter(move |(id, lag)| {
             cluster.member_state(*id) == Some(MemberState::Live) && !lag.is_resolved(cluster, now)
         })
@@ -124,7 +125,16 @@ impl StaleOwners {
 }
 
 impl ReplicaLag {
-    fn is_resolved(&self, cluster: &Cluster, now: Moment) -> bool {
+    fn missing(self) -> Option<DigestEntry> {
+        match self {
+            Self::PossiblyBehind { .. } => None,
+            Self::CatchingUp { missing }
+            | Self::NotYetRequested { missing, .. }
+            | Self::ReportedByPeer { missing } => Some(missing),
+        }
+    }
+
+    pub(super) fn is_resolved(&self, cluster: &Cluster, now: Moment) -> bool {
         match self {
             Self::PossiblyBehind { until } => *until <= now,
             Self::CatchingUp { missing }

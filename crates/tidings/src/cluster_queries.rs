@@ -194,6 +194,10 @@ impl PendingQueries {
         value: Value,
         timeout: Duration,
     ) -> Result<QueryReplyReceiver, Error> {
+        // A drain stops waiting for its query once it has receipts. Such queries must not use up the slots.
+        for (id, _) in self.0.iter().filter(|(_, sender)| sender.is_closed()) {
+            core.cancel_query(now, *id);
+        }
         Ok(self.open_reply_channel(core.query(now, topic, value, timeout)?))
     }
 
@@ -244,6 +248,15 @@ impl PendingQueries {
 }
 
 impl QueryReplyReceiver {
+    /// Returns the next node that has received the query, or `None` once the query is over.
+    pub(crate) async fn next_responder(&mut self) -> Option<NodeName> {
+        loop {
+            if let QueryReply::Subscribers { node, .. } = self.0.recv().await? {
+                return Some(node);
+            }
+        }
+    }
+
     /// Collects replies until the query ends. Returns the subscribers' answers, and the names of the nodes
     /// that responded. A node counts as having responded once it reports how many subscribers it has.
     pub(crate) async fn collect_answers(mut self) -> (Answers, BTreeSet<NodeName>) {

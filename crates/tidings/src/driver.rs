@@ -7,6 +7,7 @@
 pub(crate) mod join_probes;
 mod keyring_manager;
 pub(crate) mod local_address;
+mod lookup_changes;
 mod maintenance;
 mod pending_replies;
 mod persistence;
@@ -117,6 +118,8 @@ pub(crate) enum Command {
     AnswerQuery(QueryId, u32, Value, oneshot::Sender<Result<bool, Error>>),
     /// Runs a closure that changes a setting of the running core.
     Reconfigure(Box<dyn FnOnce(&mut Gossiper) + Send>),
+    /// Asks these nodes up to which revision their lookups have this node's registrations.
+    RequestHealthReceipts(Vec<NodeName>),
     /// Starts a reload of the key file. The reply is `None` if the node has no key file.
     BeginKeyReload(oneshot::Sender<Option<KeyFileReload>>),
     /// Applies the keys that a reload read from the key file. The reply says whether the keys changed.
@@ -170,6 +173,7 @@ impl std::fmt::Debug for Command {
             Self::Trace(..) => "Trace",
             Self::AnswerQuery(..) => "AnswerQuery",
             Self::Reconfigure(_) => "Reconfigure",
+            Self::RequestHealthReceipts(_) => "RequestHealthReceipts",
             Self::BeginKeyReload(_) => "BeginKeyReload",
             Self::FinishKeyReload(..) => "FinishKeyReload",
             Self::ChangeKeyring(..) => "ChangeKeyring",
@@ -634,7 +638,7 @@ impl Driver {
                 self.stats.contact_history.record_closed_ports(event.node.id());
             }
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
-            self.stats.service_change_log.send_if_modified(|log| log.record(&event));
+            self.notify_lookup_readers(&event);
             if self.needs_maintenance_sync(&event) {
                 self.maintenance_sync_at = Some(Instant::now());
             }
@@ -655,6 +659,7 @@ impl Driver {
             }
             self.stats.emitted_event_count += 1;
         }
+        self.emit_lookup_changes();
     }
 
     /// Copies the new addresses of nodes whose address changed into the cluster snapshot that the driver
@@ -903,6 +908,7 @@ impl Driver {
                 respond(reply, result.map_err(Error::from));
             }
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
+            Command::RequestHealthReceipts(peers) => self.core.request_health_receipts(now, &peers),
             Command::BeginKeyReload(reply) => respond(reply, self.keyring_manager().begin_key_file_reload()),
             Command::FinishKeyReload(keys, reply) => {
                 respond(reply, self.keyring_manager().finish_key_file_reload(keys));

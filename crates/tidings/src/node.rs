@@ -362,7 +362,7 @@ impl Node {
     }
 
     /// Queues a command for the driver, without waiting for the driver to handle it.
-    async fn send_command(&self, command: Command) -> Result<(), Error> {
+    pub(crate) async fn send_command(&self, command: Command) -> Result<(), Error> {
         self.commands.send(command).await.map_err(|_| Error::Stopped)
     }
 

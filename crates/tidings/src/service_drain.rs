@@ -2,12 +2,17 @@
 //!
 //! A drained instance stays registered, but lookups no longer return it. To learn which nodes have applied
 //! that write, the node sends a query after it, as a barrier: nodes apply an owner's writes in order, so a
-//! node that responds to the query also has the write.
+//! node that responds to the query also has the write. On a slow link, the query waits behind the node's
+//! other writes, whereas the drain overtakes them. Nodes that are slow to respond are therefore also asked
+//! for a receipt of the health keys alone.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings_core::{Key, Lifetime, NodeName, Topic, Value};
+use tidings_core::{Key, Lifetime, MemberState, NodeName, Topic, Value};
 use tidings_services::{Health, Registration, mark_drained};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
 
 use crate::cluster_queries;
 use crate::driver::Command;
@@ -34,6 +39,11 @@ pub struct DrainReport {
 const DRAIN_CONFIRMATION_TOPIC: &str = "tidings/known";
 /// How long a leaving node waits for the others to confirm that its instances are out of service.
 const DRAIN_ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of nodes that a drain asks for a receipt at once.
+const MAX_RECEIPT_REQUESTS: usize = 64;
+
+/// The nodes that have confirmed a drain in either way.
+type ConfirmedNodes = Mutex<BTreeSet<NodeName>>;
 
 impl Node {
     /// Takes all of this node's healthy service instances out of service before the node leaves. Returns once
@@ -84,23 +94,69 @@ impl Node {
             .map(drop)
     }
 
-    /// Waits up to `timeout` until all live nodes have received this node's earlier writes, and reports which
-    /// ones have. The agent, which publishes its drains itself, uses this in place of [`drain`](Self::drain).
+    /// Waits up to `timeout` until lookups on all live nodes show this node's current registrations, and
+    /// reports which ones do. The agent, which publishes its drains itself, uses this in place of
+    /// [`drain`](Self::drain).
     #[doc(hidden)]
     pub async fn wait_for_write_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
-        let topic = Topic::new(DRAIN_CONFIRMATION_TOPIC)?;
-        let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
-        let (_, responders) = self
-            .retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command)
-            .await?
-            .collect_answers()
-            .await;
-        let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
+        let confirmed = ConfirmedNodes::new(BTreeSet::from([self.name().clone()]));
+        tokio::select! {
+            biased;
+            result = self.confirm_by_receipts(&confirmed) => result?,
+            result = self.confirm_by_query(&confirmed, timeout) => result?,
+        }
+        let confirmed = confirmed.into_inner();
+        let known_by = confirmed.iter().filter(|name| *name != self.name()).cloned().collect();
         let (silent, older) = self
             .inspect_state(move |view| {
-                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
+                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &confirmed)
             })
             .await?;
         Ok(DrainReport { known_by, silent, older })
+    }
+
+    /// Adds the nodes that respond to a query to `confirmed`, until all have or `timeout` has passed.
+    async fn confirm_by_query(&self, confirmed: &ConfirmedNodes, timeout: Duration) -> Result<(), Error> {
+        let topic = Topic::new(DRAIN_CONFIRMATION_TOPIC)?;
+        let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
+        let mut replies = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        while let Some(node) = replies.next_responder().await {
+            confirmed.lock().await.insert(node);
+        }
+        Ok(())
+    }
+
+    /// Keeps asking the live nodes that are not `confirmed` for a receipt, and returns when none is left.
+    async fn confirm_by_receipts(&self, confirmed: &ConfirmedNodes) -> Result<(), Error> {
+        let (revision, interval) = self
+            .inspect_state(|view| {
+                ((view.core.generation(), view.core.own_version()), view.core.config().interval)
+            })
+            .await?;
+        let mut request_count = 0;
+        loop {
+            sleep(interval / 4).await;
+            let (informed, mut pending): (Vec<_>, Vec<_>) = self
+                .inspect_state(move |view| {
+                    let members = view.core.members(view.now.moment).into_iter();
+                    members
+                        .filter(|member| member.standing == MemberState::Live)
+                        .map(|member| member.name)
+                        .partition(|name| view.core.health_receipt(name) >= Some(revision))
+                })
+                .await?;
+            let mut confirmed = confirmed.lock().await;
+            confirmed.extend(informed);
+            pending.retain(|name| !confirmed.contains(name));
+            drop(confirmed);
+            if pending.is_empty() {
+                return Ok(());
+            }
+            let first = request_count % pending.len();
+            pending.rotate_left(first);
+            pending.truncate(MAX_RECEIPT_REQUESTS);
+            request_count += pending.len();
+            self.send_command(Command::RequestHealthReceipts(pending)).await?;
+        }
     }
 }

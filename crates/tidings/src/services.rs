@@ -108,7 +108,7 @@ impl Node {
                 let changes = since.and_then(|position| log.changes_since(position));
                 let nodes = match &changes {
                     Some(changes) => read_changed_services(view, changes),
-                    None => view.core.snapshot_with_prefix(Registration::PREFIX, view.now.moment).nodes,
+                    None => view.core.lookup_snapshot(Registration::PREFIX, view.now.moment).nodes,
                 };
                 let mut inputs = MembershipInputs::read(view, nodes.iter().map(|state| &state.member));
                 inputs.has_joined |= had_joined;
@@ -157,7 +157,7 @@ fn read_changed_services(view: &DriverStateView<'_>, changes: &ServiceChanges) -
     let mut entries_by_node = BTreeMap::<_, BTreeMap<_, _>>::new();
     for (service, owners) in changes {
         let prefix = format!("{}{service}/", Registration::PREFIX);
-        for state in owners.iter().filter_map(|owner| view.core.state_with_prefix(owner, &prefix, now)) {
+        for state in owners.iter().filter_map(|owner| view.core.lookup_state(owner, &prefix, now)) {
             entries_by_node.entry(state.member.name).or_default().extend(state.entries);
         }
     }

@@ -12,7 +12,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 
 use crate::driver::Command;
 use crate::error::Error;
-use crate::event_reader::Notice;
+use crate::event_reader::{EVENT_BUFFER_CAPACITY, Notice};
 use crate::status_builder::DriverStateView;
 
 /// A reader that yields the current state of the cluster as events, and then every change. Created by
@@ -53,6 +53,7 @@ use crate::status_builder::DriverStateView;
 #[derive(Debug)]
 pub struct Watch {
     prefix: String,
+    source: WatchSource,
     /// The unread events that describe the state at the time of the last snapshot.
     initial_events: VecDeque<Event>,
     changes: broadcast::Receiver<Arc<Event>>,
@@ -60,6 +61,15 @@ pub struct Watch {
     /// Whether the watch has just reported that it missed events, so that it must fetch a new snapshot next.
     needs_resync: bool,
     commands: mpsc::WeakSender<Command>,
+}
+
+/// Which values a [`Watch`] shows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum WatchSource {
+    /// The replicas, which receive each owner's writes in order.
+    Replicas,
+    /// The service keys as lookups see them, which may be ahead of the replicas.
+    Lookups,
 }
 
 /// The state at one moment as events, and a receiver of all later changes.
@@ -71,10 +81,22 @@ pub(crate) struct InitialWatchState {
 
 impl Watch {
     /// Creates a watch of the keys with `prefix`, on the node whose driver receives `commands`.
-    pub(crate) async fn new(commands: mpsc::WeakSender<Command>, prefix: String) -> Result<Self, Error> {
+    pub(crate) async fn new(
+        commands: mpsc::WeakSender<Command>,
+        prefix: String,
+        source: WatchSource,
+    ) -> Result<Self, Error> {
         let InitialWatchState { initial_events, changes, event_position: position } =
-            fetch_snapshot(&commands, prefix.clone()).await?;
-        Ok(Self { prefix, initial_events, changes, event_position: position, needs_resync: false, commands })
+            fetch_snapshot(&commands, prefix.clone(), source).await?;
+        Ok(Self {
+            prefix,
+            source,
+            initial_events,
+            changes,
+            event_position: position,
+            needs_resync: false,
+            commands,
+        })
     }
 
     /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
@@ -87,7 +109,7 @@ impl Watch {
     pub async fn next(&mut self) -> Option<Notice> {
         loop {
             if self.needs_resync {
-                let snapshot = fetch_snapshot(&self.commands, self.prefix.clone()).await.ok()?;
+                let snapshot = fetch_snapshot(&self.commands, self.prefix.clone(), self.source).await.ok()?;
                 self.initial_events = snapshot.initial_events;
                 self.changes = snapshot.changes;
                 self.event_position = snapshot.event_position;
@@ -136,11 +158,12 @@ impl Watch {
 async fn fetch_snapshot(
     weak_commands: &mpsc::WeakSender<Command>,
     prefix: String,
+    source: WatchSource,
 ) -> Result<InitialWatchState, Error> {
     let (reply, response) = oneshot::channel();
     let command = Command::Inspect(Box::new(move |view| {
         // The caller may have been cancelled.
-        let _ = reply.send(view.initial_watch_state(&prefix));
+        let _ = reply.send(view.initial_watch_state(&prefix, source));
     }));
     let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
     commands.send(command).await.map_err(|_| Error::Stopped)?;
@@ -149,13 +172,19 @@ async fn fetch_snapshot(
 }
 
 impl DriverStateView<'_> {
-    fn initial_watch_state(&self, prefix: &str) -> InitialWatchState {
-        let nodes = self.core.snapshot(self.now.moment).nodes;
+    fn initial_watch_state(&self, prefix: &str, source: WatchSource) -> InitialWatchState {
+        let (snapshot, events) = match source {
+            WatchSource::Replicas => (self.core.snapshot(self.now.moment), self.events),
+            WatchSource::Lookups => (
+                self.core.lookup_snapshot(prefix, self.now.moment),
+                self.stats.lookup_events.get_or_init(|| broadcast::Sender::new(EVENT_BUFFER_CAPACITY)),
+            ),
+        };
         let initial_events =
-            nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
+            snapshot.nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
         InitialWatchState {
             initial_events,
-            changes: self.events.subscribe(),
+            changes: events.subscribe(),
             event_position: self.stats.emitted_event_count,
         }
     }

@@ -8,7 +8,7 @@ mod state_transfer_warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidings_core::{Event, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
@@ -55,6 +55,8 @@ pub(crate) struct DriverStats {
     pub(crate) received: Traffic,
     /// The recent events that may affect service instances. Readers are notified of each.
     pub(crate) service_change_log: watch::Sender<ServiceChangeLog>,
+    /// The changes of members and service keys as lookups see them. The first reader creates the channel.
+    pub(crate) lookup_events: OnceLock<broadcast::Sender<Arc<Event>>>,
     /// The order of contacts and verdicts, which tells lookups whether this node is cut off.
     pub(crate) contact_history: ContactHistory,
     /// The number of datagrams and streams that the driver dropped, by reason.

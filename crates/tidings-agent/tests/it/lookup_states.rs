@@ -4,6 +4,7 @@
 //! `multiple_hosts::dropped_gossip` drops real packets, and the library's `isolation` tests cover the timing.
 
 mod answers;
+mod backlog;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;

@@ -188,7 +188,7 @@ impl CatalogView {
     /// Rebuilds the catalog's service instances and node list from the local node's copy of the cluster
     /// state. Returns a watch for later changes to service registrations.
     async fn resync(&self) -> Result<Watch, tidings::Error> {
-        let mut watch = self.node.watch(Registration::PREFIX).await?;
+        let mut watch = self.node.watch_registrations().await?;
         self.replace_directory_from_snapshot(watch.take_state());
         self.refresh_node_liveness().await?;
         Ok(watch)

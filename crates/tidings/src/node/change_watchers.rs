@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tidings_core::UnresponsiveNodes;
+use tidings_services::Registration;
 use tokio::sync::broadcast;
 
 use super::Node;
@@ -12,7 +13,7 @@ use crate::driver::Command;
 use crate::error::Error;
 use crate::event_reader::Events;
 use crate::live_nodes::LiveNodesWatcher;
-use crate::state_watch::Watch;
+use crate::state_watch::{Watch, WatchSource};
 
 /// # Watching for changes
 ///
@@ -85,7 +86,14 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn watch(&self, prefix: impl Into<String>) -> Result<Watch, Error> {
-        Watch::new(self.commands.downgrade(), prefix.into()).await
+        Watch::new(self.commands.downgrade(), prefix.into(), WatchSource::Replicas).await
+    }
+
+    /// Returns a [watch](Self::watch) of the keys under `service/` as lookups see them, for the agent's Consul
+    /// catalog. It may repeat a value, and its [position](Watch::position) has no meaning.
+    #[doc(hidden)]
+    pub async fn watch_registrations(&self) -> Result<Watch, Error> {
+        Watch::new(self.commands.downgrade(), Registration::PREFIX.to_owned(), WatchSource::Lookups).await
     }
 
     /// Returns a reader of all events from now on: membership changes and writes, of every node.

@@ -1,0 +1,49 @@
+//! Tells the readers of service instances what has changed, including registrations that have overtaken their
+//! owner's other writes. The node's ordinary events show those only when the replica catches up.
+
+use std::sync::Arc;
+
+use tidings_core::{Event, EventKind, Key, NodeName};
+use tidings_services::Registration;
+
+use super::Driver;
+
+impl Driver {
+    /// Reports the changes that the core has no event for.
+    pub(super) fn emit_lookup_changes(&mut self) {
+        while let Some((node, key)) = self.core.poll_lookup_change() {
+            if let Some(event) = self.current_lookup_event(&node, &key) {
+                self.notify_lookup_readers(&event);
+            }
+        }
+    }
+
+    pub(super) fn notify_lookup_readers(&mut self, event: &Event) {
+        self.stats.service_change_log.send_if_modified(|log| log.record(event));
+        let Some(sender) = self.stats.lookup_events.get().cloned() else { return };
+        let event = if let EventKind::Set { key, .. } | EventKind::Deleted { key, .. } = &event.kind {
+            if !key.starts_with(Registration::PREFIX) {
+                return;
+            }
+            // The event may carry an older value than lookups already show.
+            self.current_lookup_event(&event.node, key)
+        } else {
+            Some(event.clone())
+        };
+        if let Some(event) = event {
+            // Sending fails only if there is no reader.
+            let _ = sender.send(Arc::new(event));
+        }
+    }
+
+    /// Returns an event with the value that lookups see for `node`'s `key`, or `None` if the node is unknown.
+    fn current_lookup_event(&mut self, node: &NodeName, key: &Key) -> Option<Event> {
+        let (generation, version) = self.core.health_revision(node.id())?;
+        let key = key.clone();
+        let kind = match self.core.lookup_value(node, &key) {
+            Some((_, entry)) => EventKind::Set { key, value: entry.value, version: entry.version },
+            None => EventKind::Deleted { key, version },
+        };
+        Some(Event { at: self.clock.now().wall, node: node.clone(), generation, kind })
+    }
+}

@@ -14,6 +14,7 @@ mod encryption;
 mod failure_detection;
 mod forged_messages;
 mod gossip_modes;
+mod health_notices;
 mod incarnations;
 mod instances_and_key_assignment;
 mod large_clusters;

@@ -1,0 +1,159 @@
+//! Changes of registrations overtake their owner's values and messages on a saturated link.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use tidings_core::{Config, ExtendedConfig, TopicOverflow};
+use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
+
+use crate::{MINUTE, SECOND, config, start_cluster, value_text};
+
+const WEB: &str = "service/web/1";
+const OWNER: NodeIndex = NodeIndex(0);
+const RELAY: NodeIndex = NodeIndex(1);
+const OBSERVER: NodeIndex = NodeIndex(2);
+const CHANGES: [Option<&str>; 4] = [Some("failing"), Some("recovered"), Some("drained"), None];
+const STEP: Duration = Duration::from_millis(50);
+
+/// Starts three nodes that know the instance, and then limits all traffic to `slow_node`.
+fn start(mut sim: Simulation, config: &Config, slow_node: NodeIndex, kbit_per_second: u32) -> Simulation {
+    start_cluster(&mut sim, 3, config);
+    sim.set(OWNER, WEB, "passing");
+    sim.run(5 * SECOND);
+    sim.network
+        .limit_bandwidth(Links::ToAny([slow_node].into()), NonZeroU32::new(125 * kbit_per_second).unwrap());
+    sim
+}
+
+fn write_large_values(sim: &mut Simulation) {
+    for number in 0..20 {
+        sim.set(OWNER, &format!("large/{number}"), &ballast(number, 60_000));
+    }
+    sim.run(2 * SECOND);
+}
+
+fn disturb_observer(sim: &mut Simulation, trouble: LinkFault) {
+    sim.network.add_rule(Rule { links: Links::between([OWNER, RELAY], [OBSERVER]), trouble });
+}
+
+fn lookup(sim: &Simulation) -> Option<String> {
+    sim.core(OBSERVER).lookup_value(sim.name(OWNER), WEB).map(|(_, entry)| entry.value.to_string())
+}
+
+/// Makes each of the [`CHANGES`], while `load` runs at every step. The observer's lookups must show each within
+/// `deadline`, before its replica does, and must not doubt the owner.
+fn assert_changes_overtake(sim: &mut Simulation, deadline: Duration, load: impl Fn(&mut Simulation)) {
+    for change in CHANGES {
+        let before = lookup(sim);
+        match change {
+            Some(value) => sim.set(OWNER, WEB, value),
+            None => sim.delete(OWNER, WEB),
+        }
+        let changed_at = sim.now();
+        while lookup(sim) == before {
+            assert!(sim.now() < changed_at + deadline, "{change:?} is late");
+            load(sim);
+            sim.run(STEP);
+        }
+        assert_eq!(lookup(sim).as_deref(), change);
+        assert_ne!(value_text(sim, OBSERVER, OWNER, WEB).as_deref(), change, "there is no backlog");
+        assert!(!sim.core(OBSERVER).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER)));
+    }
+    let has_returned_or_arrived =
+        |sim: &Simulation| lookup(sim).is_some() || value_text(sim, OBSERVER, OWNER, WEB).is_none();
+    sim.run_until(20 * MINUTE, has_returned_or_arrived).expect("the backlog drains");
+    assert_eq!(lookup(sim), None);
+}
+
+fn assert_changes_overtake_large_values(slow_node: NodeIndex, prepare: impl Fn(&mut Simulation)) {
+    for seed in 0..10 {
+        let mut sim = start(Simulation::new(seed), &config(), slow_node, 256);
+        prepare(&mut sim);
+        write_large_values(&mut sim);
+        assert_changes_overtake(&mut sim, 5 * SECOND, |_| {});
+    }
+}
+
+#[test]
+fn health_overtakes_large_values() {
+    assert_changes_overtake_large_values(OBSERVER, |_| {});
+}
+
+#[test]
+fn health_overtakes_large_values_without_tcp() {
+    assert_changes_overtake_large_values(OBSERVER, |sim| {
+        disturb_observer(sim, LinkFault::Streams(StreamFault::Refused))
+    });
+}
+
+#[test]
+fn health_overtakes_large_values_despite_loss() {
+    assert_changes_overtake_large_values(OBSERVER, |sim| {
+        disturb_observer(sim, LinkFault::Loss(PerMille(100)))
+    });
+}
+
+#[test]
+fn health_overtakes_large_values_before_and_behind_a_relay() {
+    for slow_node in [RELAY, OBSERVER] {
+        assert_changes_overtake_large_values(slow_node, |sim| {
+            sim.set_neighbours(OWNER, &[RELAY]);
+            sim.set_neighbours(RELAY, &[OWNER, OBSERVER]);
+            sim.set_neighbours(OBSERVER, &[RELAY]);
+            sim.run(5 * SECOND);
+        });
+    }
+}
+
+#[test]
+fn health_overtakes_a_reset() {
+    for seed in 0..10 {
+        let mut sim = start(Simulation::new(seed), &Config { grace: 10 * SECOND, ..config() }, OBSERVER, 256);
+        write_large_values(&mut sim);
+        sim.delete(OWNER, "large/0");
+        let needs_reset = |sim: &Simulation| {
+            let [own, copy] = [OWNER, OBSERVER].map(|node| sim.core(node).replica(sim.id(OWNER)).unwrap());
+            own.gc_version() > copy.max_version()
+        };
+        sim.run_until(MINUTE, needs_reset).expect("the owner collects the tombstone");
+        assert_changes_overtake(&mut sim, 5 * SECOND, |_| {});
+    }
+}
+
+#[test]
+fn health_overtakes_topic_messages() {
+    let publish = |sim: &mut Simulation| {
+        for number in 0..10 {
+            let seed = u64::try_from(sim.now().as_millis()).unwrap() + number;
+            sim.publish(OWNER, "news", &ballast(seed, 1_000));
+        }
+    };
+    for seed in 0..10 {
+        let config = Config { topic_overflow: TopicOverflow::DropOldest, ..config() };
+        let mut sim = start(Simulation::new(seed), &config, OBSERVER, 1_000);
+        if seed % 2 == 1 {
+            disturb_observer(&mut sim, LinkFault::Streams(StreamFault::Refused));
+        }
+        for _ in 0..200 {
+            publish(&mut sim);
+            sim.run(STEP);
+        }
+        assert_changes_overtake(&mut sim, 3 * SECOND, publish);
+    }
+}
+
+#[test]
+fn health_waits_in_order_without_notices() {
+    for is_legacy_driver in [false, true] {
+        let mut sim = Simulation::new(1);
+        let mut extended_config = ExtendedConfig::default();
+        extended_config.health_notices = is_legacy_driver;
+        sim.set_extended_config(extended_config);
+        sim.set_legacy_driver(is_legacy_driver);
+        let mut sim = start(sim, &config(), OBSERVER, 256);
+        write_large_values(&mut sim);
+        sim.delete(OWNER, WEB);
+        let delay = sim.run_until(10 * MINUTE, |sim| lookup(sim).is_none()).expect("the backlog drains");
+        assert!(delay > 20 * SECOND, "{delay:?}");
+    }
+}

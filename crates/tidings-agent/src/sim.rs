@@ -96,6 +96,8 @@ fn format_violation(violation: &Violation) -> String {
 /// coverage. JSON output keeps the short names.
 fn event_label(name: &str) -> &str {
     match name {
+        "black holes" => "limits on the packet size of some links",
+        "bottlenecks" => "limits on the bandwidth of some links",
         "calls for help" => "messages of indirect probes",
         "convictions" => "times a node marked another as unreachable",
         "false convictions" => "times the marked node was in fact running",

@@ -11,9 +11,10 @@ mod crash_watch_faults;
 mod scenario_generator;
 mod shrink;
 mod state_transfer_faults;
+mod uneven_link_faults;
 
 pub use campaign::{Campaign, FailingSeed, Report, Shard};
-pub use scenario_generator::generate_scenario;
+pub use scenario_generator::{generate_scenario, generate_scenario_file};
 pub use shrink::shrink;
 
 // Former names, kept so that existing programs still compile.

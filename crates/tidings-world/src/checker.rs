@@ -23,7 +23,7 @@
 //! | S12 | whole topics (C1, C2) | a subscriber receives each message of a publisher at most once, and in order; a gap says how many messages are missing, and those were older than the retention; a gap of unknown size occurs only if the publisher crashed, was forgotten, or had no capacity for the topic; at the end of the convergence phase, no message is missing without a gap |
 //! | S13 | the present shows (G5) | an announcement becomes visible within 300 ms, even if the node's disk fails or hangs |
 //! | S14 | replacements stay (G4) | a process that learned during startup that the previous holder of its name is gone never yields the name to an earlier incarnation |
-//! | L1 | convergence | in the convergence phase, all running nodes hold the same state within R = 3 (log2 N + ln N) intervals; while the only faults are slow links, small path MTUs or unequal limits, all nodes still join, and hold each owner's state or report that they reject it |
+//! | L1 | convergence | in the convergence phase, all running nodes hold the same state within R = 3 (log2 N + ln N) intervals; during faults, a node joins, and holds or rejects each owner's state, within R plus twice the time that the missing bytes need on its best path; its lookups show a changed registration within five intervals, whatever the backlog |
 //! | L2 | islands merge | within the same time, all running nodes know each other |
 //! | L3 | refutation | within the same time, all running nodes consider each other live |
 //! | L4 | no starvation | while one owner writes heavily, the writes of a light writer reach all nodes within R, or within 2 R in push-only or pull-only mode |
@@ -44,6 +44,7 @@
 //! when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R grows with the
 //! diameter of the cluster.
 
+mod available_sources;
 mod change_requests;
 mod convergence;
 mod crash_detection;
@@ -51,6 +52,7 @@ mod departures;
 mod disk_bypassing_writes;
 mod event_replay;
 mod ground_truth;
+mod health_changes;
 mod heartbeat_and_generation;
 mod join_completion;
 mod link_fault_history;
@@ -68,6 +70,7 @@ use std::time::Duration;
 use tidings_core::{HeartbeatState, Key, Lifetime, Moment, NodeId, NodeName, Value, Version};
 
 use crate::sim_node::{NodeIndex, SimNode};
+pub(crate) use available_sources::MAX_PLAUSIBLE_SKEW_MS;
 pub(crate) use convergence::{StarvationCheck, max_convergence_rounds};
 use ground_truth::OwnerHistory;
 use replicas::ObservedMember;
@@ -148,6 +151,9 @@ pub(crate) struct Checker {
     joining_nodes_by_exchange: BTreeMap<u32, NodeIndex>,
     /// All link faults injected so far, including those that have ended.
     link_faults: Vec<link_fault_history::LinkFaultRecord>,
+    pending_transfers: replication_progress::PendingTransfers,
+    /// How long each stale registration has been returned while its replacement could have arrived.
+    stale_registrations: BTreeMap<health_changes::StaleRegistration, Duration>,
     first_violation: Option<Violation>,
     coverage_counters: BTreeMap<&'static str, u64>,
 }
@@ -270,6 +276,7 @@ impl Checker {
         self.check_events_match_snapshot(now, node_index, node, core);
         for &id in core.node_ids() {
             self.check_replica(now, node_index, core, id);
+            self.check_lookups_match_replica(now, node_index, core, id);
             self.check_expired_values_hidden(now, node_index, core, id);
         }
     }

@@ -283,7 +283,18 @@ impl Simulation {
         if let Some(checker) = &mut self.checker {
             checker.check_after_step(now, node_index, &self.nodes[node_index.0]);
         }
+        self.drain_lookup_changes(node_index);
         self.schedule_timer(node_index);
+    }
+
+    /// Reports changed lookups to the checker, which must already know the node's own writes of this step.
+    fn drain_lookup_changes(&mut self, node_index: NodeIndex) {
+        let Some(core) = &mut self.nodes[node_index.0].core else { return };
+        while let Some((owner, key)) = core.poll_lookup_change() {
+            if let Some(checker) = &mut self.checker {
+                checker.on_lookup_change(self.now, node_index, core, &owner, &key);
+            }
+        }
     }
 
     /// Reports that a node's step does not terminate, as a violation of promise S10. Panics if the invariant

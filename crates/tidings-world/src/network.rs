@@ -6,6 +6,7 @@
 
 mod bandwidth;
 mod fault_rule;
+mod path_quality;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -18,6 +19,7 @@ pub(crate) use bandwidth::STREAM_QUEUE_DELAY;
 use bandwidth::{Bottleneck, Queue};
 use fault_rule::ActiveRule;
 pub use fault_rule::{LinkFault, Links, Rule, RuleId};
+pub(crate) use path_quality::PathQuality;
 
 /// The payload of a full-sized stream segment, as for TCP over Ethernet.
 pub(crate) const SEGMENT_BYTES: usize = 1_448;

@@ -27,6 +27,7 @@
 //! ```
 
 mod action_execution;
+mod link_limit;
 mod runner;
 mod step;
 mod toml_file;
@@ -40,6 +41,7 @@ use tidings_core::{Config, Mode, RequestPolicy, RumorSpread};
 pub use crate::run_observer::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
+pub use link_limit::LinkLimit;
 pub use runner::{Outcome, run, run_with_trace};
 pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
 pub use toml_file::{ScenarioFile, Setup};

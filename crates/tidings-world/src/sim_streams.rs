@@ -135,8 +135,9 @@ impl Simulation {
             self.schedule_stream_event(arrival_at + RETRANSMIT_DELAY, initiator, retry);
             return;
         }
+        let queue_delay = self.network.enqueue_segment(request);
         self.schedule_event(
-            arrival_at,
+            arrival_at + queue_delay,
             to,
             SimEvent::StreamEvent { endpoint: initiator, event: StreamEvent::ConnectRequested { initiator } },
         );
@@ -307,7 +308,18 @@ impl Simulation {
                 self.streams
                     .by_endpoint
                     .insert(local_endpoint, StreamState { peer: Some(initiator), ..StreamState::default() });
-                self.schedule_stream_event(reply_at, initiator, StreamEvent::Opened { peer: local_endpoint });
+                let reply = DatagramMetadata {
+                    sent_at: self.now(),
+                    from: node_index,
+                    to: initiator.node_index,
+                    len: 0,
+                };
+                let opened_at = reply_at + self.network.enqueue_segment(reply);
+                self.schedule_stream_event(
+                    opened_at,
+                    initiator,
+                    StreamEvent::Opened { peer: local_endpoint },
+                );
             }
         }
     }

@@ -67,6 +67,8 @@ pub struct Simulation {
     pub(crate) extended_config: ExtendedConfig,
     /// Whether nodes that are added from now on have a legacy driver.
     pub(crate) has_legacy_driver: bool,
+    /// The nodes to which a scenario gives a legacy driver. They do not have to exist yet.
+    pub(crate) legacy_nodes: BTreeSet<NodeIndex>,
     /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
     pub(crate) captured_datagrams: Option<Vec<CapturedDatagram>>,
     /// The nodes that have handled an input since [`Self::run_until_each`] last tested them, or `None`
@@ -97,6 +99,7 @@ impl Simulation {
             accepts_plaintext: false,
             extended_config: ExtendedConfig::default(),
             has_legacy_driver: false,
+            legacy_nodes: BTreeSet::new(),
             captured_datagrams: None,
             nodes_to_recheck: None,
         }

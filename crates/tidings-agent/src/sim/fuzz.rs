@@ -86,7 +86,7 @@ fn report_json(report: &Report) -> Value {
         body["seed"] = failure.seed.into();
         body["replay"] = replay_command(failure.seed).into();
         body["is_smaller"] = failure.is_shrunk.into();
-        body["scenario"] = failure.scenario.to_toml().into();
+        body["scenario"] = failure.scenario_file().to_toml().into();
         body
     };
     json!({
@@ -129,7 +129,7 @@ fn save_and_describe_failure(failure: &FailingSeed) -> Result<String, CliError> 
     let path = Path::new(super::DEFAULT_OUTPUT_DIR).join(format!("seed-{seed}.toml"));
     let save_scenario = || {
         fs::create_dir_all(super::DEFAULT_OUTPUT_DIR)?;
-        fs::write(&path, failure.scenario.to_toml())
+        fs::write(&path, failure.scenario_file().to_toml())
     };
     save_scenario().map_err(|error| {
         let message = format!("cannot save the failing scenario to {}: {error}", path.display());

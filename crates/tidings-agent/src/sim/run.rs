@@ -264,7 +264,7 @@ fn long_trace_note(event_count: usize) -> Option<String> {
 /// Runs `tidings sim replay`.
 pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
     let mut scenario_file = match args.what.parse() {
-        Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario(fuzz_seed).into(),
+        Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario_file(fuzz_seed),
         Ok(_) => {
             let message = format!(
                 "--seed applies only to a scenario file, but {} is itself a random seed (a number \

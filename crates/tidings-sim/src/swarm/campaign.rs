@@ -10,9 +10,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{generate_scenario, shrink};
+use super::{generate_scenario_file, shrink};
 use tidings_world::checker::Violation;
-use tidings_world::scenario::{Action, Outcome, Scenario, run};
+use tidings_world::scenario::{Action, Outcome, Scenario, ScenarioFile};
 
 /// A fuzzing run over a range of random seeds. Each seed generates one fault scenario, which is simulated and
 /// checked.
@@ -57,13 +57,14 @@ pub struct Report {
 /// A random seed whose scenario violated one of the protocol's invariants.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailingSeed {
-    /// The random seed from which [`generate_scenario`] produces the failing scenario.
+    /// The random seed from which [`generate_scenario_file`] produces the failing scenario.
     pub seed: u64,
     /// The invariant that the seed's scenario violated before it was minimised, with the time and details of
     /// the violation.
     pub broken: Violation,
     /// A scenario that violates the same invariant as this seed's scenario. For the first three failures of a
-    /// campaign it is a minimised version. For later failures it is the original scenario.
+    /// campaign it is a minimised version. For later failures it is the original scenario. Run it through
+    /// [`scenario_file`](Self::scenario_file), because the failure may depend on what that adds.
     pub scenario: Scenario,
     /// Whether `scenario` has been minimised with [`shrink()`].
     pub is_shrunk: bool,
@@ -77,7 +78,9 @@ const MIN_SEEDS_FOR_FULL_COVERAGE: u64 = 200;
 
 /// The kinds of event that a large enough campaign must trigger, in addition to every kind of scenario
 /// action.
-const REQUIRED_COVERAGE_COUNTERS: [&str; 33] = [
+const REQUIRED_COVERAGE_COUNTERS: [&str; 35] = [
+    "black holes",
+    "bottlenecks",
     "calls for help",
     "convictions",
     "crash watch verdicts",
@@ -159,7 +162,7 @@ impl Campaign {
         let worker = || {
             while let Some(seed) = self.nth_seed(next_index.fetch_add(1, Ordering::Relaxed)) {
                 let timer = CpuTimer::start();
-                let outcome = run(&generate_scenario(seed));
+                let outcome = generate_scenario_file(seed).run_unmeasured();
                 let cpu_time = timer.elapsed();
                 results.lock().expect("nobody failed").insert(self, seed, outcome, cpu_time);
                 progress(completed_seeds.fetch_add(1, Ordering::Relaxed) + 1);
@@ -228,7 +231,7 @@ impl Report {
             self.failures.push(FailingSeed {
                 seed,
                 broken: violation,
-                scenario: generate_scenario(seed),
+                scenario: generate_scenario_file(seed).scenario,
                 is_shrunk: false,
             });
         }
@@ -246,11 +249,22 @@ impl Report {
 }
 
 impl FailingSeed {
+    /// Returns `scenario` together with the seed's link limits and legacy drivers.
+    #[must_use]
+    pub fn scenario_file(&self) -> ScenarioFile {
+        generate_scenario_file(self.seed).with_scenario(self.scenario.clone())
+    }
+
     fn shrink_scenario(&mut self) {
+        let file = generate_scenario_file(self.seed);
         let promise = self.broken.promise;
-        let still_fails =
-            |scenario: &Scenario| run(scenario).broken.is_some_and(|violation| violation.promise == promise);
-        self.scenario = shrink(generate_scenario(self.seed), &still_fails);
+        let still_fails = |scenario: &Scenario| {
+            file.with_scenario(scenario.clone())
+                .run_unmeasured()
+                .broken
+                .is_some_and(|violation| violation.promise == promise)
+        };
+        self.scenario = shrink(file.scenario.clone(), &still_fails);
         self.is_shrunk = true;
     }
 }

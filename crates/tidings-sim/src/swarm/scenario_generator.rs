@@ -11,13 +11,44 @@ use std::time::Duration;
 use tidings_core::{Mode, Rng, RumorSpread, RumorStopRule};
 
 use super::cluster_faults::ClusterFault;
-use super::crash_watch_faults;
+use super::{crash_watch_faults, uneven_link_faults};
 use tidings_world::DiskAfterCrash;
 use tidings_world::scenario::{
-    Action, Scenario, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
+    Action, Scenario, ScenarioFile, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
 };
 
-/// Generates the scenario for `seed`. The same seed always gives the same scenario.
+/// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy drivers,
+/// service registrations, or a final transfer over uneven links.
+#[must_use]
+pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
+    let mut file = ScenarioFile::from(generate_scenario(seed));
+    let mut rng = Rng::new(!seed.rotate_left(47));
+    if rng.random_ratio(1, 5) {
+        file.legacy_nodes = (0..file.scenario.nodes).filter(|_| rng.random_ratio(1, 2)).collect();
+    }
+    if rng.random_ratio(1, 3) {
+        turn_keys_into_registrations(&mut file.scenario);
+    }
+    file.links = uneven_link_faults::append_transfer(&mut file.scenario);
+    file.scenario.steps.sort_by_key(|step| step.at);
+    file
+}
+
+/// Moves two of the keys to where services are registered, so that health notices meet every kind of fault.
+fn turn_keys_into_registrations(scenario: &mut Scenario) {
+    for step in &mut scenario.steps {
+        if let Action::Set { key, bytes: Some(..=4_000), .. }
+        | Action::SetFor { key, .. }
+        | Action::Delete { key, .. } = &mut step.action
+            && matches!(key.as_str(), "k4" | "k5")
+        {
+            key.insert_str(0, "service/web/");
+        }
+    }
+}
+
+/// Generates the scenario for `seed`, without what [`generate_scenario_file`] adds. The same seed always gives
+/// the same scenario.
 #[must_use]
 pub fn generate_scenario(seed: u64) -> Scenario {
     let mut rng = Rng::new(seed);

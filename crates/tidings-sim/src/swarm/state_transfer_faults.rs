@@ -105,7 +105,7 @@ fn remove_faults(scenario: &mut Scenario) {
 }
 
 /// Adds steps in which `node` writes `key_count` keys, each with a value of `value_bytes` bytes.
-fn add_bulk_writes(
+pub(super) fn add_bulk_writes(
     generator: &mut ScenarioGenerator<'_>,
     writes_at: Duration,
     node: usize,

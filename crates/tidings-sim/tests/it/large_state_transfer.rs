@@ -3,6 +3,7 @@
 
 mod join_completion;
 mod oversized_state_rejection;
+mod uneven_links;
 
 use std::num::NonZeroU32;
 use std::time::Duration;

@@ -3,12 +3,12 @@
 //! Each file in `regressions/` is the smallest scenario that violated one of the protocol's invariants before
 //! the bug was fixed. The file also describes what went wrong.
 
-use tidings_sim::scenario::{Scenario, run};
+use tidings_sim::scenario::ScenarioFile;
 
 fn assert_no_violation(scenario_toml: &str) {
-    let scenario = Scenario::parse(scenario_toml).expect("a scenario that was written by a program");
-    let outcome = run(&scenario);
-    assert_eq!(outcome.broken, None, "{}", scenario.name);
+    let file = ScenarioFile::parse(scenario_toml).expect("a scenario that was written by a program");
+    let outcome = file.run_unmeasured();
+    assert_eq!(outcome.broken, None, "{}", file.scenario.name);
 }
 
 macro_rules! regression_tests {

@@ -1,6 +1,7 @@
 //! Validation of scenario files: each kind of mistake is rejected with an error that explains it.
 
-use tidings_sim::scenario::Scenario;
+use tidings_sim::scenario::{Scenario, ScenarioFile};
+use tidings_sim::swarm::generate_scenario_file;
 
 fn scenario_with_extra_toml(extra_toml: &str) -> String {
     format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n")
@@ -128,4 +129,33 @@ fn step_with_invalid_key_or_topic_is_rejected_with_a_reason() {
             "`key` is a: this key is listed twice",
         ),
     ]);
+}
+
+#[test]
+fn invalid_link_limit_or_legacy_node_is_rejected_with_a_reason() {
+    for (toml, reason) in [
+        ("legacy-nodes = [3]", "`legacy-nodes` is 3: the scenario has only 3 nodes"),
+        ("[[link]]\nfrom = [3]\nlargest = 900", "`link.from` is 3"),
+        ("[[link]]\nto = [4]\nlargest = 900", "`link.to` is 4"),
+        ("[[link]]\nat = \"10s\"\nlargest = 900", "`link.at` is 10s"),
+        ("[[link]]\nfor = \"2days\"\nlargest = 900", "at most one day"),
+        ("[[link]]\nto = [1]", "needs `bandwidth` or `largest`"),
+        ("[[link]]\nbandwidth = 0", "nonzero"),
+        ("[[link]]\nbytes = 1", "unknown field `bytes`"),
+    ] {
+        let error = ScenarioFile::parse(&scenario_with_extra_toml(toml)).expect_err(toml).to_string();
+        assert!(error.contains(reason), "{error}, not {reason}");
+    }
+}
+
+#[test]
+fn saved_scenario_file_keeps_its_links_and_legacy_nodes() {
+    let has_both = |file: &ScenarioFile| !file.links.is_empty() && !file.legacy_nodes.is_empty();
+    for mut file in (0..).map(generate_scenario_file).filter(has_both).take(5) {
+        assert_eq!(ScenarioFile::parse(&file.to_toml()).as_ref(), Ok(&file));
+        file.setup.seed_rule = false;
+        let smaller =
+            file.with_scenario(Scenario { nodes: 1, seeds: 1, steps: Vec::new(), ..file.scenario.clone() });
+        assert_eq!(ScenarioFile::parse(&smaller.to_toml()), Ok(smaller));
+    }
 }

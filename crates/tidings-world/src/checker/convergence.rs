@@ -374,7 +374,7 @@ impl Simulation {
         }
     }
 
-    fn record_violation(
+    pub(super) fn record_violation(
         &mut self,
         promise: Promise,
         node_index: impl Into<Option<NodeIndex>>,

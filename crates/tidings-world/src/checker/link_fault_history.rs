@@ -35,6 +35,14 @@ impl Checker {
         self.link_faults.push(LinkFaultRecord { network_rule: rule, links, ended_at: None });
     }
 
+    /// Records a link fault that the scenario's assumptions did not account for, because they hold until it starts.
+    pub(crate) fn on_link_limit_started(&mut self, rule: RuleId, links: Links) {
+        self.assumptions.no_false_conviction = false;
+        self.assumptions.is_heard = false;
+        self.assumptions.is_prompt = false;
+        self.on_link_fault_started(rule, links);
+    }
+
     /// Records that the fault of `rule` has ended, or that all link faults have ended if `rule` is `None`.
     pub(crate) fn on_link_fault_ended(&mut self, now: Moment, rule: Option<RuleId>) {
         for fault in &mut self.link_faults {

@@ -1,52 +1,217 @@
-//! Checks that replication makes progress (promise L1) while slow links, small path MTUs or unequal size
-//! limits are still in effect.
+//! Checks that nodes join and catch up while faults are in effect (promise L1).
 //!
-//! This check runs at the end of a scenario's fault phase, before those faults are lifted.
+//! A transfer's deadline follows from the missing bytes and the best path to a peer that has them, whichever
+//! peer the node actually asks. The time starts again whenever the node has no such peer.
 
-use super::Promise;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_core::{Generation, MemberState, Moment, Version};
+
+use super::available_sources::{Source, send_time};
+use super::{Promise, max_convergence_rounds};
 use crate::sim_node::NodeIndex;
 use crate::simulation::Simulation;
 
-impl Simulation {
-    /// Checks that every running node has joined and holds the state of every running owner. A node may
-    /// instead report that it rejects an owner's state as too large.
-    pub(crate) fn check_replication_progress(&mut self) {
-        let running: Vec<NodeIndex> =
-            self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)).collect();
-        let stalled_node = running
-            .iter()
-            .find_map(|&node_index| Some((node_index, self.replication_stall_reason(node_index, &running)?)));
-        if let (Some((node_index, reason)), Some(checker)) = (stalled_node, &mut self.checker) {
-            checker.record_violation(
-                Promise::L1,
-                self.now,
-                node_index,
-                format_args!("{reason} at the end of the fault phase"),
-            );
-        }
-    }
+/// The least time allowed for finding a good source, however short the gossip interval is.
+const MIN_SEARCH_TIME: Duration = Duration::from_secs(10);
+/// The time that L1 adds if even the best path loses packets or carries no streams. Only a timeout reveals that.
+const TIMEOUT_ALLOWANCE: Duration = Duration::from_secs(20);
+/// A transfer must use at least half of its path. The rest is for gossip and for trying other sources.
+const SLOWDOWN_FACTOR: u32 = 2;
+/// The round trips for a gossip exchange, address validation, a handshake and a request.
+const SETUP_ROUND_TRIPS: u32 = 5;
+/// The bytes that a stream must deliver per round trip, which is TCP's initial window (RFC 6928).
+const STREAM_WINDOW_BYTES: usize = 14_600;
+/// The bytes that must arrive per round trip without a working stream.
+const DATAGRAM_WINDOW_BYTES: usize = 2_000;
+/// An estimate of the bytes that an entry needs besides its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 16;
 
-    fn replication_stall_reason(&self, node_index: NodeIndex, running: &[NodeIndex]) -> Option<String> {
-        let core = self.core(node_index);
-        for &owner in running {
-            let version_at = |holder: NodeIndex| {
-                self.core(holder).replica(self.id(owner)).map(|replica| replica.max_version())
-            };
-            let is_reported =
-                core.rejected_owners().iter().any(|rejected| rejected.name == *self.name(owner));
-            let is_current = version_at(node_index) == version_at(owner);
-            if is_current && is_reported {
-                return Some(format!(
-                    "the node reports that it rejects the state of {}, although it has all of that state",
-                    self.name(owner)
-                ));
-            } else if !is_current && !is_reported {
-                return Some(format!(
-                    "the node lacks updates from {} without reporting that it rejects them",
-                    self.name(owner)
-                ));
+/// The transfers that were unfinished at the last check, by receiver.
+#[derive(Debug, Default)]
+pub(super) struct PendingTransfers {
+    checked_at: Moment,
+    waits: BTreeMap<(NodeIndex, Goal), Wait>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Goal {
+    Join,
+    /// The node must hold this owner's state, or report that it rejects the state.
+    CatchUp(NodeIndex),
+    /// The node holds this owner's state, so it must stop reporting that it rejects the state.
+    EndRejection(NodeIndex),
+}
+
+#[derive(Debug, Default)]
+struct Wait {
+    since: Moment,
+    /// The owner's revision when the wait began.
+    revision: Option<(Generation, Version)>,
+    /// The bytes of all owners that the node lacked at the last check. They share the node's paths.
+    backlog_bytes: usize,
+    /// The initial backlog, plus what has been added to it since.
+    total_bytes: usize,
+    search_time: Duration,
+    /// The time within which the node must have found its best source.
+    max_search_time: Duration,
+    /// The bytes that the best path could have delivered after that time.
+    deliverable_bytes: f64,
+}
+
+/// What one node lacks at the time of a check, and where it could get that.
+struct Backlog {
+    receiver: NodeIndex,
+    bytes: usize,
+    sources: Vec<Source>,
+}
+
+impl Simulation {
+    /// Checks the deadlines of joins, replication and health changes. Call this at least once per `interval`.
+    pub(crate) fn check_replication_progress(&mut self, interval: Duration) {
+        let Some(checker) = &mut self.checker else { return };
+        let elapsed = self.now.since(checker.pending_transfers.checked_at);
+        if elapsed < interval / 2 {
+            return;
+        }
+        let mut previous = std::mem::take(&mut checker.pending_transfers.waits);
+        let working = self.working_nodes(elapsed);
+        let goals = working.iter().map(|&receiver| (receiver, self.unmet_goals(receiver, &working)));
+        let (lagging, goals): (Vec<_>, Vec<_>) = goals.filter(|(_, goals)| !goals.is_empty()).unzip();
+        let mut waits = BTreeMap::new();
+        for (&receiver, goals) in lagging.iter().zip(goals) {
+            let sources = self.available_sources(receiver, &working);
+            let backlog = Backlog { receiver, bytes: self.missing_bytes(receiver, &sources), sources };
+            for goal in goals {
+                let wait = previous.remove(&(receiver, goal));
+                let Some(wait) = self.continue_wait(&backlog, goal, wait, &lagging, elapsed) else {
+                    continue;
+                };
+                if wait.deliverable_bytes > wait.total_bytes as f64 {
+                    self.report_overdue(receiver, goal, &wait);
+                }
+                waits.insert((receiver, goal), wait);
             }
         }
-        (running.len() > 1 && !core.has_joined()).then(|| "the node has not joined the cluster".to_owned())
+        if let Some(checker) = &mut self.checker {
+            checker.pending_transfers = PendingTransfers { checked_at: self.now, waits };
+        }
+        self.check_health_changes(&working, elapsed);
+    }
+
+    fn unmet_goals(&self, receiver: NodeIndex, working: &[NodeIndex]) -> Vec<Goal> {
+        let core = self.core(receiver);
+        let rejected = core.rejected_owners();
+        let is_full = core.node_ids().len() >= self.nodes[receiver.0].config.max_nodes;
+        let mut goals = Vec::from_iter((!core.has_joined()).then_some(Goal::Join));
+        for &owner in working {
+            let held = self.replica_revision(receiver, owner);
+            let latest = self.replica_revision(owner, owner);
+            if rejected.iter().any(|rejected| rejected.name == *self.name(owner)) {
+                goals.extend((held == latest).then_some(Goal::EndRejection(owner)));
+            } else if held < latest && (held.is_some() || !is_full) {
+                goals.push(Goal::CatchUp(owner));
+            }
+        }
+        goals
+    }
+
+    /// Adds `elapsed` to the wait for `goal`, or starts a new wait. Returns `None` if no source can help.
+    fn continue_wait(
+        &self,
+        backlog: &Backlog,
+        goal: Goal,
+        wait: Option<Wait>,
+        lagging: &[NodeIndex],
+        elapsed: Duration,
+    ) -> Option<Wait> {
+        let receiver = backlog.receiver;
+        let owner = if let Goal::CatchUp(owner) = goal { Some(owner) } else { None };
+        let revision_at = |holder| self.replica_revision(holder, owner?);
+        let Some(mut wait) = wait.filter(|wait| owner.is_none() || revision_at(receiver) < wait.revision)
+        else {
+            return Some(Wait { since: self.now, revision: owner.and_then(revision_at), ..Wait::default() });
+        };
+        let can_help = |source: &&Source| {
+            let core = self.core(source.node);
+            // Nodes compare only the state of the owners that they consider live.
+            core.has_joined()
+                && revision_at(source.node) >= wait.revision
+                && owner.is_none_or(|owner| core.member_state(self.id(owner)) == Some(MemberState::Live))
+        };
+        let offers = backlog
+            .sources
+            .iter()
+            .filter(can_help)
+            .map(|source| (self.transfer_rate(source, receiver, lagging), source.path));
+        let (rate, path) = offers.max_by(|first, second| first.0.total_cmp(&second.0))?;
+        let rounds = self.nodes[receiver.0].config.interval * max_convergence_rounds(self.nodes.len());
+        let mut max_search_time = rounds.max(MIN_SEARCH_TIME) + SETUP_ROUND_TRIPS * path.round_trip;
+        if path.is_lossy || !path.carries_streams {
+            max_search_time += TIMEOUT_ALLOWANCE;
+        }
+        wait.max_search_time = wait.max_search_time.max(max_search_time);
+        wait.total_bytes += backlog.bytes.saturating_sub(wait.backlog_bytes);
+        wait.backlog_bytes = backlog.bytes;
+        if wait.search_time < wait.max_search_time {
+            wait.search_time += self.useful_gossip_time(receiver, backlog.sources.len(), elapsed);
+        } else {
+            wait.deliverable_bytes += rate * (elapsed / SLOWDOWN_FACTOR).as_secs_f64();
+        }
+        Some(wait)
+    }
+
+    /// Returns the bytes per second that `source` can deliver to `receiver` while all `lagging` nodes fetch.
+    fn transfer_rate(&self, source: &Source, receiver: NodeIndex, lagging: &[NodeIndex]) -> f64 {
+        let path = source.path;
+        let window =
+            if path.carries_streams && !path.is_lossy { STREAM_WINDOW_BYTES } else { DATAGRAM_WINDOW_BYTES };
+        let share = self.network.fair_share(source.node, receiver, lagging).unwrap_or(usize::MAX);
+        window as f64 / send_time(window, share).max(path.round_trip).as_secs_f64()
+    }
+
+    /// Returns the size of everything that `receiver` lacks. For an owner that is down, that is what `sources` hold.
+    fn missing_bytes(&self, receiver: NodeIndex, sources: &[Source]) -> usize {
+        let missing_from = |holder: NodeIndex, owner: NodeIndex| {
+            let Some(offered) = self.core(holder).replica(self.id(owner)) else { return 0 };
+            let held = self.replica_revision(receiver, owner);
+            if held >= Some((offered.generation(), offered.max_version())) {
+                return 0;
+            }
+            // A replica that may have missed a collected tombstone is replaced as a whole.
+            let held = held.filter(|&held| held >= (offered.generation(), offered.gc_version()));
+            let entries =
+                offered.entries().filter(|(_, entry)| held < Some((offered.generation(), entry.version)));
+            let sizes = entries.map(|(key, entry)| {
+                let value_len = entry.value.as_ref().map_or(0, |value| value.as_bytes().len());
+                key.as_str().len() + value_len + ENTRY_OVERHEAD_BYTES
+            });
+            sizes.sum()
+        };
+        let missing = |owner| {
+            if self.is_up(owner) {
+                return missing_from(owner, owner);
+            }
+            sources.iter().map(|source| missing_from(source.node, owner)).max().unwrap_or(0)
+        };
+        self.node_indices().into_iter().map(missing).sum()
+    }
+
+    fn report_overdue(&mut self, receiver: NodeIndex, goal: Goal, wait: &Wait) {
+        let problem = match goal {
+            Goal::Join => "has not joined the cluster".to_owned(),
+            Goal::CatchUp(owner) => format!("lacks updates from {}", self.name(owner)),
+            Goal::EndRejection(owner) => {
+                format!("rejects the state of {}, all of which it has,", self.name(owner))
+            }
+        };
+        let waited = self.now.since(wait.since);
+        let bytes = wait.total_bytes;
+        let description = format_args!(
+            "the node still {problem} after {waited:.1?}, although its best path could have delivered the \
+             missing {bytes} bytes"
+        );
+        self.record_violation(Promise::L1, receiver, description);
     }
 }

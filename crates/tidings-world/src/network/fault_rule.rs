@@ -146,6 +146,10 @@ impl ActiveRule {
         self.rule.links.contains(from, to)
     }
 
+    pub(super) fn fault(&self) -> LinkFault {
+        self.rule.trouble
+    }
+
     pub(super) fn is_cut(&self) -> bool {
         self.rule.trouble == LinkFault::Cut
     }

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use tidings_core::{Config, Mode, NodeId, SeedRule};
 
-use super::{Action, Disturbance, Measurements, Scenario, ScenarioFile, Setup, Step, Topology};
+use super::{Action, Disturbance, LinkLimit, Measurements, Scenario, ScenarioFile, Setup, Step, Topology};
 use crate::RuleId;
 use crate::checker::{
-    Checker, FaultAssumptions, Promise, StarvationCheck, Violation, max_convergence_rounds,
+    Checker, FaultAssumptions, MAX_PLAUSIBLE_SKEW_MS, Promise, StarvationCheck, Violation,
+    max_convergence_rounds,
 };
 use crate::{DiskAfterCrash, NodeIndex};
 use crate::{Host, HostId, Simulation, TrafficCounts};
@@ -50,10 +51,25 @@ pub fn run_with_trace(scenario: &Scenario) -> (Outcome, String) {
 }
 
 impl ScenarioFile {
+    fn runner(&self) -> ScenarioRunner<'_> {
+        let mut runner = ScenarioRunner::new(&self.scenario, self.setup);
+        runner.sim.legacy_nodes = self.legacy_nodes.iter().copied().map(NodeIndex).collect();
+        for limit in &self.links {
+            runner.schedule_after(Some(limit.at), ScheduledTask::LimitLinks(limit.clone()));
+        }
+        runner
+    }
+
+    /// Runs the scenario without taking measurements, which is faster than [`run`](Self::run).
+    #[must_use]
+    pub fn run_unmeasured(&self) -> Outcome {
+        self.runner().run()
+    }
+
     /// Runs the scenario, and returns the outcome together with measurements of the cluster's behaviour.
     #[must_use]
     pub fn run(&self) -> (Outcome, Measurements) {
-        let mut runner = ScenarioRunner::new(&self.scenario, self.setup);
+        let mut runner = self.runner();
         runner.sim.observer = Some(Box::default());
         let outcome = runner.run();
         let observer = runner.sim.observer.take().unwrap_or_default();
@@ -64,7 +80,7 @@ impl ScenarioFile {
     /// Runs the scenario, and returns the outcome together with the text [trace](Simulation::trace).
     #[must_use]
     pub fn run_with_trace(&self) -> (Outcome, String) {
-        ScenarioRunner::new(&self.scenario, self.setup).run_with_trace()
+        self.runner().run_with_trace()
     }
 }
 
@@ -86,7 +102,7 @@ pub(super) struct ScenarioRunner<'a> {
     pub(super) nodes_of_other_clusters: BTreeMap<NodeIndex, NodeIndex>,
     /// The crashed nodes that can never restart, because a new node has taken their address.
     pub(super) replaced_nodes: BTreeSet<NodeIndex>,
-    action_counts: BTreeMap<&'static str, u64>,
+    pub(super) action_counts: BTreeMap<&'static str, u64>,
     /// The indices of the steps that had an effect at least once.
     steps_with_effect: BTreeSet<usize>,
     /// The indices of the steps that had no effect at least once.
@@ -97,6 +113,7 @@ pub(super) struct ScenarioRunner<'a> {
 #[derive(Debug)]
 pub(super) enum ScheduledTask {
     ExecuteStep(usize),
+    LimitLinks(LinkLimit),
     RemoveNetworkRule(RuleId),
     ResumeNode(NodeIndex),
     EndSlowdown(NodeIndex),
@@ -109,13 +126,12 @@ pub(super) enum ScheduledTask {
 
 impl ScheduledTask {
     fn ends_fault(&self) -> bool {
-        !matches!(self, Self::ExecuteStep(_) | Self::RestartNode(..) | Self::CrashNode(_))
+        !matches!(
+            self,
+            Self::ExecuteStep(_) | Self::LimitLinks(_) | Self::RestartNode(..) | Self::CrashNode(_)
+        )
     }
 }
-
-/// The largest clock skew that may remain after a scenario's faults have ended, in milliseconds. It is half
-/// of the skew at which peers refuse a node's generation as implausible.
-const MAX_PLAUSIBLE_SKEW_MS: u64 = 12 * 3_600_000;
 
 /// The period over which the starts of the initial nodes are spread.
 const STARTUP_WINDOW: Duration = Duration::from_millis(500);
@@ -185,9 +201,6 @@ impl<'a> ScenarioRunner<'a> {
     fn run_phases(&mut self) {
         self.start_initial_nodes();
         self.run_schedule_until(self.scenario.chaos);
-        if must_replicate_during_faults(self.scenario) {
-            self.sim.check_replication_progress();
-        }
         self.end_all_faults();
         let is_write_or_overload = |step: &Step| {
             step.action.is_write()
@@ -299,6 +312,7 @@ impl<'a> ScenarioRunner<'a> {
             self.sim.run(advance_by);
             self.sim.stop_exited_nodes();
             self.sim.check_crash_detection_time();
+            self.sim.check_replication_progress(interval);
             while let Some(entry) =
                 self.schedule.first_entry().filter(|entry| entry.key().0 <= self.sim.now())
             {
@@ -366,6 +380,10 @@ impl<'a> ScenarioRunner<'a> {
                 } else {
                     self.steps_without_effect.insert(step_index);
                 }
+            }
+            ScheduledTask::LimitLinks(limit) => {
+                self.has_fault_without_duration |= limit.lasts.is_none();
+                self.limit_links(&limit);
             }
             ScheduledTask::RemoveNetworkRule(rule) => {
                 self.sim.network.remove_rule(rule);
@@ -564,46 +582,6 @@ fn topology_slowdown_factor(scenario: &Scenario) -> u32 {
         Topology::Star => scenario.nodes / 2 + 1,
     };
     u32::try_from(diameter.max(1)).unwrap_or(u32::MAX)
-}
-
-/// Returns whether all state must reach every node even while the scenario's faults are active.
-///
-/// That is the case if the only faults are slow links, small path MTUs, stream faults and unequal size
-/// limits, and if the fault phase leaves enough time for replication after the last write or join.
-fn must_replicate_during_faults(scenario: &Scenario) -> bool {
-    /// The time allowed for convergence, excluding the time that the data needs on a slow link.
-    const MIN_CONVERGENCE_TIME: Duration = Duration::from_secs(120);
-    let mut has_transfer_fault = false;
-    let mut bandwidth = usize::MAX;
-    let mut written_bytes = 0;
-    let mut last_change_at = Duration::ZERO;
-    for Step { at, every, action, .. } in &scenario.steps {
-        if every.is_some() {
-            return false;
-        } else if action.is_write() || action.is_join() {
-            last_change_at = last_change_at.max(*at);
-            written_bytes += action
-                .referenced_nodes()
-                .into_iter()
-                .map(|node| action.bytes_written_by(NodeIndex(node)))
-                .sum::<usize>();
-            has_transfer_fault |= matches!(action, Action::JoinWithLimit { .. });
-        } else if let Action::Bandwidth { bytes } = action {
-            bandwidth = bandwidth.min(bytes.get() as usize);
-            has_transfer_fault = true;
-        } else if let Action::Largest { bytes: 512.. } = action {
-            has_transfer_fault = true;
-        } else if !action.is_stream_fault() && !matches!(action, Action::CrashWatch { .. }) {
-            return false;
-        }
-    }
-    let required_time = MIN_CONVERGENCE_TIME.max(120 * scenario.interval)
-        + Duration::from_secs(2 * (written_bytes / bandwidth) as u64);
-    let has_default_gossip = scenario.shape == Topology::Full && scenario.mode == Mode::PushPull;
-    has_transfer_fault
-        && has_default_gossip
-        && bandwidth >= 4_000
-        && last_change_at + required_time <= scenario.chaos
 }
 
 /// Returns what the invariant checker may assume despite the faults in `scenario`, for example that no

@@ -583,21 +583,21 @@ fn to_per_mille(fraction: f64) -> PerMille {
 }
 
 /// Serde support for optional durations written as text. Fields must skip serialising `None`.
-mod serde_optional_duration {
+pub(super) mod serde_optional_duration {
     use std::time::Duration;
 
     use serde::{Deserializer, Serializer};
 
     use super::serde_duration;
 
-    pub(super) fn serialize<S: Serializer>(
+    pub(crate) fn serialize<S: Serializer>(
         duration: &Option<Duration>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serde_duration::serialize(&duration.unwrap_or_default(), serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {
         serde_duration::deserialize(deserializer).map(Some)

@@ -1,11 +1,11 @@
-//! Parses scenario files. A file holds a [`Scenario`], plus a few extra settings that are kept in [`Setup`].
+//! Parses scenario files. A file holds a [`Scenario`], plus a few extra settings and faults.
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
-use super::{Scenario, ScenarioError, serde_duration};
+use super::{LinkLimit, Scenario, ScenarioError, serde_duration};
 
 /// The contents of a scenario file: a [`Scenario`], and the additional settings for its nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -16,11 +16,29 @@ pub struct ScenarioFile {
     /// The file's settings that [`Scenario`] has no fields for: when nodes contact seeds, and when the first
     /// node starts.
     pub setup: Setup,
+    /// The limits on particular links.
+    pub links: Vec<LinkLimit>,
+    /// The nodes that have a [legacy driver](crate::Simulation::set_legacy_driver).
+    pub legacy_nodes: Vec<usize>,
+}
+
+/// The lists in a scenario file that neither [`Scenario`] nor [`Setup`] can hold.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Lists {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    legacy_nodes: Vec<usize>,
+    #[serde(rename = "link", skip_serializing_if = "Vec::is_empty")]
+    links: Vec<LinkLimit>,
+}
+
+impl Lists {
+    const TOML_KEYS: [&str; 2] = ["legacy-nodes", "link"];
 }
 
 /// The extra settings that a scenario file can have besides those in [`Scenario`]. They are a separate struct
 /// because adding public fields to `Scenario` would be a breaking change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct Setup {
@@ -46,7 +64,7 @@ impl Default for Setup {
 
 impl From<Scenario> for ScenarioFile {
     fn from(scenario: Scenario) -> Self {
-        Self { scenario, setup: Setup::default() }
+        Self { scenario, setup: Setup::default(), links: Vec::new(), legacy_nodes: Vec::new() }
     }
 }
 
@@ -63,7 +81,9 @@ impl ScenarioFile {
         };
         let mut table = DeTable::parse(text).map_err(to_syntax_error)?;
         let setup = Setup::deserialize(Deserializer::from(table.clone())).map_err(to_syntax_error)?;
-        for key in Setup::TOML_KEYS {
+        let Lists { legacy_nodes, links } =
+            Lists::deserialize(Deserializer::from(table.clone())).map_err(to_syntax_error)?;
+        for key in Setup::TOML_KEYS.into_iter().chain(Lists::TOML_KEYS) {
             table.get_mut().remove(key);
         }
         let scenario =
@@ -75,6 +95,30 @@ impl ScenarioFile {
                 bound: "the nodes must start before the fault phase (`chaos`) ends".to_owned(),
             });
         }
-        Ok(Self { scenario, setup })
+        let file = Self { scenario, setup, links, legacy_nodes };
+        file.validate_lists().map_err(|(what, given, bound)| ScenarioError::Range { what, given, bound })?;
+        Ok(file)
+    }
+
+    /// Serialises the scenario file to TOML.
+    ///
+    /// # Panics
+    /// Never, because every scenario can be represented in TOML.
+    #[must_use]
+    #[inline] // For the same reason as `Scenario::parse`.
+    pub fn to_toml(&self) -> String {
+        #[derive(Serialize)]
+        struct Document<'a> {
+            #[serde(flatten)]
+            scenario: &'a Scenario,
+            #[serde(flatten)]
+            setup: Option<Setup>,
+            #[serde(flatten)]
+            lists: Lists,
+        }
+        let setup = Some(self.setup).filter(|setup| *setup != Setup::default());
+        let lists = Lists { legacy_nodes: self.legacy_nodes.clone(), links: self.links.clone() };
+        toml::to_string(&Document { scenario: &self.scenario, setup, lists })
+            .expect("a scenario is text, numbers and lists")
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidings_core::{Key, Topic};
 
-use super::{Action, Scenario, ScenarioError, Step, Topology};
+use super::{Action, Scenario, ScenarioError, ScenarioFile, Step, Topology};
 
 /// The maximum of any duration in a scenario.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3_600);
@@ -84,8 +84,12 @@ impl Scenario {
     }
 
     fn validate_step(&self, step: &Step) -> Result<(), InvalidValue> {
-        let added_nodes = self.steps.iter().map(|step| step.action.added_node_count());
-        self.validate_step_for_node_count(step, added_nodes.fold(self.nodes, usize::saturating_add))
+        self.validate_step_for_node_count(step, self.total_node_count())
+    }
+
+    /// Returns the number of nodes, including those that join later.
+    fn total_node_count(&self) -> usize {
+        self.steps.iter().map(|step| step.action.added_node_count()).fold(self.nodes, usize::saturating_add)
     }
 
     /// Validates one step of a scenario that has `node_count` nodes, including the nodes that join later.
@@ -131,18 +135,58 @@ impl Scenario {
                                stay down, because that could disconnect their neighbours";
             return invalid_value_error("shape", &"not \"full\"", requirement);
         }
-        if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= node_count) {
-            return invalid_value_error(
-                "node",
-                &node,
-                format!("the scenario has only {node_count} nodes, which are numbered from 0"),
-            );
-        }
+        validate_nodes("node", &action.referenced_nodes(), node_count)?;
         validate_short_lived_node_wave(action)?;
         validate_probabilities(action)?;
         validate_action_durations(action)?;
         validate_write(action)
     }
+}
+
+impl ScenarioFile {
+    /// Returns a copy with a smaller `scenario`, and without references to nodes and times that it lacks.
+    #[must_use]
+    pub fn with_scenario(&self, scenario: Scenario) -> Self {
+        let node_count = scenario.total_node_count();
+        let mut links = self.links.clone();
+        let mut legacy_nodes = self.legacy_nodes.clone();
+        links.retain(|limit| limit.at < scenario.chaos);
+        let link_ends = links.iter_mut().flat_map(|limit| limit.from.iter_mut().chain(&mut limit.to));
+        for nodes in link_ends.chain([&mut legacy_nodes]) {
+            nodes.retain(|node| *node < node_count);
+        }
+        Self { scenario, setup: self.setup, links, legacy_nodes }
+    }
+
+    pub(super) fn validate_lists(&self) -> Result<(), InvalidValue> {
+        let node_count = self.scenario.total_node_count();
+        for limit in &self.links {
+            if limit.at >= self.scenario.chaos {
+                let given = humantime::format_duration(limit.at);
+                return invalid_value_error("link.at", &given, "it must be within the fault phase (`chaos`)");
+            }
+            if limit.bandwidth.is_none() && limit.largest.is_none() {
+                return invalid_value_error(
+                    "link.bandwidth",
+                    &"missing",
+                    "a link needs `bandwidth` or `largest`",
+                );
+            }
+            validate_duration("link.for", limit.lasts.unwrap_or_default())?;
+            validate_nodes("link.from", limit.from.as_deref().unwrap_or_default(), node_count)?;
+            validate_nodes("link.to", limit.to.as_deref().unwrap_or_default(), node_count)?;
+        }
+        validate_nodes("legacy-nodes", &self.legacy_nodes, node_count)
+    }
+}
+
+fn validate_nodes(field: &'static str, nodes: &[usize], node_count: usize) -> Result<(), InvalidValue> {
+    let Some(node) = nodes.iter().find(|node| **node >= node_count) else { return Ok(()) };
+    invalid_value_error(
+        field,
+        node,
+        format!("the scenario has only {node_count} nodes, which are numbered from 0"),
+    )
 }
 
 fn validate_duration(field: &'static str, duration: Duration) -> Result<(), InvalidValue> {

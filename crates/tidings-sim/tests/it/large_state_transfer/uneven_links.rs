@@ -1,0 +1,102 @@
+//! One bad link must not delay a transfer that another peer could serve.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use tidings_core::Config;
+use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, ballast};
+
+use crate::{MINUTE, SECOND, config, start_cluster, value_text};
+
+const VALUE_BYTES: usize = 60_000;
+
+fn kbit_per_second(kbit: u32) -> NonZeroU32 {
+    NonZeroU32::new(kbit * 125).unwrap()
+}
+
+/// Asserts that `measure` stays within `limit` for ten random seeds. In half of the runs, the nodes that it
+/// starts first have legacy drivers.
+fn assert_always_within(limit: Duration, measure: impl Fn(&mut Simulation, usize) -> Option<Duration>) {
+    let measure_run = |run: usize| {
+        let mut sim = Simulation::new(run as u64);
+        sim.network.latency = (SECOND / 1_000, SECOND / 200);
+        sim.set_legacy_driver(run >= 5);
+        measure(&mut sim, run).expect("the transfer finishes")
+    };
+    let times: Vec<_> = (0..10).map(measure_run).collect();
+    println!("{times:.1?}");
+    assert!(times.iter().all(|time| *time <= limit), "{times:.1?}");
+}
+
+/// Starts `count` nodes that all hold 3 MB of the first one.
+fn start_seeds(sim: &mut Simulation, count: usize) -> Vec<NodeIndex> {
+    let seeds = start_cluster(sim, count, &Config { grace: SECOND, ..config() });
+    for index in 0..50 {
+        sim.set(seeds[0], &format!("key-{index}"), &ballast(index, VALUE_BYTES));
+    }
+    sim.run(10 * SECOND);
+    seeds
+}
+
+fn join_time(sim: &mut Simulation, seeds: &[NodeIndex]) -> Option<Duration> {
+    sim.set_legacy_driver(false);
+    let joiner = sim.start("joiner", config(), seeds);
+    sim.run_until(5 * MINUTE, |sim| {
+        sim.core(joiner).has_joined() && sim.value(joiner, seeds[0], "key-49").is_some()
+    })
+}
+
+#[test]
+fn write_behind_a_large_value_bypasses_a_slow_link() {
+    assert_always_within(5 * SECOND, |sim, run| {
+        let peers = start_cluster(sim, 2, &config());
+        let owner = peers[run % 2];
+        sim.set_legacy_driver(false);
+        let viewer = sim.start("viewer", config(), &peers);
+        sim.run(10 * SECOND);
+        sim.network.limit_bandwidth(Links::from_to([owner], [viewer]), kbit_per_second(32));
+        sim.set(owner, "large", &ballast(0, VALUE_BYTES));
+        sim.set(owner, "health", "failing");
+        sim.run_until(MINUTE, |sim| value_text(sim, viewer, owner, "health").is_some())
+    });
+}
+
+fn join_time_with_slow_seed(
+    sim: &mut Simulation,
+    seeds: &[NodeIndex],
+    slow_seed: NodeIndex,
+) -> Option<Duration> {
+    sim.network.limit_bandwidth(Links::FromAny([slow_seed].into()), kbit_per_second(128));
+    join_time(sim, seeds)
+}
+
+#[test]
+fn slow_seed_does_not_delay_a_join() {
+    assert_always_within(10 * SECOND, |sim, run| {
+        let seeds = start_seeds(sim, 3);
+        join_time_with_slow_seed(sim, &seeds, seeds[run % 3])
+    });
+}
+
+#[test]
+fn slow_seed_does_not_delay_a_join_that_needs_a_reset() {
+    assert_always_within(10 * SECOND, |sim, run| {
+        let seeds = start_seeds(sim, 3);
+        sim.delete(seeds[0], "key-0");
+        sim.run(10 * SECOND);
+        join_time_with_slow_seed(sim, &seeds, seeds[run % 3])
+    });
+}
+
+#[test]
+fn seeds_that_drop_full_sized_packets_do_not_delay_a_join() {
+    assert_always_within(5 * SECOND, |sim, run| {
+        let seeds = start_seeds(sim, 4);
+        let bad_seeds = seeds.iter().copied().filter(|seed| seed.0 != run % 4);
+        sim.network.add_rule(Rule {
+            links: Links::FromAny(bad_seeds.collect()),
+            trouble: LinkFault::Largest(1_300),
+        });
+        join_time(sim, &seeds)
+    });
+}

@@ -1,0 +1,63 @@
+//! The `[[link]]` tables of a scenario file, which limit the bandwidth or the packet size of some links.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::runner::{ScenarioRunner, ScheduledTask};
+use super::serde_duration;
+use super::step::serde_optional_duration;
+use crate::{LinkFault, Links, NodeIndex, Rule};
+
+/// A limit on the directed links from some nodes to others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LinkLimit {
+    /// When the limit begins, measured from the start of the simulation.
+    #[serde(with = "serde_duration")]
+    pub at: Duration,
+    /// How long the limit lasts, or `None` if it lasts until the fault phase ends.
+    #[serde(rename = "for", with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
+    pub lasts: Option<Duration>,
+    /// The sending nodes, or `None` for all nodes.
+    pub from: Option<Vec<usize>>,
+    /// The receiving nodes, or `None` for all nodes.
+    pub to: Option<Vec<usize>>,
+    /// The bytes per second that all these links share.
+    pub bandwidth: Option<NonZeroU32>,
+    /// The size above which datagrams and stream segments are lost, in bytes.
+    pub largest: Option<usize>,
+}
+
+impl LinkLimit {
+    fn links(&self) -> Links {
+        let indices = |nodes: &[usize]| nodes.iter().copied().map(NodeIndex).collect();
+        match (&self.from, &self.to) {
+            (None, None) => Links::All,
+            (Some(from), None) => Links::FromAny(indices(from)),
+            (None, Some(to)) => Links::ToAny(indices(to)),
+            (Some(from), Some(to)) => Links::FromTo(indices(from), indices(to)),
+        }
+    }
+}
+
+impl ScenarioRunner<'_> {
+    /// Applies `limit`, and schedules its end.
+    pub(super) fn limit_links(&mut self, limit: &LinkLimit) {
+        let network = &mut self.sim.network;
+        let bottleneck = limit.bandwidth.map(|rate| network.limit_bandwidth(limit.links(), rate));
+        let black_hole = limit
+            .largest
+            .map(|bytes| network.add_rule(Rule { links: limit.links(), trouble: LinkFault::Largest(bytes) }));
+        for (name, rule) in [("bottlenecks", bottleneck), ("black holes", black_hole)] {
+            let Some(rule) = rule else { continue };
+            *self.action_counts.entry(name).or_default() += 1;
+            if let Some(checker) = &mut self.sim.checker {
+                checker.on_link_limit_started(rule, limit.links());
+            }
+            self.schedule_after(limit.lasts, ScheduledTask::RemoveNetworkRule(rule));
+        }
+    }
+}

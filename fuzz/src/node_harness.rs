@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Ack, Body, Config, DeathCertificate, Delta, DeltaSpan, DigestEntry, Generation, Gossiper, Heartbeat,
-    HeartbeatState, Identity, Introduction, Key, Lifetime, Message, MessageCodec, MessageSource, Mode,
-    Moment, NameHolder, NodeName, Request, RequestPolicy, Sender, StreamId, Summary, Time, Transmit, Value,
-    Version, WallClock,
+    Ack, Body, Config, DeathCertificate, Delta, DeltaSpan, DigestEntry, Envelope, Generation, Gossiper,
+    Heartbeat, HeartbeatState, Identity, Introduction, Key, Lifetime, Message, MessageCodec, MessageSource,
+    Mode, Moment, NameHolder, NetworkAction, NodeName, Request, RequestPolicy, Sender, StreamId, Summary,
+    Time, Value, Version, WallClock,
 };
 
 /// The cluster name used in the golden messages (reference encodings of the wire format), which form the
@@ -45,6 +45,8 @@ pub(crate) struct NodeHarness {
     codec: MessageCodec,
     /// The ID of the latest gossip exchange that the node started with each address.
     latest_exchange_ids: BTreeMap<SocketAddr, u32>,
+    /// The token that a health notice from the peer must echo to count as a response.
+    pub(crate) peer_token: u32,
     /// The latest stream that the node opened. `None` if it has opened none.
     pub(crate) opened_stream: Option<StreamId>,
 }
@@ -77,6 +79,7 @@ impl NodeHarness {
             now,
             codec: MessageCodec::new(CLUSTER_NAME),
             latest_exchange_ids: BTreeMap::new(),
+            peer_token: 0,
             opened_stream: None,
         };
         harness.node.set(now, [(key("own"), Value::from("mine"))]).expect("one small key");
@@ -89,6 +92,9 @@ impl NodeHarness {
             .node
             .set_with_lifetime(now, [(key("brief"), Value::from("30 s"))], SHORT_KEY_LIFETIME)
             .expect("one small key");
+        let instances = [("service/web/1", 1_500), ("service/web/2", 20)];
+        let instances = instances.map(|(name, len)| (key(name), Value::from(vec![b'x'; len])));
+        harness.node.set(now, instances).expect("two instances");
         harness.node.handle_seeds(now, vec![PEER_ADDRESS]);
         harness.fire_next_timer();
         harness.respond_as_peer(Body::Namesake(NameHolder::Nobody));
@@ -115,6 +121,7 @@ impl NodeHarness {
         let request =
             Request { lifetime: SHORT_KEY_LIFETIME, ..Request::new(key("asked"), Some(Value::from("1"))) };
         self.node.request(self.now, &node_name("carl"), request, 60 * SECOND).expect("the peer is a member");
+        self.node.request_health_receipts(self.now, &[node_name("carl")]);
         self.drain_output();
     }
 
@@ -154,14 +161,19 @@ impl NodeHarness {
 
     /// Delivers `message` as a datagram of `len` bytes from the address `from`, and returns what the node
     /// sent in response.
-    pub(crate) fn deliver_datagram(&mut self, from: SocketAddr, len: usize, message: Message) -> NodeOutput {
-        let _ = self.node.handle_message(self.now, MessageSource::Datagram { from, len }, message);
+    pub(crate) fn deliver_datagram(
+        &mut self,
+        from: SocketAddr,
+        len: usize,
+        message: impl Into<Envelope>,
+    ) -> NodeOutput {
+        let _ = self.node.handle_envelope(self.now, MessageSource::Datagram { from, len }, message.into());
         self.drain_output()
     }
 
     /// Delivers `message` as a frame of `len` bytes on `stream`, and lets the node write its whole response.
-    pub(crate) fn deliver_on_stream(&mut self, stream: StreamId, len: usize, message: Message) {
-        let _ = self.node.handle_message(self.now, MessageSource::Stream { stream, len }, message);
+    pub(crate) fn deliver_on_stream(&mut self, stream: StreamId, len: usize, message: impl Into<Envelope>) {
+        let _ = self.node.handle_envelope(self.now, MessageSource::Stream { stream, len }, message.into());
         let mut output = self.drain_output();
         // The bound detects a response that never ends.
         for _ in 0..1_000 {
@@ -205,26 +217,29 @@ impl NodeHarness {
     /// decodable and within its size limit.
     fn drain_output(&mut self) -> NodeOutput {
         let mut output = NodeOutput::default();
-        while let Some(transmit) = self.node.poll_transmit() {
-            match transmit {
-                Transmit::Datagram { to, message } => {
-                    let len = self.checked_encoded_len(&message, self.node.config().datagram);
+        while let Some(action) = self.node.poll_network_action() {
+            match action {
+                NetworkAction::Datagram { to, envelope } => {
+                    let len = self.checked_encoded_len(&envelope, self.node.config().datagram);
                     *output.datagram_bytes.entry(to).or_default() += len;
-                    if matches!(message.body, Body::Syn(_) | Body::Who(_)) {
-                        self.latest_exchange_ids.insert(to, message.exchange);
+                    if matches!(envelope.message.body, Body::Syn(_) | Body::Who(_)) {
+                        self.latest_exchange_ids.insert(to, envelope.message.exchange);
+                    } else if to == PEER_ADDRESS && envelope.health_notice.is_some() {
+                        self.peer_token = envelope.message.exchange;
                     }
                 }
-                Transmit::Open { stream, .. } => self.opened_stream = Some(stream),
-                Transmit::Frame { stream, message } => {
-                    self.checked_encoded_len(&message, self.node.config().max_stream_message_len());
+                NetworkAction::Open { stream, .. } => self.opened_stream = Some(stream),
+                NetworkAction::Frame { stream, envelope } => {
+                    self.checked_encoded_len(&envelope, self.node.config().max_stream_message_len());
                     output.streams_with_unconfirmed_frames.push(stream);
                 }
-                Transmit::Close { stream } => {
+                NetworkAction::Close { stream } => {
                     output.streams_with_unconfirmed_frames.retain(|written| *written != stream);
                 }
             }
         }
         while self.node.poll_event().is_some() {}
+        while self.node.poll_lookup_change().is_some() {}
         while let Some(persist) = self.node.poll_persist() {
             self.node.handle_persisted(self.now, persist.mark);
         }
@@ -233,11 +248,12 @@ impl NodeHarness {
 
     /// Returns the encoded length of `message`. Panics if it exceeds `max_bytes`, or if the message does not
     /// round-trip.
-    fn checked_encoded_len(&self, message: &Message, max_bytes: usize) -> usize {
-        let bytes = self.codec.encode(message);
+    fn checked_encoded_len(&self, message: &Envelope, max_bytes: usize) -> usize {
+        let bytes = self.codec.encode_envelope(message);
         assert!(bytes.len() <= max_bytes, "{} bytes, and {max_bytes} are allowed: {message:?}", bytes.len());
         // The bytes are compared instead of the messages, because encoding rounds ages to milliseconds.
-        let reencoded = self.codec.decode(&bytes).map(|message| self.codec.encode(&message));
+        let reencoded =
+            self.codec.decode_envelope(&bytes, max_bytes).map(|message| self.codec.encode_envelope(&message));
         assert_eq!(
             reencoded.as_ref(),
             Ok(&bytes),
@@ -251,7 +267,11 @@ impl NodeHarness {
     pub(crate) fn assert_state_intact(&self) {
         let own_value = self.node.value(&node_name("me"), "own").map(|(_, visible)| visible.value);
         assert_eq!(own_value, Some(Value::from("mine")), "the input changed the node's own key");
-        let node_count = self.node.snapshot(self.now.moment).nodes.len();
+        let own_state = self.node.state(self.node.name(), self.now.moment).map(|state| state.entries);
+        let own_lookups =
+            self.node.lookup_state(self.node.name(), "", self.now.moment).map(|state| state.entries);
+        assert_eq!(own_lookups, own_state, "the input changed the node's own instances");
+        let node_count = self.node.lookup_snapshot("", self.now.moment).nodes.len();
         assert!(node_count <= self.node.config().max_nodes, "the node tracks {node_count} members");
     }
 }
@@ -271,7 +291,7 @@ pub(crate) fn far_ahead_digest_entry(owner: &str) -> DigestEntry {
     DigestEntry { id: node_name(owner).id(), generation: PEER_GENERATION, max: Version(900) }
 }
 
-fn new_member_delta((owner, address): (&str, SocketAddr)) -> Delta {
+pub(crate) fn new_member_delta((owner, address): (&str, SocketAddr)) -> Delta {
     let owner = node_name(owner);
     let version = Version(1);
     let entry = tidings_core::Entry::new(Some(Value::from("1")), version);

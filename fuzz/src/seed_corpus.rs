@@ -6,13 +6,13 @@ use std::path::Path;
 
 use tidings_core::wire::frame;
 use tidings_core::{
-    Body, DeltaBatch, Entry, Generation, Key, MessageCodec, NodeName, SavedChanges, SavedState, Value,
-    Version, WallClock,
+    Body, DeltaBatch, DigestEntry, Entry, Envelope, Fetch, Generation, Key, MessageCodec, NodeName,
+    SavedChanges, SavedState, Value, Version, WallClock,
 };
 
 use crate::encrypted_datagram::opcode;
 use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
-use crate::node_harness::{CLUSTER_NAME, message_from_peer};
+use crate::node_harness::{CLUSTER_NAME, ipv4_address, message_from_peer, new_member_delta};
 use crate::{cassandra, encrypted_stream, format};
 
 /// Returns the initial inputs (seed corpus) for the fuzz target `target_name`, each with its file name.
@@ -48,8 +48,8 @@ fn golden_messages() -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(messages)
 }
 
-/// Returns three seed inputs for the stream target: a request for missing state, the response to it, and all
-/// reference ("golden") messages in a row.
+/// Returns the seed inputs for the stream target: a request for missing state and the response to it, each
+/// with and without compression, and all reference ("golden") messages in a row.
 fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     let golden = golden_messages()?;
     let framed = |name: &str| {
@@ -59,11 +59,29 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     let final_frame = frame(
         &MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))),
     );
+    let [compressed_ask, compressed_answer] = compressed_transfer();
     Ok(vec![
+        ("ask_compressed".to_owned(), compressed_ask),
+        ("answer_compressed".to_owned(), [compressed_answer, final_frame.clone()].concat()),
         ("ask".to_owned(), framed("fetch")),
         ("answer".to_owned(), [framed("ack2"), framed("ack2"), final_frame].concat()),
         ("everything".to_owned(), golden.iter().flat_map(|(_, bytes)| frame(bytes)).collect()),
     ])
+}
+
+/// Returns the frames of a FETCH that accepts compression, and of a compressed response.
+fn compressed_transfer() -> [Vec<u8>; 2] {
+    let own_id = NodeName::new("me").expect("the name is valid").id();
+    let fetch = Fetch { lines: vec![DigestEntry::unknown(own_id)], window: None };
+    let mut request = Envelope::from(message_from_peer(0, Body::Fetch(fetch)));
+    request.accepts_compression = true;
+
+    let mut delta = new_member_delta(("eve", ipv4_address(9)));
+    delta.entries[0].1.value = Some(Value::from("compressible ".repeat(40)));
+    let batch = DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() };
+    let mut response = Envelope::from(message_from_peer(0, Body::Ack2(batch)));
+    response.is_compressed = true;
+    [request, response].map(|envelope| frame(&MessageCodec::new(CLUSTER_NAME).encode_envelope(&envelope)))
 }
 
 /// Returns seed inputs in the formats of an agent's data files: an incremental change to a node's saved

@@ -77,7 +77,7 @@ fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
     let _ = node.snapshot(now.moment);
     node.leave(now);
     assert_saved_states_round_trip(&mut node, now, name);
-    while node.poll_transmit().is_some() {}
+    while node.poll_network_action().is_some() {}
     while node.poll_event().is_some() {}
 }
 

@@ -2,7 +2,7 @@
 //! state.
 
 use tidings_core::wire::{FrameDecoder, WireError};
-use tidings_core::{Message, MessageCodec, Mode, StreamEnd, StreamId};
+use tidings_core::{Envelope, MessageCodec, Mode, StreamEnd, StreamId};
 
 use crate::node_harness::{CLUSTER_NAME, NodeHarness, far_ahead_digest_entry};
 
@@ -31,7 +31,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> bool {
     let mut messages = Vec::new();
     for mut frame in frames {
         codec.update_checksum(&mut frame);
-        match codec.decode(&frame) {
+        match codec.decode_envelope(&frame, MAX_MESSAGE_LEN) {
             Ok(message) => messages.push((frame.len(), message)),
             Err(_) => break,
         }
@@ -52,7 +52,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> bool {
 fn deliver_messages(
     harness: &mut NodeHarness,
     stream: StreamId,
-    messages: &[(usize, Message)],
+    messages: &[(usize, Envelope)],
     is_broken: bool,
 ) {
     for (len, message) in messages {

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Gossiper, Message, MessageCodec, MessageSource, Moment, StreamEnd, StreamId, Time, Transmit,
+    Body, Envelope, Gossiper, MessageCodec, MessageSource, Moment, NetworkAction, StreamEnd, StreamId, Time,
 };
 
 use crate::cpu_time::measure_cpu_time;
@@ -145,7 +145,7 @@ impl DirectlyLinkedNodes {
         loop {
             for (&number, node) in &mut self.nodes {
                 while node.poll_event().is_some() || node.poll_topic_update().is_some() {}
-                while let Some(transmit) = node.poll_transmit() {
+                while let Some(transmit) = node.poll_network_action() {
                     in_flight.push_back((number, transmit));
                 }
             }
@@ -154,11 +154,11 @@ impl DirectlyLinkedNodes {
         }
     }
 
-    fn route_transmit(&mut self, from: usize, transmit: Transmit) {
+    fn route_transmit(&mut self, from: usize, transmit: NetworkAction) {
         let now = self.now;
         match transmit {
-            Transmit::Datagram { to, message } => self.send_datagram(from, to, message),
-            Transmit::Open { stream, to } => {
+            NetworkAction::Datagram { to, envelope } => self.send_datagram(from, to, envelope),
+            NetworkAction::Open { stream, to } => {
                 let accepted = self
                     .stream_target_node(from, to)
                     .and_then(|to| Some((to, self.node_mut(to).handle_stream(now)?)));
@@ -170,16 +170,16 @@ impl DirectlyLinkedNodes {
                     None => self.node_mut(from).handle_stream_closed(now, stream, StreamEnd::Refused),
                 }
             }
-            Transmit::Frame { stream, message } => {
+            NetworkAction::Frame { stream, envelope } => {
                 let Some(&(to, remote_stream)) = self.opposite_stream_ends.get(&(from, stream)) else {
                     return;
                 };
-                let bytes = self.codec.encode(&message);
+                let bytes = self.codec.encode_envelope(&envelope);
                 self.total_bytes += bytes.len() as u64;
                 self.deliver(to, &bytes, MessageSource::Stream { stream: remote_stream, len: bytes.len() });
                 self.node_mut(from).handle_stream_written(now, stream);
             }
-            Transmit::Close { stream } => {
+            NetworkAction::Close { stream } => {
                 if let Some((to, remote_stream)) = self.opposite_stream_ends.remove(&(from, stream)) {
                     self.opposite_stream_ends.remove(&(to, remote_stream));
                     self.node_mut(to).handle_stream_closed(now, remote_stream, StreamEnd::Broken);
@@ -188,16 +188,18 @@ impl DirectlyLinkedNodes {
         }
     }
 
-    fn send_datagram(&mut self, from: usize, to: SocketAddr, mut message: Message) {
-        let is_syn = matches!(message.body, Body::Syn(_));
+    fn send_datagram(&mut self, from: usize, to: SocketAddr, mut envelope: Envelope) {
+        let is_syn = matches!(envelope.message.body, Body::Syn(_));
         let (apparent_sender, to) = match (&mut self.impersonation, synthetic_data::node_index_at(to)) {
-            (Some(impersonation), Some(to)) => impersonation.rewrite_sender(from, to, is_syn, &mut message),
+            (Some(impersonation), Some(to)) => {
+                impersonation.rewrite_sender(from, to, is_syn, &mut envelope.message)
+            }
             (_, to) => (from, to.unwrap_or(usize::MAX)),
         };
         if !self.nodes.contains_key(&to) {
             return;
         }
-        let bytes = self.codec.encode(&message);
+        let bytes = self.codec.encode_envelope(&envelope);
         self.exchange_count += u64::from(is_syn);
         self.total_bytes += bytes.len() as u64;
         self.deliver(
@@ -209,9 +211,10 @@ impl DirectlyLinkedNodes {
 
     fn deliver(&mut self, to: usize, bytes: &[u8], source: MessageSource) {
         let now = self.now;
-        let message = self.codec.decode(bytes).expect("an encoded message decodes");
+        let max_len = self.node_mut(to).config().max_stream_message_len();
+        let envelope = self.codec.decode_envelope(bytes, max_len).expect("an encoded message decodes");
         // The node counts the messages that it rejects, so the error is not needed here.
-        let _ = self.node_mut(to).handle_message(now, source, message);
+        let _ = self.node_mut(to).handle_envelope(now, source, envelope);
     }
 
     /// Returns the number of the node that accepts a stream from node `from` to `address`, or `None` if no

@@ -22,6 +22,9 @@ use crate::wire::message::Sender;
 const PEERS_PER_SEARCH: usize = 3;
 /// The number of gossip intervals for which a peer counts as a source after it last said so.
 const SOURCE_LIFETIME_INTERVALS: u32 = 20;
+/// The number of gossip intervals without progress after which a joining node stops waiting for the rest of a
+/// truncated delta.
+const PARTIAL_STATE_PATIENCE_INTERVALS: u32 = 10;
 
 impl Gossiper {
     /// Records that the peer at the validated `address` has the `offered` versions, for which datagrams do
@@ -172,6 +175,10 @@ impl Gossiper {
     /// fetches for which no source is left.
     pub(super) fn expire_needs(&mut self, now: Time) {
         self.needs.expire(&self.cluster, self.has_joined(), now.moment);
+        if !self.has_joined() && self.scheduler.is_idle() {
+            self.needs
+                .abandon_partial_states(now.moment - PARTIAL_STATE_PATIENCE_INTERVALS * self.config.interval);
+        }
         let is_current = |source: &Source| {
             let is_down =
                 self.cluster.member_state(source.peer).is_some_and(|state| state != MemberState::Live);

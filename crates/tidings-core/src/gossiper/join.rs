@@ -17,7 +17,7 @@ use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
-use crate::types::time::Time;
+use crate::types::time::{Moment, Time};
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
 impl Gossiper {
@@ -141,19 +141,21 @@ impl JoinTracker<'_> {
         }
     }
 
-    /// Records that `sender` has finished its response on `stream`. Marks this node as joined if that was the
-    /// whole state of a suitable peer.
+    /// Records that `sender` has finished its response on `stream`. If that was the whole state of a
+    /// suitable peer, no join target remains.
     pub(super) fn on_stream_complete(&mut self, stream: &OutboundStream, sender: Sender) {
         if stream.sync_peer == Some((sender.id, sender.head.generation))
             && self.join_progress.sync_started_at().is_some_and(|started_at| started_at <= stream.opened_at)
         {
-            self.mark_joined();
+            self.needs.clear_join_targets();
+            self.needs.set_join_targets([]);
         }
     }
 
     fn mark_joined(&mut self) {
         self.join_progress.mark_joined();
         self.needs.clear_join_targets();
+        self.needs.abandon_partial_states(Moment::NEVER);
         self.needs.cancel_fetch(Subject::Everything);
     }
 }

@@ -50,6 +50,7 @@ struct Need {
     rejection: Option<rejections::OwnerRejection>,
     /// The versions that a joining node must reach, according to its first and its latest response.
     join_targets: [Option<DigestEntry>; 2],
+    partial_state: Option<join_targets::PartialState>,
 }
 
 impl Need {
@@ -59,6 +60,7 @@ impl Need {
             || self.fetch.is_some()
             || self.doubt.is_some()
             || self.rejection.is_some()
+            || self.partial_state.is_some()
             || self.join_targets.iter().any(Option::is_some)
     }
 
@@ -71,7 +73,8 @@ impl Need {
         self.fetch.take_if(|fetch| is_reached(&fetch.target));
         self.doubt.take_if(|doubt| doubt.is_resolved(cluster, now));
         self.rejection.take_if(|rejection| is_reached(&rejection.missing_entry));
-        for target in &mut self.join_targets {
+        let partial_target = self.partial_state.as_mut().map(|partial| &mut partial.target);
+        for target in self.join_targets.iter_mut().chain(partial_target) {
             target.take_if(|target| is_reached(target));
         }
     }
@@ -96,6 +99,7 @@ impl Needs {
         self.update(owner, |need| {
             need.pull = None;
             need.join_targets = [None; 2];
+            need.partial_state = None;
             if let Some(fetch) = &mut need.fetch {
                 fetch.was_refused = true;
             }
@@ -108,6 +112,7 @@ impl Needs {
             need.drop_reached_targets(cluster, now);
             if cluster.endpoint(owner).is_none() {
                 need.lag = None;
+                need.partial_state = None;
                 need.doubt.take_if(|_| has_joined);
                 need.rejection.take_if(|rejection| !rejection.is_recent(now));
             }

@@ -1,10 +1,11 @@
 //! Tests when a new node counts as joined. It must either fetch the state of a node that has already joined,
 //! or bootstrap a new cluster itself.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{Config, Mode};
-use tidings_sim::{NodeIndex, PausedDelivery, Simulation, StreamFault, ballast};
+use tidings_sim::{Links, NodeIndex, PausedDelivery, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
@@ -144,4 +145,23 @@ fn five_hundred_simultaneous_joins_finish_within_seconds() {
     let join_times = sim.run_until_each(&nodes, 20 * SECOND, tidings_core::Gossiper::has_joined);
     println!("half after {:?}, all after {:?}", join_times.get(250), join_times.last());
     assert_eq!(join_times.len(), nodes.len());
+}
+
+/// The owner's first deltas omit `db`, because it was overwritten later. They take the new node past the
+/// version of the peer that has the older value.
+#[test]
+fn catching_up_with_a_lagging_peer_does_not_excuse_a_skipped_key() {
+    let mut sim = Simulation::new(21);
+    let nodes = start_cluster(&mut sim, 2, &config());
+    let (owner, lagging) = (nodes[0], nodes[1]);
+    sim.set(owner, "db", "5432");
+    sim.run(3 * SECOND);
+    sim.network.limit_bandwidth(Links::FromAny([owner].into()), NonZeroU32::new(20_000).unwrap());
+    sim.network.partition(&[owner], &[lagging]);
+    for index in 0..1_000 {
+        sim.set(owner, &format!("key-{index}"), &ballast(index, 300));
+    }
+    sim.set(owner, "db", "5433");
+    let new_node = sim.start("new", config(), &[owner]);
+    assert_nodes_join_only_after_fetching_state(&mut sim, &[new_node], owner, MINUTE);
 }

@@ -105,3 +105,23 @@ fn claims_about_unknown_owners_fill_a_bounded_table() {
     assert_eq!(needs.by_owner.len(), MAX_TRACKED_OWNERS);
     assert_eq!(needs.sources(Subject::Everything).len(), 8);
 }
+
+#[test]
+fn a_join_waits_once_for_the_sender_of_a_truncated_delta() {
+    let mut needs = Needs::default();
+    let mut cluster = single_node_cluster("bob", 9);
+    needs.set_join_targets([version(1)]);
+    apply(&mut needs, &mut cluster, 1, at_millis(0));
+    needs.on_partial_state(NodeId(1), version(2), at_millis(0));
+    assert!(!needs.has_reached_join_targets());
+
+    apply(&mut needs, &mut cluster, 2, at_millis(1));
+    needs.on_partial_state(NodeId(1), version(9), at_millis(1));
+    assert!(needs.has_reached_join_targets(), "later writes do not count");
+
+    needs.on_partial_state(NodeId(2), version(9), at_millis(2));
+    needs.abandon_partial_states(at_millis(2));
+    assert!(!needs.has_reached_join_targets());
+    needs.abandon_partial_states(at_millis(3));
+    assert!(needs.has_reached_join_targets());
+}

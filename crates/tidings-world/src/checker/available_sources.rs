@@ -81,7 +81,7 @@ impl Simulation {
     ) -> Duration {
         let core = self.core(receiver);
         let live = core.node_ids().iter().filter(|&&id| core.member_state(id) == Some(MemberState::Live));
-        let peer_count = live.count().saturating_sub(1).max(source_count).max(1);
+        let peer_count = live.count().max(source_count).max(1);
         elapsed.mul_f64(source_count as f64 / peer_count as f64)
     }
 }

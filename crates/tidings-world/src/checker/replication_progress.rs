@@ -138,7 +138,9 @@ impl Simulation {
             // Nodes compare only the state of the owners that they consider live.
             core.has_joined()
                 && revision_at(source.node) >= wait.revision
-                && owner.is_none_or(|owner| core.member_state(self.id(owner)) == Some(MemberState::Live))
+                && owner.is_none_or(|owner| {
+                    owner == source.node || core.member_state(self.id(owner)) == Some(MemberState::Live)
+                })
         };
         let offers = backlog
             .sources
@@ -213,5 +215,76 @@ impl Simulation {
              missing {bytes} bytes"
         );
         self.record_violation(Promise::L1, receiver, description);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use tidings_core::{Config, ExtendedConfig};
+
+    use super::*;
+    use crate::{Links, PausedDelivery, ballast};
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const OWNER: NodeIndex = NodeIndex(0);
+    const VIEWER: NodeIndex = NodeIndex(1);
+    const BYSTANDER: NodeIndex = NodeIndex(2);
+
+    /// Returns a cluster in which an instance has just been withdrawn behind 100 s of data for the viewer.
+    fn cluster_with_backlog(has_health_notices: bool) -> Simulation {
+        let mut sim = Simulation::new(1);
+        sim.enable_checker();
+        let mut extended_config = ExtendedConfig::default();
+        extended_config.health_notices = has_health_notices;
+        sim.set_extended_config(extended_config);
+        for name in ["owner", "viewer", "bystander"] {
+            sim.start(name, Config::new("test"), &[OWNER]);
+        }
+        sim.set(OWNER, "service/web/1", "passing");
+        sim.run(10 * SECOND);
+        sim.network.limit_bandwidth(Links::ToAny([VIEWER].into()), NonZeroU32::new(5_000).unwrap());
+        for index in 0..10 {
+            sim.set(OWNER, &format!("bulk{index}"), &ballast(index, 50_000));
+        }
+        sim.delete(OWNER, "service/web/1");
+        sim
+    }
+
+    /// Runs for a minute. With `hides_limit`, the checker sees a fast path that the viewer fails to use.
+    fn find_violation(mut sim: Simulation, hides_limit: bool) -> Option<String> {
+        for _ in 0..60 {
+            sim.run(SECOND);
+            let network = sim.network.clone();
+            if hides_limit {
+                sim.network.heal();
+            }
+            sim.check_replication_progress(SECOND);
+            sim.network = network;
+        }
+        sim.first_violation().map(|violation| violation.what.clone())
+    }
+
+    #[test]
+    fn transfer_may_take_as_long_as_its_best_path_needs() {
+        assert_eq!(find_violation(cluster_with_backlog(true), false), None);
+    }
+
+    #[test]
+    fn paused_node_excuses_only_its_own_slow_transfer() {
+        let [bystander, viewer] = [BYSTANDER, VIEWER].map(|paused| {
+            let mut sim = cluster_with_backlog(true);
+            sim.pause(paused, PausedDelivery::AreLost);
+            find_violation(sim, true)
+        });
+        assert!(bystander.unwrap().contains("lacks updates from owner"));
+        assert_eq!(viewer, None);
+    }
+
+    #[test]
+    fn withdrawal_must_not_wait_for_the_backlog() {
+        let violation = find_violation(cluster_with_backlog(false), false);
+        assert!(violation.unwrap().contains("still return service/web/1"));
     }
 }

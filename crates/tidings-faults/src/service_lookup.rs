@@ -30,7 +30,8 @@ impl NativeInstance {
         let health = self.health.as_deref().unwrap_or("passing");
         if self.live.unwrap_or(health == "passing" && !self.doubtful) {
             ListedHealth::Live
-        } else if self.doubtful {
+        } else if self.doubtful && (self.live.is_some() || health == "passing") {
+            // A service key keeps this mark during maintenance, where it does not make the instance usable.
             ListedHealth::Doubtful
         } else if health == "failing" {
             ListedHealth::Failing

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::KnownFailure;
-use super::bounds::{HARMLESS_PAUSE_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS};
+use super::bounds::{HARMLESS_PAUSE_SECS, LOST_MEMBER_WAIT_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS};
 use super::data_volume::DataVolume;
 use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
@@ -13,7 +13,7 @@ use super::link_capacity::LinkCapacity;
 use super::observer_knowledge::InheritedKnowledge;
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
-    PreviousRelease, Process, Running, Stall,
+    PreviousRelease, Process, Running, Seedless, Stall,
 };
 use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -143,6 +143,9 @@ pub(super) struct ClusterModel<'a> {
     pub(super) upload_backlogs: BTreeMap<Node, TimeSet>,
     /// The result of `download_backlog` for each node and the whole cluster's state.
     pub(super) state_backlogs: BTreeMap<Node, TimeSet>,
+    /// The last established member stopped while another agent was joining. Starting agents cannot tell that
+    /// from a partition, so they do not form a cluster of their own yet.
+    pub(super) cold_start_deferred: TimeSet,
     /// Pods have recently died, which they do in groups.
     pub(super) mass_failures: TimeSet,
     /// A fault somewhere in the cluster may keep a push from reaching every node.
@@ -174,6 +177,7 @@ impl<'a> ClusterModel<'a> {
             history,
             excused,
             only_answers_at: None,
+            cold_start_deferred: deferred_cold_starts(history, &nodes),
             nodes,
             instances: BTreeMap::new(),
             stalls,
@@ -222,6 +226,25 @@ impl<'a> ClusterModel<'a> {
             && timeline.process.covers(request)
             && !timeline.on_previous_release.overlaps(request)
     }
+}
+
+fn deferred_cold_starts(history: &History, nodes: &BTreeMap<Node, NodeTimeline>) -> TimeSet {
+    let (with_seeds, seedless): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|&(&node, _)| history.spans_for(Seedless(node)).is_empty());
+    let joined: TimeSet = with_seeds.iter().map(|(_, timeline)| timeline.serving.clone()).collect();
+    // A restarted agent without seeds answers at once, but is established only if it has met a member.
+    let seedless_lives = seedless.iter().flat_map(|(_, timeline)| timeline.serving.spans());
+    let established: TimeSet = seedless_lives
+        .map(|life| Span { start: joined.first_stretch_end(life.start, PUSH_SECS), ..life })
+        .chain(joined.spans())
+        .collect();
+    let joining: TimeSet = nodes.values().map(|timeline| timeline.running.minus(&timeline.serving)).collect();
+    established
+        .complement()
+        .spans()
+        .filter(|gap| joining.contains(gap.start))
+        .map(|gap| Span { end: gap.end.min(gap.start + LOST_MEMBER_WAIT_SECS), ..gap })
+        .collect()
 }
 
 fn node_timelines(history: &History) -> BTreeMap<Node, NodeTimeline> {

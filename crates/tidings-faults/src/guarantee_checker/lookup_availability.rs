@@ -115,7 +115,7 @@ fn may_await_lost_peers(model: &ClusterModel<'_>, observer: Node, request: Span)
 /// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.
 fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> ElapsedSecs {
     let timeline = &model.nodes[&observer];
-    let obstacles = timeline.paused.union(&model.stalls);
+    let obstacles = timeline.paused.union(&model.stalls).union(&model.cold_start_deferred);
     let backlog = &model.state_backlogs[&observer];
     let deadline_with = |peer: Node| {
         let lossy = model.lossy_times(observer, peer);

@@ -14,6 +14,23 @@ fn a_starting_agent_becomes_ready_in_time() {
 }
 
 #[test]
+fn a_joiner_waits_a_minute_for_the_last_established_member_only_if_it_could_have_met_it() {
+    let judge_joiner = |started_ago, members_lost_ago| {
+        let lose = |scenario: Scenario, &host| scenario.down(host, since(members_lost_ago));
+        // The only peer that comes back has nobody to join either.
+        let scenario = HOSTS[2..]
+            .iter()
+            .fold(Scenario::new(), lose)
+            .with(Seedless(OWNER), since(NOW))
+            .down(OWNER, ago(100.0, 30.0));
+        scenario.down(OBSERVER, ago(100.0, started_ago)).never_ready(OBSERVER).fails(HttpLive)
+    };
+    assert_eq!(judge_joiner(72.0, 71.0), Accepted);
+    assert_eq!(judge_joiner(74.0, 73.0), Breaks(AgentAnswers));
+    assert_eq!(judge_joiner(70.0, 71.0), Breaks(AgentAnswers));
+}
+
+#[test]
 fn a_refusal_has_the_status_that_makes_clients_try_again() {
     let starting = Scenario::new().down(OBSERVER, ago(50.0, 1.0)).never_ready(OBSERVER);
     for (interface, documented, other) in [

@@ -279,7 +279,7 @@ impl Gossiper {
             self.detector.broadcast_due_at(),
             self.detector.crash_checks.next_deadline(),
             save_retry_at,
-            self.health.next_deadline(self.schedule.now),
+            self.health.next_deadline(self.needs.has_health_polls(), self.schedule.now),
             self.next_leave_deadline(),
             self.streams.next_deadline(),
             self.scheduler.next_deadline(),

@@ -248,11 +248,7 @@ impl Gossiper {
         };
         self.streams.on_owner_updated(id);
         if delta.through < delta.max && !self.has_joined() {
-            self.needs.on_partial_state(
-                from,
-                DigestEntry { max: delta.max, ..delta.digest_entry() },
-                now.moment,
-            );
+            self.needs.on_partial_state(DigestEntry { max: delta.max, ..delta.digest_entry() }, now.moment);
         }
         summary.has_updates = true;
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);

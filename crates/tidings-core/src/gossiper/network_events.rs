@@ -63,7 +63,7 @@ impl Gossiper {
         self.begin_call(now);
         self.streams.inbound.remove(&stream);
         if let Some(outbound) = self.streams.outbound.remove(&stream) {
-            self.on_stream_failed(now, &outbound.fetch, end);
+            self.on_stream_failed(now, &outbound.fetch, outbound.failure_cause(end, now.moment));
         }
         self.on_watch_closed(now, stream);
         self.end_call(now);

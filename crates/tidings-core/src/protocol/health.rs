@@ -2,11 +2,11 @@
 //!
 //! A replica receives an owner's writes in order, so a withdrawal would wait behind megabytes of values or
 //! messages. A node that lags therefore runs a second, small reconciliation that covers only the *health
-//! keys*. `polls` decides whom to ask and when, `pages` builds the responses, and `listing` reassembles them.
-//! The result is a `view` beside the replica, which lookups read until the replica has caught up.
+//! keys*. The table of needs decides whom to ask and when, `pages` builds the responses, and `listing`
+//! reassembles them. The result is a `view` beside the replica, which lookups read until the replica has
+//! caught up.
 
 pub(crate) mod listing;
 pub(crate) mod pages;
-pub(crate) mod polls;
 pub(crate) mod state;
 pub(crate) mod view;

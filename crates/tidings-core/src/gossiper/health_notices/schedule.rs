@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::gossiper::Gossiper;
 use crate::gossiper::exchange::sender_digest_entry;
-use crate::protocol::health::polls::{HealthPoll, PollStep};
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
@@ -83,13 +82,10 @@ impl Gossiper {
         }
         let is_due = is_overdue || self.is_health_view_ahead(digest_entry.id);
         let due_at = if is_due { now.moment } else { now.moment + self.health_poll_period() };
-        if self.health.polls.is_empty() && !self.health.has_pending_offers {
+        if !self.needs.has_health_polls() && !self.health.has_pending_offers {
             self.health.next_tick_at = self.health.next_tick_at.max(due_at);
         }
-        let revision = (digest_entry.generation, digest_entry.max);
-        let poll =
-            self.health.polls.entry(digest_entry.id).or_insert_with(|| HealthPoll::new(revision, due_at));
-        poll.add_source(sender.id, revision);
+        self.needs.poll_health(sender.id, digest_entry, due_at);
     }
 
     fn is_health_view_ahead(&self, id: NodeId) -> bool {
@@ -98,9 +94,7 @@ impl Gossiper {
 
     /// Records a response about owner `id`, and schedules offers if it has changed a key.
     pub(super) fn on_notice_merged(&mut self, now: Time, id: NodeId) {
-        if let Some(poll) = self.health.polls.get_mut(&id) {
-            poll.on_response();
-        }
+        self.needs.on_health_response(id);
         if let Some(revision) = self.health_revision(id) {
             self.needs.on_health_revision(id, revision);
         }
@@ -139,29 +133,15 @@ impl Gossiper {
     }
 
     fn send_due_page_requests(&mut self, now: Moment) {
-        let polls = self.health.polls.iter().map(|(&id, poll)| (poll.due_at, id));
-        let mut due_polls: Vec<_> = polls.filter(|(due_at, _)| *due_at <= now).collect();
-        due_polls.sort_unstable();
         let max_requests = self.detector.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
         let next_due_at = now + self.health_poll_period();
         let mut request_count = 0;
-        for (_, id) in due_polls {
+        for id in self.needs.due_health_polls(now) {
             let held = self.health_revision(id).unwrap_or_default();
             let is_lagging = self.is_health_view_ahead(id);
-            let Some(poll) = self.health.polls.get_mut(&id) else { continue };
-            poll.due_at = next_due_at;
-            match poll.step(held, is_lagging) {
-                PollStep::Ask(peer) => {
-                    self.request_pages(
-                        now,
-                        id,
-                        peer,
-                        if request_count == 0 { INITIAL_PAGE_COUNT } else { 1 },
-                    );
-                    request_count += 1;
-                }
-                PollStep::Wait => {}
-                PollStep::End => drop(self.health.polls.remove(&id)),
+            if let Some(peer) = self.needs.step_health_poll(id, held, is_lagging, next_due_at) {
+                self.request_pages(now, id, peer, if request_count == 0 { INITIAL_PAGE_COUNT } else { 1 });
+                request_count += 1;
             }
             if request_count == max_requests {
                 break;

@@ -79,7 +79,7 @@ fn nothing_is_sent_or_kept_unless_a_node_lags() {
     assert!(!std::mem::take(&mut network.notices).is_empty());
     network.run(35_000);
     assert!(network.notices.is_empty());
-    assert!(network.nodes.iter().all(|node| node.health.owners.is_empty() && node.health.polls.is_empty()));
+    assert!(network.nodes.iter().all(|node| node.health.owners.is_empty() && !node.needs.has_health_polls()));
 }
 
 #[test]

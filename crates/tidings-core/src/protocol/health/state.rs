@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::listing::PageAssembler;
-use super::polls::HealthPoll;
 use super::view::HealthView;
 use crate::state::replica::Replica;
 use crate::types::key_value::Key;
@@ -16,7 +15,6 @@ use crate::types::version::Revision;
 pub(crate) struct HealthState {
     /// The owners on which this node, or a peer that asks it, has recently lagged.
     pub owners: BTreeMap<NodeId, TrackedOwner>,
-    pub polls: BTreeMap<NodeId, HealthPoll>,
     /// The revision up to which each peer has confirmed this node's own health keys.
     pub receipts: BTreeMap<NodeId, Revision>,
     /// The keys whose change the driver has not polled yet.
@@ -94,13 +92,12 @@ impl HealthState {
 
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.owners.remove(&id);
-        self.polls.remove(&id);
         self.receipts.remove(&id);
     }
 
     /// Returns when the next timer is due. Work that can wait is done whenever another timer fires.
-    pub(crate) fn next_deadline(&self, now: Moment) -> Option<Moment> {
-        let is_busy = self.has_pending_offers || !self.polls.is_empty();
+    pub(crate) fn next_deadline(&self, has_polls: bool, now: Moment) -> Option<Moment> {
+        let is_busy = self.has_pending_offers || has_polls;
         is_busy.then(|| self.next_tick_at.max(now)).into_iter().chain(self.next_expiry).min()
     }
 }

@@ -6,6 +6,7 @@
 //! answer the queries about them.
 
 pub(crate) mod fetches;
+mod health_polls;
 mod join_targets;
 mod lag;
 pub(crate) mod pulls;
@@ -33,6 +34,8 @@ pub(crate) struct Needs {
     pull_schedule: BTreeSet<(Moment, NodeId)>,
     /// The owners that have a `fetch`.
     owners_to_fetch: BTreeSet<NodeId>,
+    /// The number of owners that have a `health_poll`.
+    health_poll_count: usize,
     /// How many of the two sets of join targets are in use.
     join_target_count: usize,
     /// Whether the state to fetch, or its sources, changed since the scheduler last ran.
@@ -46,6 +49,7 @@ struct Need {
     lag: Option<lag::Lag>,
     pull: Option<pulls::Pull>,
     fetch: Option<fetches::FetchTarget>,
+    health_poll: Option<health_polls::HealthPoll>,
     doubt: Option<staleness::ReplicaLag>,
     rejection: Option<rejections::OwnerRejection>,
     /// The versions that a joining node must reach, according to its first and its latest response.
@@ -58,6 +62,7 @@ impl Need {
         self.lag.is_some()
             || self.pull.is_some()
             || self.fetch.is_some()
+            || self.health_poll.is_some()
             || self.doubt.is_some()
             || self.rejection.is_some()
             || self.partial_state.is_some()
@@ -65,16 +70,19 @@ impl Need {
     }
 
     /// Drops the reasons whose targets the replica has reached, and the sources that have nothing newer.
-    fn drop_reached_targets(&mut self, cluster: &Cluster, now: Moment) {
+    fn drop_reached_targets(&mut self, owner: NodeId, cluster: &Cluster, now: Moment) {
         let is_reached = |target: &DigestEntry| cluster.compare_digest_entry(target).is_ge();
         self.sources.0.retain(|source| !is_reached(&source.held));
         self.lag = self.lag.and_then(|lag| lag.advance(is_reached, now));
         self.pull.take_if(|pull| is_reached(&pull.target));
         self.fetch.take_if(|fetch| is_reached(&fetch.target));
+        self.health_poll.take_if(|poll| !poll.is_ahead_of(&cluster.digest_entry(owner)));
         self.doubt.take_if(|doubt| doubt.is_resolved(cluster, now));
         self.rejection.take_if(|rejection| is_reached(&rejection.missing_entry));
-        let partial_target = self.partial_state.as_mut().map(|partial| &mut partial.target);
-        for target in self.join_targets.iter_mut().chain(partial_target) {
+        if let Some(partial) = &mut self.partial_state {
+            partial.advance(is_reached);
+        }
+        for target in &mut self.join_targets {
             target.take_if(|target| is_reached(target));
         }
     }
@@ -84,7 +92,7 @@ impl Needs {
     /// Records that the replica of `owner` has changed.
     pub(crate) fn on_update(&mut self, cluster: &Cluster, owner: NodeId, now: Moment) {
         self.update(owner, |need| {
-            need.drop_reached_targets(cluster, now);
+            need.drop_reached_targets(owner, cluster, now);
             if let Some(pull) = &mut need.pull {
                 pull.on_progress(now);
             }
@@ -109,9 +117,10 @@ impl Needs {
     /// Drops the reasons that have timed out or whose owners are unknown. Call it once in each round.
     pub(crate) fn expire(&mut self, cluster: &Cluster, has_joined: bool, now: Moment) {
         self.update_all(|owner, need| {
-            need.drop_reached_targets(cluster, now);
+            need.drop_reached_targets(owner, cluster, now);
             if cluster.endpoint(owner).is_none() {
                 need.lag = None;
+                need.health_poll = None;
                 need.partial_state = None;
                 need.doubt.take_if(|_| has_joined);
                 need.rejection.take_if(|rejection| !rejection.is_recent(now));
@@ -129,7 +138,9 @@ impl Needs {
         let Some(need) = self.by_owner.get_mut(&owner) else { return };
         let schedule_entry = |need: &Need| need.pull.as_ref().map(|pull| (pull.next_request_at, owner));
         let old_schedule_entry = schedule_entry(need);
+        self.health_poll_count -= usize::from(need.health_poll.is_some());
         change(need);
+        self.health_poll_count += usize::from(need.health_poll.is_some());
         if schedule_entry(need) != old_schedule_entry {
             if let Some(entry) = old_schedule_entry {
                 self.pull_schedule.remove(&entry);

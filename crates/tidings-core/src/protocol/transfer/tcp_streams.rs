@@ -112,6 +112,13 @@ impl OutboundStream {
         self.received_bytes = received_bytes;
     }
 
+    /// Returns why the stream failed, given the reason that the driver `reported`. A stalled stream looks broken
+    /// if the peer's timeout fires first.
+    pub(crate) fn failure_cause(&self, reported: StreamEnd, now: Moment) -> StreamEnd {
+        let was_stalling = now + STALL_TIMEOUT / 2 > self.stall_deadline;
+        if reported == StreamEnd::Broken && was_stalling { StreamEnd::Stalled } else { reported }
+    }
+
     /// Counts a complete message of `len` bytes, and returns how many of them the driver had not reported.
     pub(crate) fn count_message(&mut self, len: usize) -> usize {
         self.message_bytes = self.message_bytes.saturating_add(len);

@@ -6,35 +6,46 @@
 
 use super::{Need, Needs, raise_target};
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 
-/// The maximum number of peers whose truncated deltas raise the target for one owner.
-const MAX_RAISING_PEERS: usize = 8;
+/// How often the target for one owner moves on to the writes that were made meanwhile.
+const MAX_EXTRA_PASSES: u8 = 2;
 
 /// An owner of which a joining node has applied a truncated delta.
 ///
 /// Such a delta omits the keys that its sender has seen overwritten (promise P1), and a peer that is less up
-/// to date will not send them either. The node therefore has to catch up with that sender. Each sender raises
-/// the target only once, so that a busy owner cannot prevent the join.
-#[derive(Debug, Default)]
+/// to date will not send them either. The node therefore has to catch up with that sender. The deltas that
+/// take it there can omit keys too, but the number of passes is limited, or a busy owner could prevent the join.
+#[derive(Debug)]
 pub(super) struct PartialState {
-    /// `None` while the replica has caught up with all `senders`.
-    pub(super) target: Option<DigestEntry>,
-    senders: Vec<NodeId>,
+    /// `None` while the node need not wait.
+    target: Option<DigestEntry>,
+    /// The newest version that the sender of any truncated delta had.
+    newest: DigestEntry,
+    extra_passes: u8,
     progress_at: Moment,
 }
 
+impl PartialState {
+    pub(super) fn advance(&mut self, is_reached: impl Fn(&DigestEntry) -> bool) {
+        self.target.take_if(|target| is_reached(target));
+        if self.target.is_none() && !is_reached(&self.newest) && self.extra_passes < MAX_EXTRA_PASSES {
+            self.target = Some(self.newest);
+            self.extra_passes += 1;
+        }
+    }
+}
+
 impl Needs {
-    /// Records that this joining node has applied a truncated delta from a `sender` that has `held`.
-    pub(crate) fn on_partial_state(&mut self, sender: NodeId, held: DigestEntry, now: Moment) {
+    /// Records that this joining node has applied a truncated delta from a peer that has `held`. Call it before
+    /// [`on_update`](Self::on_update).
+    pub(crate) fn on_partial_state(&mut self, held: DigestEntry, now: Moment) {
         self.update_or_insert(held.id, |need| {
-            let partial = need.partial_state.get_or_insert_default();
+            let first_pass =
+                PartialState { target: Some(held), newest: held, extra_passes: 0, progress_at: now };
+            let partial = need.partial_state.get_or_insert(first_pass);
             partial.progress_at = now;
-            if partial.senders.len() < MAX_RAISING_PEERS && !partial.senders.contains(&sender) {
-                partial.senders.push(sender);
-                raise_target(partial.target.get_or_insert(held), held);
-            }
+            raise_target(&mut partial.newest, held);
         });
     }
 

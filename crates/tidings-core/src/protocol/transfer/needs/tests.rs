@@ -107,19 +107,22 @@ fn claims_about_unknown_owners_fill_a_bounded_table() {
 }
 
 #[test]
-fn a_join_waits_once_for_the_sender_of_a_truncated_delta() {
+fn a_join_follows_truncated_deltas_for_three_passes() {
     let mut needs = Needs::default();
     let mut cluster = single_node_cluster("bob", 9);
     needs.set_join_targets([version(1)]);
-    apply(&mut needs, &mut cluster, 1, at_millis(0));
-    needs.on_partial_state(NodeId(1), version(2), at_millis(0));
-    assert!(!needs.has_reached_join_targets());
+    for arriving in 1..=4 {
+        needs.on_partial_state(version(arriving + 1), at_millis(0));
+        apply(&mut needs, &mut cluster, arriving, at_millis(0));
+        assert_eq!(needs.has_reached_join_targets(), arriving == 4);
+    }
+}
 
-    apply(&mut needs, &mut cluster, 2, at_millis(1));
-    needs.on_partial_state(NodeId(1), version(9), at_millis(1));
-    assert!(needs.has_reached_join_targets(), "later writes do not count");
-
-    needs.on_partial_state(NodeId(2), version(9), at_millis(2));
+#[test]
+fn a_join_stops_waiting_for_the_rest_of_a_delta_that_nobody_sends() {
+    let mut needs = Needs::default();
+    needs.set_join_targets([]);
+    needs.on_partial_state(version(9), at_millis(2));
     needs.abandon_partial_states(at_millis(2));
     assert!(!needs.has_reached_join_targets());
     needs.abandon_partial_states(at_millis(3));

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::PlannedFetch;
+use super::{PlannedFetch, Transport};
 use crate::types::time::Moment;
 
 /// The time for which a leader runs before its first challenge, in addition to [`STARTUP_ROUND_TRIPS`].
@@ -23,6 +23,11 @@ const STARTUP_ROUND_TRIPS: u32 = 4;
 /// How many times as fast as the leader a challenger must be. A challenger that shares the leader's
 /// bottleneck cannot achieve that.
 const WINNING_SPEEDUP: u128 = 2;
+/// The time that a peer needs to notice that its pieces are too large for the path, and to send smaller ones.
+const PIECE_SIZING_TIME: Duration = Duration::from_secs(3);
+/// The number of challenges after which a silent challenger gets [`PIECE_SIZING_TIME`]. Until then, moving on
+/// to a source with a better path is more promising.
+const CHALLENGES_BEFORE_PIECE_SIZING: u32 = 2;
 /// The number of bytes that a stream can receive although its path drops all full-sized packets.
 const MAX_SILENT_BYTES: usize = 1_200;
 
@@ -152,7 +157,11 @@ impl Race {
         let challenger_time = now.since(challenger.started_at + self.startup_time / 2).as_micros();
         let is_faster = challenger.measured_bytes as u128 * leader_time
             > WINNING_SPEEDUP * self.leader.measured_bytes as u128 * challenger_time;
-        if challenger.is_silent() || !is_faster {
+        let may_be_sizing_pieces = challenger.is_silent()
+            && challenger.fetch.route.transport == Transport::Pieces
+            && self.challenge_count > CHALLENGES_BEFORE_PIECE_SIZING
+            && now.since(challenger.started_at) < PIECE_SIZING_TIME;
+        if (challenger.is_silent() || !is_faster) && !may_be_sizing_pieces {
             Verdict::LeaderWins
         } else if self.has_challenger_caught_up() {
             Verdict::ChallengerWins

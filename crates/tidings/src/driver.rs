@@ -893,8 +893,7 @@ impl Driver {
                 respond(reply, self.subscriptions.add(&self.core, now, topic, start_position));
             }
             Command::Query(topic, value, timeout, reply) => {
-                let result = self.pending_queries.start_query(&mut self.core, now, &topic, value, timeout);
-                respond(reply, result);
+                respond(reply, self.pending_queries.start_query(&mut self.core, now, &topic, value, timeout));
             }
             Command::QueryViews(timeout, reply) => {
                 let result = self.pending_queries.start_membership_views_query(&mut self.core, now, timeout);

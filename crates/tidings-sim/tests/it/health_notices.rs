@@ -82,14 +82,14 @@ fn health_overtakes_large_values() {
 #[test]
 fn health_overtakes_large_values_without_tcp() {
     assert_changes_overtake_large_values(OBSERVER, |sim| {
-        disturb_observer(sim, LinkFault::Streams(StreamFault::Refused))
+        disturb_observer(sim, LinkFault::Streams(StreamFault::Refused));
     });
 }
 
 #[test]
 fn health_overtakes_large_values_despite_loss() {
     assert_changes_overtake_large_values(OBSERVER, |sim| {
-        disturb_observer(sim, LinkFault::Loss(PerMille(100)))
+        disturb_observer(sim, LinkFault::Loss(PerMille(100)));
     });
 }
 

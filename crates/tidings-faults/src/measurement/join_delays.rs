@@ -1,6 +1,6 @@
 //! How long a node takes to join if some of its seeds are behind bad links.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use rustix::process::Signal;
 
 use super::agent::{Agent, secs_until};
@@ -10,9 +10,10 @@ use crate::child_processes::send_signal;
 use crate::network_namespaces::with_packets_dropped;
 use crate::test_run::sleep_secs;
 
-/// The longest time for which the good seeds are held back, in seconds. A joiner's first round does not
-/// always include a bad seed.
+/// The longest time for which the good seeds are held back, in seconds.
 const MAX_HEAD_START_SECS: f64 = 0.4;
+/// A joiner picks its first seeds at random, and is started again if none of them is bad.
+const MAX_JOINER_STARTS: u32 = 30;
 
 pub(super) fn slow_seed(cluster: &Cluster<'_>, state: SeedState) -> Result<Vec<Sample>> {
     let mut seeds = cluster.start_seeds_with(state)?;
@@ -40,20 +41,29 @@ fn time_join(cluster: &Cluster<'_>, seeds: &[Agent], bad_count: usize, goal: Goa
         return Ok(vec![Sample::new("ready", join_secs(&cluster.start_observer(seeds)?, seeds)?, "s", goal)]);
     }
     let (bad_seeds, good_seeds) = seeds.split_at(bad_count);
-    // A joiner starts to gossip once all seeds have said that its name is free, so the bad ones must say it last.
-    signal_all(bad_seeds, Signal::STOP);
-    let joiner = cluster.start_observer(seeds)?;
-    sleep_secs(0.15);
-    signal_all(good_seeds, Signal::STOP);
-    signal_all(bad_seeds, Signal::CONT);
-    let answered_after = secs_until(joiner.started_at, MAX_HEAD_START_SECS, || has_answer(&joiner));
-    // The first answer only validates the joiner's address. The next exchange starts the fetch.
-    sleep_secs(0.05);
-    signal_all(good_seeds, Signal::CONT);
-    let ready = Sample::new("ready", join_secs(&joiner, seeds)?, "s", goal);
-    let head_start =
-        answered_after.map(|secs| Sample::new("a bad seed answers first", Some(secs), "s", Goal::None));
-    Ok([ready].into_iter().chain(head_start).collect())
+    for _ in 0..MAX_JOINER_STARTS {
+        // A joiner gossips once all seeds have said that its name is free, so the bad ones must say it last.
+        signal_all(bad_seeds, Signal::STOP);
+        let mut joiner = cluster.start_observer(seeds)?;
+        sleep_secs(0.15);
+        signal_all(good_seeds, Signal::STOP);
+        signal_all(bad_seeds, Signal::CONT);
+        let answered_after = secs_until(joiner.started_at, MAX_HEAD_START_SECS, || has_answer(&joiner));
+        if answered_after.is_some() {
+            // The first answer only validates the joiner's address. The next exchange starts the fetch.
+            sleep_secs(0.05);
+            signal_all(good_seeds, Signal::CONT);
+            return Ok(vec![
+                Sample::new("ready", join_secs(&joiner, seeds)?, "s", goal),
+                Sample::new("a bad seed answers first", answered_after, "s", Goal::None),
+            ]);
+        }
+        joiner.child.kill()?;
+        joiner.child.wait()?;
+        signal_all(good_seeds, Signal::CONT);
+        sleep_secs(0.5);
+    }
+    bail!("none of {MAX_JOINER_STARTS} joiners asked a bad seed first")
 }
 
 fn signal_all(agents: &[Agent], signal: Signal) {

@@ -100,4 +100,6 @@ regression_tests! {
     survivors_do_not_wait_for_crashed_witnesses: "survivors-do-not-wait-for-crashed-witnesses";
     crash_during_a_pause_is_detected: "crash-during-a-pause-is-detected";
     name_conflict_between_processes_in_the_same_round_is_resolved: "name-conflict-between-processes-in-the-same-round-is-resolved";
+    stalled_stream_that_the_peer_closes_first_falls_back_to_pieces: "stalled-stream-that-the-peer-closes-first-falls-back-to-pieces";
+    challenger_has_time_to_find_the_path_mtu: "challenger-has-time-to-find-the-path-mtu";
 }

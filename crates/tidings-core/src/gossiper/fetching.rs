@@ -86,7 +86,7 @@ impl Gossiper {
         for action in self.scheduler.plan(now.moment, &demand) {
             match action {
                 Action::Start(fetch) => self.transfer_handler().start_fetch(now, &fetch),
-                Action::Close(fetch) => self.transfer_handler().close_fetch(fetch),
+                Action::Close(fetch) => self.transfer_handler().close_fetch(now, fetch),
                 Action::FindSources(subject) => self.find_sources(now, subject),
             }
         }
@@ -95,14 +95,12 @@ impl Gossiper {
     fn fetch_routes(&self, now: Time, subject: Subject) -> Vec<Route> {
         let route_to = |&Source { peer, address, .. }: &Source| {
             let stream_address = self.routes().stream_address(peer).unwrap_or(address);
-            if self.streams.is_blocked(stream_address, now.moment) {
-                self.needs.allows_pieces(subject).then_some(Route {
-                    peer,
-                    address,
-                    transport: Transport::Pieces,
-                })
+            let is_blocked = self.streams.is_blocked(stream_address, now.moment);
+            let needs_pieces = is_blocked || self.streams.prefers_pieces(stream_address, now.moment);
+            if needs_pieces && self.needs.allows_pieces(subject) {
+                Some(Route { peer, address, transport: Transport::Pieces })
             } else {
-                Some(Route { peer, address: stream_address, transport: Transport::Stream })
+                (!is_blocked).then_some(Route { peer, address: stream_address, transport: Transport::Stream })
             }
         };
         self.needs.sources(subject).iter().filter_map(route_to).collect()

@@ -165,6 +165,9 @@ impl Gossiper {
         if batch == DeltaBatch::default() {
             return;
         }
+        if !batch.large.is_empty() {
+            self.rumors.record_fetching_peer(sender.id, now.moment);
+        }
         let delta_bytes: usize = batch.deltas.iter().map(size::delta_len).sum();
         let mut entries = batch.deltas.iter().flat_map(|delta| &delta.entries).peekable();
         let is_topic_traffic =
@@ -391,7 +394,8 @@ impl RumorHandler<'_> {
                 let is_first_send = entries_to_send.iter().all(|digest_entry| {
                     self.rumors.hot_rumor(digest_entry.id).is_some_and(|hot_rumor| hot_rumor.send_count == 0)
                 });
-                let rumor = if index < eager_count && is_first_send {
+                let can_apply = !self.rumors.is_peer_fetching(target, now.moment);
+                let rumor = if index < eager_count && is_first_send && can_apply {
                     self.build_eager_rumor(now, &entries_to_send)
                 } else {
                     self.build_lazy_rumor(entries_to_send)

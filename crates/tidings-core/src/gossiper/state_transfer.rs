@@ -353,12 +353,13 @@ impl TransferHandler<'_> {
         self.send_frame(stream, Body::Fetch(Fetch { lines, window }));
     }
 
-    pub(super) fn close_fetch(&mut self, fetch: FetchId) {
+    pub(super) fn close_fetch(&mut self, now: Time, fetch: FetchId) {
         self.streams.reassembler.close(fetch);
         if let Some((&stream, _)) =
             self.streams.outbound.iter().find(|(_, outbound)| outbound.fetch.id == fetch)
+            && let Some(outbound) = self.close_stream(stream)
         {
-            self.close_stream(stream);
+            self.streams.record_defeat(&outbound, now.moment);
         }
     }
 

@@ -24,6 +24,10 @@ use crate::types::version::Version;
 pub(crate) const MAX_TRACKED_OWNERS: usize = 1_024;
 /// The maximum number of peers that a rumor remembers as already having its update.
 const MAX_INFORMED_PEERS: usize = 16;
+/// The maximum number of peers that are remembered as waiting for a large transfer.
+const MAX_FETCHING_PEERS: usize = 64;
+/// The time for which a peer is only offered updates after it has asked for one that is too large.
+const FETCHING_PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of requests for publications per second to one peer. This is half of what a peer
 /// accepts from one address, because beyond that limit it would drop this node's probes too.
 const MAX_TOPIC_PULLS_PER_PEER: u32 = 128;
@@ -55,6 +59,8 @@ pub(crate) struct Rumors {
     topic_queue: RumorQueue,
     /// The rate limits for the peers that were recently asked for publications.
     topic_pull_budgets: BTreeMap<SocketAddr, SendBudget>,
+    /// The peers that are waiting for a large transfer, and until when that is assumed.
+    fetching_peers: BTreeMap<NodeId, Moment>,
 }
 
 /// The rumors still to be spread, the send schedule and the rate limits for one [`RumorClass`].
@@ -180,6 +186,7 @@ impl Rumors {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
             topic_pull_budgets: BTreeMap::new(),
+            fetching_peers: BTreeMap::new(),
         }
     }
 
@@ -195,6 +202,19 @@ impl Rumors {
         self.topic_pull_budgets.retain(|_, budget| budget.spent_until > now);
         let new_budget = || SendBudget::new(MAX_TOPIC_PULLS_PER_PEER, u32::MAX);
         self.topic_pull_budgets.entry(peer).or_insert_with(new_budget).try_spend(now, 0)
+    }
+
+    /// Records that `peer` has to fetch a large update. It could not apply the deltas that follow that update,
+    /// so pushing them would only slow the transfer down.
+    pub(crate) fn record_fetching_peer(&mut self, peer: NodeId, now: Moment) {
+        self.fetching_peers.retain(|_, until| *until > now);
+        if self.fetching_peers.len() < MAX_FETCHING_PEERS {
+            self.fetching_peers.insert(peer, now + FETCHING_PEER_TIMEOUT);
+        }
+    }
+
+    pub(crate) fn is_peer_fetching(&self, peer: NodeId, now: Moment) -> bool {
+        self.fetching_peers.get(&peer).is_some_and(|until| *until > now)
     }
 
     /// Returns the queue for rumors of the given class.

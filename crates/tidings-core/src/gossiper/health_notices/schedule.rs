@@ -39,6 +39,8 @@ impl Gossiper {
     pub(super) fn missing_announced_versions(&self, sender: Sender, body: &Body) -> Vec<DigestEntry> {
         let (lines, large, deltas): (&[DigestEntry], &[DigestEntry], &[Delta]) = match body {
             _ if !self.has_joined() => return Vec::new(),
+            // No ACK2 follows a pull, so lacking its versions is not a sign of a backlog.
+            Body::Syn(syn) if syn.is_pull => return Vec::new(),
             Body::Syn(syn) => (&syn.lines, &[], &[]),
             Body::Ack(ack) => (&ack.lines, &ack.large, &ack.deltas),
             Body::Ack2(batch) => (&[], &batch.large, &batch.deltas),

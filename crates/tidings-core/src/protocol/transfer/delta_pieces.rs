@@ -148,6 +148,10 @@ impl DeltaReassembler {
         Self { partial_deltas: BTreeMap::new(), max_delta_len }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.partial_deltas.is_empty()
+    }
+
     pub(crate) fn close(&mut self, fetch: FetchId) {
         self.partial_deltas.remove(&fetch);
     }

@@ -22,7 +22,7 @@ use crate::types::time::Moment;
 const MAX_FETCHES: usize = 4;
 /// The maximum number of races that one route leads, so that one slow peer cannot take all the places.
 const MAX_LEADERS_PER_ROUTE: usize = 2;
-/// The maximum number of peers whose last defeat is remembered.
+/// The maximum number of routes whose last defeat is remembered.
 const MAX_DEFEATS: usize = 64;
 /// If even the best source of a new race was defeated within this time, the race begins with a search for
 /// others. Sources that fail at once would otherwise end every race before its first search. This is also
@@ -46,7 +46,7 @@ impl Subject {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Transport {
     Stream,
     /// Datagram-sized pieces, which carry only one owner per fetch.
@@ -54,7 +54,7 @@ pub(crate) enum Transport {
 }
 
 /// A peer, and the way to fetch from it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Route {
     pub peer: NodeId,
     pub address: SocketAddr,
@@ -118,8 +118,8 @@ pub(crate) enum FetchEnd {
 pub(crate) struct Scheduler {
     races: Vec<Race>,
     last_fetch_id: FetchId,
-    /// When each peer last failed or lost a race. Sources are tried in this order, so all get a turn.
-    defeated_at: BTreeMap<NodeId, Moment>,
+    /// When each route last failed or lost a race. Sources are tried in this order, so all get a turn.
+    defeated_at: BTreeMap<Route, Moment>,
     /// The peer that is preferred in the next plan, because its fetch was interrupted.
     interrupted_peer: Option<NodeId>,
     last_early_search_at: Option<Moment>,
@@ -175,19 +175,19 @@ impl Scheduler {
                 self.close_race(index, Some(id));
             }
         } else if end == FetchEnd::Complete && race.has_challenger_caught_up() {
-            let loser = race.leader.fetch.route.peer;
+            let loser = race.leader.fetch.route;
             self.record_defeat(loser, now);
             self.close_race(index, Some(id));
         } else {
             race.dismiss_challenger(now, true);
             if end == FetchEnd::Complete {
-                self.record_defeat(fetch.route.peer, now);
+                self.record_defeat(fetch.route, now);
             }
         }
         match end {
             FetchEnd::Complete => {}
             FetchEnd::Interrupted => self.interrupted_peer = Some(fetch.route.peer),
-            FetchEnd::Failed => self.record_defeat(fetch.route.peer, now),
+            FetchEnd::Failed => self.record_defeat(fetch.route, now),
         }
         Some(fetch)
     }
@@ -223,7 +223,7 @@ impl Scheduler {
         };
         if let Some(loser) = loser {
             self.actions.push(Action::Close(loser.id));
-            self.record_defeat(loser.route.peer, now);
+            self.record_defeat(loser.route, now);
         }
     }
 
@@ -295,11 +295,11 @@ impl Scheduler {
     }
 
     fn last_defeat(&self, route: Route) -> Option<Moment> {
-        self.defeated_at.get(&route.peer).copied()
+        self.defeated_at.get(&route).copied()
     }
 
-    fn record_defeat(&mut self, peer: NodeId, now: Moment) {
-        self.defeated_at.insert(peer, now);
+    fn record_defeat(&mut self, route: Route, now: Moment) {
+        self.defeated_at.insert(route, now);
         if self.defeated_at.len() > MAX_DEFEATS
             && let Some((&oldest, _)) = self.defeated_at.iter().min_by_key(|(_, defeated_at)| **defeated_at)
         {

@@ -29,6 +29,8 @@ pub(crate) struct Streams {
     pub(crate) outbound: BTreeMap<StreamId, OutboundStream>,
     pub(crate) inbound: BTreeMap<StreamId, InboundStream>,
     failures_by_address: BTreeMap<SocketAddr, StreamFailures>,
+    /// The addresses at which streams probably stall, and until when pieces are preferred there.
+    silent_addresses: BTreeMap<SocketAddr, Moment>,
     /// The fetches that brought nothing usable and must not be repeated yet. Each value holds when the
     /// backoff ends and how long it is.
     fetch_backoffs: BTreeMap<(NodeId, FetchScope), (Moment, Duration)>,
@@ -176,6 +178,7 @@ impl Streams {
             outbound: BTreeMap::new(),
             inbound: BTreeMap::new(),
             failures_by_address: BTreeMap::new(),
+            silent_addresses: BTreeMap::new(),
             fetch_backoffs: BTreeMap::new(),
             reassembler: DeltaReassembler::new(config.max_stream_message_len()),
             encoded_deltas: EncodedDeltaCache::default(),
@@ -316,6 +319,19 @@ impl Streams {
             StreamEnd::Broken => 1,
         };
         failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+    }
+
+    /// Records that `stream` was closed because it lost a race. A trial is too short for a stall timeout. If the
+    /// stream was silent while another peer already needs pieces, its address gets pieces next.
+    pub(crate) fn record_defeat(&mut self, stream: &OutboundStream, now: Moment) {
+        self.silent_addresses.retain(|_, until| *until > now);
+        if stream.received_bytes < MIN_PROGRESS_BYTES && !self.reassembler.is_empty() {
+            self.silent_addresses.insert(stream.fetch.route.address, now + self.address_block_duration);
+        }
+    }
+
+    pub(crate) fn prefers_pieces(&self, address: SocketAddr, now: Moment) -> bool {
+        self.silent_addresses.get(&address).is_some_and(|until| *until > now)
     }
 
     /// Records that a stream to `address` has succeeded, which clears the failures of that address.

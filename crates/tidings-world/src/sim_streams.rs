@@ -262,7 +262,7 @@ impl Simulation {
     fn on_stream_closed(&mut self, endpoint: StreamEndpoint, reason: StreamEnd) {
         if self.streams.by_endpoint.remove(&endpoint).is_some_and(|state| !state.is_closing) {
             self.drive_core(endpoint.node_index, |core, now| {
-                core.handle_stream_closed(now, endpoint.stream, reason)
+                core.handle_stream_closed(now, endpoint.stream, reason);
             });
         }
     }

@@ -480,8 +480,12 @@ impl RumorHandler<'_> {
             let entries_to_send: Vec<DigestEntry> =
                 digest_entries.iter().filter(|digest_entry| digest_entry.id != target).copied().collect();
             if !entries_to_send.is_empty() {
-                let rumor = Rumor { wants_feedback, ..self.build_eager_rumor(now, &entries_to_send) };
-                self.send_rumor(now, target, class, rumor);
+                let rumor = if self.rumors.is_peer_fetching(target, now.moment) {
+                    self.build_lazy_rumor(entries_to_send)
+                } else {
+                    self.build_eager_rumor(now, &entries_to_send)
+                };
+                self.send_rumor(now, target, class, Rumor { wants_feedback, ..rumor });
             }
             for digest_entry in &digest_entries {
                 let Some(hot_rumor) = self.rumors.hot_rumor_mut(digest_entry.id) else { continue };

@@ -223,7 +223,11 @@ impl Gossiper {
         if is_trusted_peer {
             self.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
-        self.record_deltas_sent(now, sender.id, &ack.deltas);
+        self.record_deltas_sent(
+            now,
+            sender.id,
+            preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas),
+        );
         self.round_budget.extra_datagrams -= preceding_batches.len();
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
@@ -446,7 +450,8 @@ impl Gossiper {
     }
 
     /// Records for path MTU discovery that `deltas` are being sent to node `id`. If the node lacks the same
-    /// updates at the next exchange, the datagram was lost.
+    /// updates at the next exchange, the datagram was lost. Of several datagrams, pass the first: only that one
+    /// starts at the same version each time.
     pub(super) fn record_deltas_sent(&mut self, now: Time, id: NodeId, deltas: &[Delta]) {
         let min_spacing = self.rtt_estimator.smoothed_rtt().unwrap_or_default() * 2;
         self.path_mtus.on_deltas_sent(id, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
@@ -504,8 +509,8 @@ impl Gossiper {
         let max_bytes = self.routes().max_datagram_bytes(Some(peer_id));
         let (batches, is_peer_lagging) =
             digest::build_ack2s(&self.cluster, digest_entries, now.moment, max_bytes, 1 + extra_datagrams);
-        if let Some(last_batch) = batches.last() {
-            self.record_deltas_sent(now, peer_id, &last_batch.deltas);
+        if let Some(first_batch) = batches.first() {
+            self.record_deltas_sent(now, peer_id, &first_batch.deltas);
         }
         self.flow_control.record_delivery(peer_id, is_peer_lagging);
         self.round_budget.extra_datagrams =

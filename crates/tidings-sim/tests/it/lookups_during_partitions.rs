@@ -29,7 +29,7 @@ fn set_health(sim: &mut Simulation, owner: NodeIndex, health: Health) {
 fn reports_live_instance(sim: &Simulation, viewer: NodeIndex) -> bool {
     let core = sim.core(viewer);
     let now = sim.moment();
-    collect_instances(&core.snapshot(now).nodes, &core.unresponsive_nodes(now))
+    collect_instances(&core.lookup_snapshot(Registration::PREFIX, now).nodes, &core.unresponsive_nodes(now))
         .iter()
         .any(|instance| instance.is_live)
 }

@@ -102,4 +102,5 @@ regression_tests! {
     name_conflict_between_processes_in_the_same_round_is_resolved: "name-conflict-between-processes-in-the-same-round-is-resolved";
     stalled_stream_that_the_peer_closes_first_falls_back_to_pieces: "stalled-stream-that-the-peer-closes-first-falls-back-to-pieces";
     challenger_has_time_to_find_the_path_mtu: "challenger-has-time-to-find-the-path-mtu";
+    growing_backlog_crosses_a_low_mtu_path: "growing-backlog-crosses-a-low-mtu-path";
 }

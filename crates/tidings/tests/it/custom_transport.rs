@@ -107,6 +107,12 @@ impl Transport for LossyNetworkTransport {
     }
 }
 
+/// Returns a value of the maximum size that compression cannot shorten.
+fn incompressible_value() -> Vec<u8> {
+    let mut rng = tidings_core::Rng::new(7);
+    (0..8 << 10).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
+}
+
 /// Starts three nodes, replicates a value of the maximum size, and then crashes the third node. Returns the
 /// two remaining nodes and the network that connects them.
 async fn replicate_large_value_and_crash_a_node(has_streams: bool) -> (Vec<Node>, Arc<Mutex<LossyNetwork>>) {
@@ -117,7 +123,7 @@ async fn replicate_large_value_and_crash_a_node(has_streams: bool) -> (Vec<Node>
             Node::builder(name).transport(LossyNetworkTransport::new(&hub, last_octet, has_streams));
         nodes.push(builder.seeds(["10.0.0.1:1"]).start().await.unwrap());
     }
-    let large_value = vec![7; 64 << 10];
+    let large_value = incompressible_value();
     nodes[0].set("large", &large_value).await.unwrap();
     for node in &nodes {
         let mut live_nodes = node.live_nodes().await.unwrap();
@@ -200,7 +206,7 @@ async fn start_with_faulty_transport(faulty_operation: FaultyOperation) -> (Node
     let drop_token = Arc::new(());
     let ann =
         Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, true)).start().await.unwrap();
-    ann.set("large", vec![7; 64 << 10]).await.unwrap();
+    ann.set("large", incompressible_value()).await.unwrap();
     let transport = FaultyTransport {
         inner: LossyNetworkTransport::new(&hub, 2, true),
         faulty_operation,
@@ -318,7 +324,7 @@ async fn join_over_throttled_streams(pause: Duration) -> tidings::diagnostics::S
     let hub = Arc::default();
     let ann =
         Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, true)).start().await.unwrap();
-    ann.set("large", vec![7; 64 << 10]).await.unwrap();
+    ann.set("large", incompressible_value()).await.unwrap();
     let transport = ThrottledTransport(LossyNetworkTransport::new(&hub, 2, true), pause);
     let bob = Node::builder("bob").transport(transport).seeds(["10.0.0.1:1"]).start().await.unwrap();
     while !bob.status().await.unwrap().joined {

@@ -22,6 +22,9 @@ const MAX_REQUESTS_PER_TICK: u32 = 4;
 /// The number of pages for the first request of a tick, if it begins a listing. The others ask for one page,
 /// because timers do not slow down when the link is full.
 const INITIAL_PAGE_COUNT: u8 = 3;
+/// The number of gossip intervals between requests about an owner without health keys. They can only find a first
+/// registration, and would burden an overloaded cluster that has no services.
+const EMPTY_OWNER_POLL_INTERVALS: u32 = 3;
 /// How often a change is offered in quick succession, in case offers are lost.
 const QUICK_OFFERS: u8 = 3;
 /// The number of gossip intervals between later offers.
@@ -32,6 +35,19 @@ const VIEW_LINGER_INTERVALS: u32 = 30;
 impl Gossiper {
     fn health_poll_period(&self) -> Duration {
         2 * (self.config.interval / TICKS_PER_INTERVAL)
+    }
+
+    /// Returns whether a view has shown that owner `id` has no instance that could fail or recover.
+    fn has_no_health_keys(&self, id: NodeId) -> bool {
+        self.health.view(id).is_some_and(|view| view.store().entries().len() == 0)
+    }
+
+    fn health_poll_delay(&self, id: NodeId) -> Duration {
+        if self.has_no_health_keys(id) {
+            EMPTY_OWNER_POLL_INTERVALS * self.config.interval
+        } else {
+            self.health_poll_period()
+        }
     }
 
     /// Returns the versions that the sender of a message holds, and that lookups on this node lack. A node that
@@ -82,10 +98,12 @@ impl Gossiper {
         {
             return;
         }
-        let is_due = is_overdue || self.is_health_view_ahead(digest_entry.id);
-        let due_at = if is_due { now.moment } else { now.moment + self.health_poll_period() };
+        let id = digest_entry.id;
+        let is_due = is_overdue || self.is_health_view_ahead(id) && !self.has_no_health_keys(id);
+        let due_at = if is_due { now.moment } else { now.moment + self.health_poll_delay(id) };
         if !self.needs.has_health_polls() && !self.health.has_pending_offers {
-            self.health.next_tick_at = self.health.next_tick_at.max(due_at);
+            let first_tick_at = due_at.min(now.moment + self.health_poll_period());
+            self.health.next_tick_at = self.health.next_tick_at.max(first_tick_at);
         }
         self.needs.poll_health(sender.id, digest_entry, due_at);
     }
@@ -136,10 +154,10 @@ impl Gossiper {
 
     fn send_due_page_requests(&mut self, now: Moment) {
         let max_requests = self.detector.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
-        let next_due_at = now + self.health_poll_period();
         let mut request_count = 0;
         for id in self.needs.due_health_polls(now) {
             let held = self.health_revision(id).unwrap_or_default();
+            let next_due_at = now + self.health_poll_delay(id);
             let is_lagging = self.is_health_view_ahead(id);
             if let Some(peer) = self.needs.step_health_poll(id, held, is_lagging, next_due_at) {
                 self.request_pages(now, id, peer, if request_count == 0 { INITIAL_PAGE_COUNT } else { 1 });
@@ -174,10 +192,12 @@ impl Gossiper {
         let poll_period = self.health_poll_period();
         let mut revisions = Vec::new();
         for (_, id) in due_owners {
+            let has_keys = !self.has_no_health_keys(id);
             let is_ahead = self.is_health_view_ahead(id) && !self.needs.is_rejected_locally(id);
             let Some(owner) = self.health.owners.get_mut(&id) else { continue };
             if is_ahead
-                && (owner.quick_offers > 0 || self.cluster.member_state(id) == Some(MemberState::Live))
+                && (owner.quick_offers > 0
+                    || has_keys && self.cluster.member_state(id) == Some(MemberState::Live))
             {
                 let (generation, max) = owner.view.newest_revision();
                 revisions.push(DigestEntry { id, generation, max });

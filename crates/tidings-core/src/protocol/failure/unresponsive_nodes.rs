@@ -33,7 +33,8 @@ pub struct UnresponsiveNodes {
     /// their keys are out of date.
     pub rejected: Vec<NodeName>,
     /// The live nodes whose updates this node may have missed, sorted by name. Either contact with them has
-    /// only just resumed, or they have updates that this node cannot request.
+    /// only just resumed, or they have updates that this node cannot request. A node is no longer listed once
+    /// [lookups](crate::Gossiper::lookup_snapshot) have its health keys, even if other keys are in transit.
     pub outdated: Vec<NodeName>,
 }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings_core::{Config, RumorSpread};
+use tidings_core::{Config, ExtendedConfig, RumorSpread};
 
 use crate::rng::LabRng;
 use crate::sync_epidemic::EpidemicOutcome;
@@ -29,6 +29,10 @@ pub(crate) fn start_converged_cluster(
 ) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(rng.next_u64());
     sim.network.latency = (GOSSIP_INTERVAL / 10, GOSSIP_INTERVAL / 10);
+    // Like rumors, health notices travel between the rounds, which some experiments measure alone.
+    let mut extended_config = ExtendedConfig::default();
+    extended_config.health_notices = config.mongering != RumorSpread::Off;
+    sim.set_extended_config(extended_config);
     let nodes = sim.start_warm(node_count, config);
     // The random fraction of an interval keeps the experiment from starting in phase with the gossip rounds.
     let phase = GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000;

@@ -137,11 +137,11 @@ fn f2_detects_false_positives_caused_by_inbound_loss() {
     assert_eq!(violated_promise(), Some(Promise::F2));
 }
 
-/// The invariant checker must notice if nodes stay overloaded after the cause is gone. Three hundred nodes
+/// The invariant checker must notice if nodes stay overloaded after the cause is gone. Four hundred nodes
 /// share one host, and get only 1.5 % of its CPU time for twenty seconds.
 #[test]
 fn l6_detects_self_sustaining_overload() {
-    let scenario_toml = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\
+    let scenario_toml = "name = \"overload\"\nnodes = 400\nchaos = \"40s\"\n\
                     [[step]]\nat = \"10s\"\nfor = \"20s\"\ndo = \"overload\"\nleft = 0.015\n";
     let scenario = Scenario::parse(scenario_toml).expect("a scenario");
     let violated_promise = || run(&scenario).broken.map(|violation| violation.promise);

@@ -39,7 +39,8 @@ impl Gossiper {
 
     /// Returns whether a view has shown that owner `id` has no instance that could fail or recover.
     fn has_no_health_keys(&self, id: NodeId) -> bool {
-        self.health.view(id).is_some_and(|view| view.store().entries().len() == 0)
+        let owner = self.health.owners.get(&id);
+        owner.is_some_and(|owner| owner.view.store().entries().len() == 0 && owner.assembler.is_idle())
     }
 
     fn health_poll_delay(&self, id: NodeId) -> Duration {

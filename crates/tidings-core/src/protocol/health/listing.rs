@@ -40,6 +40,10 @@ struct Listing {
 }
 
 impl PageAssembler {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.listing.is_none()
+    }
+
     /// Returns the source of the unfinished listing and the position to request again, or `None` if a new
     /// listing should begin.
     pub(crate) fn retry(&mut self, view: &HealthView) -> Option<(NodeId, Cursor)> {

@@ -223,11 +223,8 @@ impl Gossiper {
         if is_trusted_peer {
             self.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
-        self.record_deltas_sent(
-            now,
-            sender.id,
-            preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas),
-        );
+        let first_deltas = preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas);
+        self.record_deltas_sent(now, sender.id, first_deltas);
         self.round_budget.extra_datagrams -= preceding_batches.len();
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));

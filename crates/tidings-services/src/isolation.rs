@@ -5,6 +5,7 @@
 //! the local node still heard from another peer afterwards, or if the peer's ports turned out to be closed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tidings_core::{Event, EventKind, Member, MemberState, Moment, NodeId, NodeName, UnresponsiveNodes};
@@ -46,6 +47,9 @@ pub struct ContactHistory {
     last_reply_at: Option<Moment>,
     /// Whether a datagram has arrived since `last_contact`, without a recent reply.
     has_one_way_traffic: bool,
+    /// Whether a peer has been reported as lost since the last reply. One-way traffic from that peer must not
+    /// then make the node seem connected again.
+    has_reported_loss: AtomicBool,
     last_silence: Option<EndedSilence>,
     /// When each unreachable peer was marked as such.
     convicted_at: BTreeMap<NodeId, Moment>,
@@ -71,6 +75,7 @@ impl ContactHistory {
     /// [`record_contact`](Self::record_contact) for the same datagram.
     pub fn record_reply(&mut self, now: Moment) {
         self.last_reply_at = Some(now);
+        *self.has_reported_loss.get_mut() = false;
     }
 
     /// Records a datagram from the peer `sender`, after which the local node has `live_peer_count` live
@@ -146,10 +151,10 @@ impl ContactHistory {
         };
         let mut isolation =
             Isolation { silent_peer_count: began_after.live_peer_count, ..Isolation::default() };
-        let is_unanswered = self.has_one_way_traffic
-            && self
-                .last_reply_at
-                .is_some_and(|reply_at| now.since(reply_at) >= UNANSWERED_INTERVALS * interval);
+        let is_reply_overdue =
+            self.last_reply_at.is_some_and(|reply_at| now.since(reply_at) >= UNANSWERED_INTERVALS * interval);
+        let is_unanswered =
+            self.has_one_way_traffic && (is_reply_overdue || self.has_reported_loss.load(Ordering::Relaxed));
         for peer in members.into_iter().filter(|member| is_remaining_peer(member)) {
             let id = peer.name.id();
             if self.convicted_at.get(&id).is_some_and(|convicted_at| *convicted_at < began_after.at) {
@@ -162,6 +167,11 @@ impl ContactHistory {
             } else {
                 isolation.is_unanswered = is_unanswered;
             }
+        }
+        if !isolation.lost_peers.is_empty()
+            && self.last_contact.is_some_and(|contact| is_silence(now.since(contact.at), interval))
+        {
+            self.has_reported_loss.store(true, Ordering::Relaxed);
         }
         isolation
     }

@@ -88,8 +88,19 @@ fn count_lookup_omissions(
     omissions
 }
 
+/// Returns whether any of `viewers` knows of an unanswered probe of `subject` since its last sign of life.
+fn has_failed_probes(sim: &Simulation, viewers: &[NodeIndex], subject: NodeIndex) -> bool {
+    let mut phis = viewers
+        .iter()
+        .filter_map(|&viewer| sim.core(viewer).state(sim.name(subject), sim.moment())?.suspected);
+    phis.any(|phi| !phi.accusers.is_empty())
+}
+
 /// Healthy nodes pause in turn for 90 % of the tolerated stall time (the `patience` setting), while datagrams
 /// are lost and two other nodes crash. Their service instances stay live.
+///
+/// No pause begins right after a lost probe. The peers could not tell that loss from the start of the pause, so
+/// they would see a silence that exceeds the patience (guarantee 2 in `docs/guarantees.md`).
 #[test]
 fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
     for (count, patience, loss) in
@@ -111,6 +122,9 @@ fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
                 sim.crash(node);
             }
             let mut omissions = count_lookup_omissions(&mut sim, healthy, &viewers, SECOND);
+            while omissions == 0 && has_failed_probes(&sim, healthy, paused) {
+                omissions += count_lookup_omissions(&mut sim, healthy, &viewers, SECOND / 10);
+            }
             sim.pause(paused, PausedDelivery::Wait);
             omissions += count_lookup_omissions(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
             sim.resume(paused);

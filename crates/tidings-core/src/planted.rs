@@ -151,6 +151,10 @@ mod enabled {
         /// Stops updating the sketch (the invertible Bloom lookup table of the digest), and never falls back
         /// to sending the digest itself. Violates L1 (convergence).
         ReliesOnStaleSketch,
+        /// Keeps fetching from the first source, however slow it is. Violates L1 (deadlines for transfers).
+        NeverChallengesSlowFetch,
+        /// Never asks for the health keys of an owner that it lags behind. Violates L1 (deadline for lookups).
+        HealthWaitsBehindBacklog,
         /// Never contacts a seed once any other node is known. Violates L2 (partitions merge).
         StopsContactingSeeds,
         /// Never marks an unreachable node as live again. Violates L3 (running nodes become live).

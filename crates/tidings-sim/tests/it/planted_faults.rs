@@ -6,7 +6,7 @@
 use tidings_core::{PlantedFault, plant};
 use tidings_sim::checker::Promise;
 use tidings_sim::scenario::{Scenario, run};
-use tidings_sim::swarm::generate_scenario;
+use tidings_sim::swarm::{generate_scenario, generate_scenario_file};
 
 /// The number of random seeds to try before a planted fault (a deliberate bug) counts as undetected.
 const MAX_SEEDS_PER_FAULT: u64 = 1_500;
@@ -119,6 +119,29 @@ fault_detection_tests! {
     b3_detects_node_that_ignores_rumor_budget: IgnoresRumorBudget violates B3 with seed 25;
     b3_detects_topics_sharing_rumor_budget: TopicsShareRumorBudget violates B3 with seed 2;
     b5_detects_node_that_leaks_exchanges: LeaksExchanges violates B5 with seed 0;
+}
+
+/// Asserts that some random scenario with uneven links is clean, but misses the deadline that `symptom` describes
+/// once `fault` is planted.
+fn assert_fault_misses_deadline(fault: PlantedFault, symptom: &str, known_seed: u64) {
+    let files = std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT).map(generate_scenario_file);
+    let file = files.filter(|file| !file.links.is_empty()).find(|file| {
+        let _guard = PlantedFaultGuard::new(fault);
+        let violation = file.run_unmeasured().broken;
+        violation
+            .is_some_and(|violation| violation.promise == Promise::L1 && violation.what.contains(symptom))
+    });
+    assert_eq!(file.expect("the fault is found").run_unmeasured().broken, None);
+}
+
+#[test]
+fn l1_detects_join_that_stays_with_a_slow_seed() {
+    assert_fault_misses_deadline(PlantedFault::NeverChallengesSlowFetch, "has not joined", 6_800_013);
+}
+
+#[test]
+fn l1_detects_withdrawal_that_waits_behind_a_backlog() {
+    assert_fault_misses_deadline(PlantedFault::HealthWaitsBehindBacklog, "lookups still return", 6_800_020);
 }
 
 /// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.

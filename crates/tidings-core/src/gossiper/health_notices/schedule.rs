@@ -96,6 +96,7 @@ impl Gossiper {
             || !counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
             || !self.address_book.can_gossip_with(sender.id)
             || self.cluster.endpoint(sender.id).is_none()
+            || planted!(HealthWaitsBehindBacklog)
         {
             return;
         }

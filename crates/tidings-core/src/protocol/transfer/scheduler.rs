@@ -283,6 +283,7 @@ impl Scheduler {
         if let Some(route) = route
             && self.is_due(challenge_at, now)
             && self.has_capacity(route.transport)
+            && !planted!(NeverChallengesSlowFetch)
         {
             let challenger = self.start_fetch(route, demand.available_over(route, &subjects), now);
             self.races[index].start_trial(challenger, now);

@@ -173,7 +173,7 @@ impl Gossiper {
     /// fetches for which no source is left.
     pub(super) fn expire_needs(&mut self, now: Time) {
         self.needs.expire(&self.cluster, self.has_joined(), now.moment);
-        if !self.has_joined() && self.scheduler.is_idle() {
+        if !self.has_joined() && !self.scheduler.is_fetching(Subject::Everything) {
             self.needs
                 .abandon_partial_states(now.moment - PARTIAL_STATE_PATIENCE_INTERVALS * self.config.interval);
         }

@@ -17,7 +17,7 @@ use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
-use crate::types::time::{Moment, Time};
+use crate::types::time::Time;
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
 impl Gossiper {
@@ -155,7 +155,7 @@ impl JoinTracker<'_> {
     fn mark_joined(&mut self) {
         self.join_progress.mark_joined();
         self.needs.clear_join_targets();
-        self.needs.abandon_partial_states(Moment::NEVER);
+        self.needs.clear_partial_states();
         self.needs.cancel_fetch(Subject::Everything);
     }
 }

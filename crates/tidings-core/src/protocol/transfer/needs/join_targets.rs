@@ -49,12 +49,16 @@ impl Needs {
         });
     }
 
-    /// Stops waiting for the partial states that have not grown since `cutoff`. Every node that had the rest
-    /// may have crashed.
+    /// Stops waiting for the partial states that have not grown since `cutoff`, unless a peer offers the rest
+    /// for a fetch. Every node that had the rest may have crashed.
     pub(crate) fn abandon_partial_states(&mut self, cutoff: Moment) {
         self.update_all(|_, need| {
-            need.partial_state.take_if(|partial| partial.progress_at < cutoff);
+            need.partial_state.take_if(|partial| partial.progress_at < cutoff && need.fetch.is_none());
         });
+    }
+
+    pub(crate) fn clear_partial_states(&mut self) {
+        self.update_all(|_, need| need.partial_state = None);
     }
 
     /// Records all the versions that a peer has and this node lacks.

@@ -61,6 +61,7 @@ use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::join_progress::JoinProgress;
+use crate::protocol::peers::name_claims::NameClaims;
 use crate::protocol::peers::name_conflict::NameConflictDetector;
 use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::partner_selection::RoundTargets;
@@ -163,6 +164,7 @@ pub struct Gossiper {
     scheduler: Scheduler,
     overridden_addresses: OverriddenAddresses,
     name_check: NameConflictDetector,
+    name_claims: NameClaims,
     schedule: RoundSchedule,
     round_budget: RoundBudget,
     leave_state: Option<LeaveState>,

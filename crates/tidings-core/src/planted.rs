@@ -47,6 +47,9 @@ mod enabled {
         /// Counts rumors about topic messages against the rate limit for ordinary rumors, instead of their
         /// own limit. Violates B3 (bounded send rate).
         TopicsShareRumorBudget,
+        /// Lets the state with which an incarnation begins travel in truncated deltas. Violates S7 (a key
+        /// disappears only when it is deleted).
+        BeginsWithoutReset,
         /// Relays every entry with the replica's highest version instead of the entry's own. Violates S1 (no
         /// invented writes).
         RelayRewritesVersions,

@@ -15,7 +15,7 @@
 //! | S4 | no deleted key returns (P1) | if the newest write of a key is a delete at or below max, the replica does not show the key; at the end of the convergence phase, no node shows an expired value |
 //! | S5 | no node returns from the dead (D4, X1) | a departed node is live again only in a later incarnation; a forgotten node reappears only with a higher heartbeat, provided that it has run since, or in a later incarnation |
 //! | S6 | self-authority (P4) | a node's own state contains only its own writes and the changes that other nodes requested; it applies such a change no more often than requested, and not before it publishes the outcome; its heartbeat rises once per round and never falls; it starts a new generation only in response to a claim or a refusal |
-//! | S7 | the replica's promise (P1, P3) | if the newest write of a key is at or below max, the replica shows exactly that write until the value expires; a visible key disappears only through a delete or expiry |
+//! | S7 | the replica's promise (P1, P3) | if the newest write of a key is at or below max, the replica shows exactly that write until the value expires; a visible key disappears only through a delete or expiry, even when its owner restarts; max is never below the version with which the incarnation began |
 //! | S8 | isolation (P5) | no node knows a node of another cluster |
 //! | S9 | a durable generation (G1) | with a disk, a generation is saved before it is sent, each start uses a generation above all that were sent, and no acknowledged write is lost |
 //! | S10 | totality | nothing panics, and every step terminates |

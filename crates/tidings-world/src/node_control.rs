@@ -353,6 +353,14 @@ impl Simulation {
         self.drive_core(node_index, Gossiper::leave);
     }
 
+    /// Makes a node prepare to stop for a restart. [Crash](Self::crash) it once its core has left.
+    ///
+    /// # Panics
+    /// If the node is down.
+    pub fn stop_for_restart(&mut self, node_index: NodeIndex) {
+        self.drive_core(node_index, Gossiper::stop_for_restart);
+    }
+
     /// Makes a node remove `subject` from the cluster, as an operator would.
     ///
     /// # Errors

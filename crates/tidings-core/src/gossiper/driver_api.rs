@@ -18,6 +18,7 @@ use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::join_progress::JoinProgress;
+use crate::protocol::peers::name_claims::NameClaims;
 use crate::protocol::peers::name_conflict::NameConflictDetector;
 use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::partner_selection::RoundTargets;
@@ -85,7 +86,8 @@ impl Gossiper {
         // No other node holds any state of this incarnation yet, so tombstones would have nothing to delete.
         let saved_entries = saved.restored_entries(now).filter(|(_, entry)| entry.value.is_some()).collect();
         let (topics, initial_entries) = TopicsState::from_saved(&saved, saved_entries, generation);
-        let replica = Replica::restored(generation, saved.max, Version(0), initial_entries);
+        let mut replica = Replica::restored(generation, saved.max, Version(0), initial_entries);
+        replica.seal_initial_state();
         let requests = RequestsState::from_replica(&replica);
         let id = identity.name.id();
         let heartbeat = Heartbeat(0);
@@ -123,6 +125,7 @@ impl Gossiper {
             scheduler: Scheduler::default(),
             overridden_addresses: OverriddenAddresses::default(),
             name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
+            name_claims: NameClaims::default(),
             schedule: RoundSchedule::new(now, &config, &mut rng),
             round_budget: RoundBudget { extra_datagrams: 0, ..RoundBudget::FULL },
             leave_state: None,

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use super::Gossiper;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::peers::name_claims::{NameClaim, NameClaims};
 use crate::protocol::peers::name_conflict::{
     LocalNameClaimant, NameConflictDetector, NameQuery, NameResponder,
 };
@@ -34,6 +35,7 @@ impl Gossiper {
             cluster: &self.cluster,
             owner: &self.owner,
             name_check: &mut self.name_check,
+            name_claims: &mut self.name_claims,
             address_book: &mut self.address_book,
             address_validator: &mut self.address_validator,
             next_round_at: &mut self.schedule.next_exchange_at,
@@ -49,6 +51,7 @@ pub(super) struct NameChecker<'a> {
     cluster: &'a Cluster,
     owner: &'a LocalOwner,
     name_check: &'a mut NameConflictDetector,
+    name_claims: &'a mut NameClaims,
     address_book: &'a mut AddressBook,
     address_validator: &'a mut AddressValidator,
     next_round_at: &'a mut Moment,
@@ -140,10 +143,26 @@ impl NameChecker<'_> {
             self.name_check
                 .answer_query(self.cluster.own_endpoint().heartbeat_state(), (sender.head, process_id))
         };
+        self.record_name_claim(received, process_id);
         if self.owner.is_generation_durable {
             self.outbox.send_datagram(self.cluster, from, exchange_id, Body::Namesake(name_holder));
         }
         Ok(())
+    }
+
+    /// Records the sender of a name query, if it is starting under the name of a node at another address.
+    fn record_name_claim(&mut self, received: &DatagramMetadata, process_id: ProcessId) {
+        let &DatagramMetadata { now, source_address: claimant, sender, .. } = received;
+        // Diagnostic tools send name queries too, in generation 1.
+        let is_starting = sender.head.heartbeat == Heartbeat(0) && sender.head.generation > Generation(1);
+        if let Some(holder) = self.cluster.endpoint(sender.id).filter(|holder| holder.address() != claimant)
+            && is_starting
+        {
+            let holder_generation = holder.generation();
+            let claimed_at = now.moment;
+            let claim = NameClaim { holder_generation, claimant, process_id, claimed_at, is_repeated: false };
+            self.name_claims.record(sender.id, claim);
+        }
     }
 
     /// Returns where this node believes node `id` to be, in reply to a process that wants to use that name.

@@ -341,7 +341,7 @@ impl Gossiper {
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
         self.address_book.record_neighbour_id(exchange.peer_address, sender.id);
         self.owner.on_generation_accepted(exchange.own_generation);
-        self.on_exchange_answered(now, sender.id, &exchange);
+        self.on_exchange_answered(now, sender, &exchange);
         self.on_direct_contact(now, sender);
         if ack.accepts_watch {
             self.on_watch_offered(sender);

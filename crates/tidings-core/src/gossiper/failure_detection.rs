@@ -5,16 +5,19 @@
 //! for. It also handles SWIM's indirect probes (ping-req). Unlike in SWIM, a probe is an ordinary gossip
 //! message rather than a separate ping.
 
+use std::time::Duration;
+
 use super::Gossiper;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::rumor::RumorClass;
+use crate::types::digest_entry::HeartbeatEntry;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
-use crate::types::version::HeartbeatState;
-use crate::wire::message::{Evidence, Rumor};
+use crate::types::version::{Generation, HeartbeatState};
+use crate::wire::message::{Evidence, Rumor, Sender};
 use crate::wire::transport::DatagramMetadata;
 
 impl Gossiper {
@@ -77,10 +80,24 @@ impl Gossiper {
         self.detection_handler(now).on_leave(id);
     }
 
-    /// Records that node `id` responded to `exchange`, and updates its address, round-trip time and
-    /// suspicion.
-    pub(super) fn on_exchange_answered(&mut self, now: Time, id: NodeId, exchange: &PendingExchange) {
-        if !self.cluster.live_members().is_empty() {
+    /// Returns whether node `id` is unreachable, and `generation` is a later incarnation of it. Only that
+    /// incarnation's state may make the node live again, or it would be listed without its new keys.
+    fn awaits_state_to_recover(&self, id: NodeId, generation: Generation) -> bool {
+        self.cluster.member_state(id) == Some(MemberState::Unreachable)
+            && self.cluster.digest_entry(id).generation < generation
+    }
+
+    /// Handles a peer's report that the node in `head` responded to a probe `contact_age` ago.
+    fn on_alive_report(&mut self, now: Time, head: &HeartbeatEntry, contact_age: Duration) {
+        if !self.awaits_state_to_recover(head.id, head.generation) {
+            self.detection_handler(now).on_alive_report(head.id, now.moment - contact_age);
+        }
+    }
+
+    /// Records that `sender` responded to `exchange`, and updates its address, round-trip time and suspicion.
+    pub(super) fn on_exchange_answered(&mut self, now: Time, sender: Sender, exchange: &PendingExchange) {
+        let id = sender.id;
+        if self.has_joined() && !self.cluster.live_members().is_empty() {
             // The addresses remembered from an earlier incarnation are no longer needed.
             self.address_book.clear_remembered_addresses();
         }
@@ -92,7 +109,9 @@ impl Gossiper {
         self.on_lagging_owner_answer(now, id);
         self.address_tracker().on_address_answered(id, exchange.peer_address);
         self.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
-        self.detection_handler(now).on_probe_answered(id, exchange);
+        if !self.awaits_state_to_recover(id, sender.head.generation) {
+            self.detection_handler(now).on_probe_answered(id, exchange);
+        }
     }
 
     /// Counts each timed-out exchange as a failed probe of the node that should have responded.
@@ -175,7 +194,7 @@ impl Gossiper {
             return;
         }
         if evidence.accusers.is_empty() {
-            self.detection_handler(now).on_alive_report(suspect_id, now.moment - evidence.since);
+            self.on_alive_report(now, &evidence.head, evidence.since);
         } else {
             self.merge_failure_evidence(now, sender.id, &[evidence]);
         }
@@ -198,7 +217,7 @@ impl Gossiper {
             evidence.iter().partition(|evidence| !evidence.accusers.is_empty());
         for Evidence { head: heartbeat_entry, since: contact_age, .. } in refutations {
             self.merge_heartbeats(now, std::slice::from_ref(heartbeat_entry));
-            self.detection_handler(now).on_alive_report(heartbeat_entry.id, now.moment - *contact_age);
+            self.on_alive_report(now, heartbeat_entry, *contact_age);
         }
         for report in reports {
             // A heartbeat that comes with evidence against its node must not bring that node back.

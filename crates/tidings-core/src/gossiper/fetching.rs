@@ -94,7 +94,8 @@ impl Gossiper {
 
     fn fetch_routes(&self, now: Time, subject: Subject) -> Vec<Route> {
         let route_to = |&Source { peer, address, .. }: &Source| {
-            let stream_address = self.routes().stream_address(peer).unwrap_or(address);
+            let known_address = self.routes().stream_address(peer).filter(|_| !self.routes().has_moved(peer));
+            let stream_address = known_address.unwrap_or(address);
             let is_blocked = self.streams.is_blocked(stream_address, now.moment);
             let needs_pieces = is_blocked || self.streams.prefers_pieces(stream_address, now.moment);
             if needs_pieces && self.needs.allows_pieces(subject) {

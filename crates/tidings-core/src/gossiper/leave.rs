@@ -3,6 +3,8 @@
 //! Messages can be lost, and the responding node may be leaving too. The departure is therefore complete only
 //! once a staying node knows of it. That node must also know of every other departure that this node may have
 //! confirmed earlier. As a result, every confirmed departure eventually reaches a node that stays.
+//!
+//! A node that stops for a restart hands over its last writes in the same way, but does not depart.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -35,6 +37,9 @@ const FINAL_SAVE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The minimum and maximum time for which a departure is announced. The time is two gossip intervals, clamped
 /// to this range.
 const ANNOUNCE_DURATION_RANGE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(5));
+/// How long a node that stops for a restart waits for a peer to confirm its last writes. The wait is short,
+/// because the next incarnation has all saved writes, and because the peers may be restarting too.
+const RESTART_HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Gossiper {
     /// Returns the handler that chooses the nodes to announce this node's departure to, and checks their
@@ -58,11 +63,14 @@ impl Gossiper {
     }
 
     /// Shuts down requests, queries and topics, and starts this node's departure. The departure is announced
-    /// once the last writes are saved.
-    pub(super) fn begin_leave(&mut self, now: Time) {
-        self.shut_down_programs(now);
-        self.watch_handler().unwatch_all();
+    /// once the last writes are saved. With `is_restart`, only those writes are announced.
+    pub(super) fn begin_leave(&mut self, now: Time, is_restart: bool) {
+        if self.leave_state.is_none() {
+            self.shut_down_programs(now);
+            self.watch_handler().unwatch_all();
+        }
         self.leave_state = Some(LeaveState {
+            is_restart,
             deadline: now.moment + FINAL_SAVE_TIMEOUT,
             next_announce_at: Moment::NEVER,
             retry_delay: MIN_PROBE_SPACING,
@@ -77,7 +85,7 @@ impl Gossiper {
     /// last writes.
     pub(super) fn is_leave_blocked_on_disk(&self) -> bool {
         self.has_started()
-            && !self.cluster.own_endpoint().has_departed()
+            && !self.leave_state.as_ref().is_some_and(LeaveState::is_announcing)
             && self.owner.persistence.is_disk_slow()
     }
 
@@ -96,29 +104,34 @@ impl Gossiper {
         self.leave_state.as_ref().map(|leave| leave.next_announce_at.min(leave.deadline))
     }
 
-    /// Writes the reserved key that marks this node as departed, once no other write waits for the disk. That
-    /// key must be the last write of the incarnation.
+    /// Starts to announce this node's final state, once no write waits for the disk. Unless the node stops for
+    /// a restart, it first marks itself as departed.
     pub(super) fn mark_departed_if_saved(&mut self, now: Time) {
-        if !self.is_active()
-            || self.leave_state.is_none()
-            || self.owner.persistence.has_pending_changes()
-            || self.cluster.own_endpoint().has_departed()
-        {
+        let Some(leave) = self.leave_state.as_ref().filter(|leave| !leave.is_announcing()) else { return };
+        if !self.is_active() || self.owner.persistence.has_pending_changes() {
             return;
         }
+        let announce_duration = if leave.is_restart {
+            RESTART_HANDOVER_TIMEOUT
+        } else {
+            self.write_departure(now);
+            (2 * self.config.interval).clamp(ANNOUNCE_DURATION_RANGE.0, ANNOUNCE_DURATION_RANGE.1)
+        };
+        if let Some(leave) = &mut self.leave_state {
+            leave.deadline = now.moment + announce_duration;
+            leave.next_announce_at = now.moment;
+        }
+        self.announce_leave(now);
+    }
+
+    /// Writes the reserved key that marks this node as departed, which must be the incarnation's last write.
+    fn write_departure(&mut self, now: Time) {
         // This entry is not saved, so that the next incarnation does not start as departed.
         let entry = Entry::new(Some(Value::from(b"")), Version(0));
         let version = self.cluster.own_endpoint().replica().next_version();
         self.commit_write(now, version, &StateChange::DurableWrite(vec![(Key::departed_key(), entry)]));
         self.drop_ephemeral_keys(now, self.cluster.local_id());
         self.emit_event(now, self.cluster.local_id(), EventKind::Departed);
-        let announce_duration =
-            (2 * self.config.interval).clamp(ANNOUNCE_DURATION_RANGE.0, ANNOUNCE_DURATION_RANGE.1);
-        if let Some(leave) = &mut self.leave_state {
-            leave.deadline = now.moment + announce_duration;
-            leave.next_announce_at = now.moment;
-        }
-        self.announce_leave(now);
     }
 
     /// Starts exchanges with a few nodes to announce this node's departure, if an announcement is due. Each
@@ -157,8 +170,7 @@ impl LeaveHandler<'_> {
     /// Extends the departure's deadline by the length of a `pause` of this process, during which nothing was
     /// announced.
     pub(super) fn extend_leave_deadline(&mut self, pause: Duration) {
-        let has_departed = self.cluster.own_endpoint().has_departed();
-        if let Some(leave) = self.leave_state.as_mut().filter(|_| has_departed) {
+        if let Some(leave) = self.leave_state.as_mut().filter(|leave| leave.is_announcing()) {
             leave.deadline = leave.deadline + pause;
         }
     }
@@ -208,7 +220,7 @@ impl LeaveHandler<'_> {
         exchange: &PendingExchange,
         ack: &Ack,
     ) {
-        if self.leave_state.is_none() || !self.cluster.own_endpoint().has_departed() {
+        if !self.leave_state.as_ref().is_some_and(LeaveState::is_announcing) {
             return;
         }
         // The exchange may have begun before the departure.

@@ -8,13 +8,14 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 
-/// The progress of this node's departure, from the call to `leave` onwards.
+/// The progress of this node's departure, from the call to `leave` onwards. A stop for a restart takes the same
+/// steps, except that the node does not mark itself as departed.
 #[derive(Debug)]
 pub(super) struct LeaveState {
+    pub(super) is_restart: bool,
     /// When the current phase times out: first the final save, then the wait for a confirmation.
     pub(super) deadline: Moment,
-    /// When the departure is next announced. [`Moment::NEVER`] until this node has written the reserved key
-    /// that marks it as departed.
+    /// When the departure is next announced. [`Moment::NEVER`] until this node has made its last write.
     pub(super) next_announce_at: Moment,
     /// The minimum delay between the next two announcements of this node's departure. The delay grows with
     /// each attempt.
@@ -28,6 +29,11 @@ pub(super) struct LeaveState {
 }
 
 impl LeaveState {
+    /// Returns whether the node has made its last write, and is spreading its final state.
+    pub(super) fn is_announcing(&self) -> bool {
+        self.next_announce_at != Moment::NEVER
+    }
+
     pub(super) fn is_most_current_peer(&self, id: NodeId) -> bool {
         self.most_current_peer.is_some_and(|(_, peer_id)| peer_id == id)
     }

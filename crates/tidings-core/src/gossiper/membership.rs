@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use super::Gossiper;
 use super::node_removal::{RemoveError, RemovedNode};
+use crate::protocol::peers::name_claims::ContestedName;
 use crate::protocol::peers::name_conflict::NameConflict;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{ForgottenNode, Member, MemberState};
@@ -44,8 +45,9 @@ impl Gossiper {
         Some((endpoint.address(), endpoint.generation()))
     }
 
-    /// Returns whether this node has started to take part in the protocol. It starts once its generation is
-    /// saved and the check for another process with its name has finished.
+    /// Returns whether this node has started to take part in the protocol. It starts once its generation and
+    /// the writes that preceded the first save are saved, and the check for another process with its name has
+    /// finished. Other nodes never see this node without the writes that were visible by then.
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.owner.is_generation_durable && self.name_check.has_acquired_name()
@@ -81,6 +83,19 @@ impl Gossiper {
         self.name_check.conflict()
     }
 
+    /// Returns the live nodes, possibly including this one, under whose names other processes keep trying to
+    /// start. A node knows only of the attempts in which it was asked whether the name is free.
+    #[must_use]
+    pub fn contested_names(&self, now: Moment) -> Vec<ContestedName> {
+        let contested = self.name_claims.repeated_claims(now).filter_map(|(id, claim)| {
+            let holder = self.member(id, now)?;
+            let is_running =
+                holder.standing == MemberState::Live && holder.generation == claim.holder_generation;
+            is_running.then_some(ContestedName { name: holder.name, claimant: claim.claimant })
+        });
+        contested.collect()
+    }
+
     /// Starts a graceful departure: withdraws this node's requests, refuses further writes and announces that
     /// it is leaving. Keep driving the node until [`has_left`](Self::has_left) returns `true`.
     ///
@@ -89,13 +104,33 @@ impl Gossiper {
     /// departure takes at most eight seconds, not counting pauses of this process.
     pub fn leave(&mut self, now: Time) {
         self.begin_call(now);
-        if self.leave_state.is_none() {
-            self.begin_leave(now);
+        if self.leave_state.is_none() || self.is_stopping_for_restart() && !self.has_left() {
+            self.begin_leave(now, false);
         }
         self.end_call(now);
     }
 
-    /// Returns whether the departure is confirmed or has timed out, so that the driver may stop the node.
+    /// Prepares this node to stop for a restart. Keep driving the node until [`has_left`](Self::has_left)
+    /// returns `true`, and deliver the last frames of its streams before the process exits.
+    ///
+    /// This is like [`leave`](Self::leave), but the node does not depart, and it waits only half a second for
+    /// a peer to confirm its last writes. Peers keep the node live if it is back within their patience.
+    pub fn stop_for_restart(&mut self, now: Time) {
+        self.begin_call(now);
+        if self.leave_state.is_none() {
+            self.begin_leave(now, true);
+        }
+        self.end_call(now);
+    }
+
+    /// Returns whether this node is [stopping for a restart](Self::stop_for_restart), or has done so.
+    #[must_use]
+    pub fn is_stopping_for_restart(&self) -> bool {
+        self.leave_state.as_ref().is_some_and(|leave| leave.is_restart)
+    }
+
+    /// Returns whether the departure, or the stop for a restart, is confirmed or has timed out, so that the
+    /// driver may stop the node.
     #[must_use]
     pub fn has_left(&self) -> bool {
         let Some(leave) = &self.leave_state else { return false };
@@ -106,7 +141,7 @@ impl Gossiper {
     /// it.
     #[must_use]
     pub fn is_departure_confirmed(&self) -> bool {
-        self.leave_state.as_ref().is_some_and(|leave| leave.is_confirmed)
+        self.leave_state.as_ref().is_some_and(|leave| leave.is_confirmed && !leave.is_restart)
     }
 
     /// Forgets an unreachable or departed node immediately. Other nodes forget it too as its death

@@ -37,6 +37,7 @@ impl Gossiper {
         if self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config) {
             return;
         }
+        self.streams.held_deltas.on_direct_contact(sender, now.moment);
         let is_newer_heartbeat = self.on_heartbeat(now, sender.id, sender.head, now.moment);
         if !is_newer_heartbeat {
             self.detection_handler(now).on_direct_contact(sender.id, sender.head);

@@ -52,7 +52,9 @@ impl Gossiper {
             let is_overdue = match lag {
                 ReplicaLag::NotYetRequested { since, .. } => now.moment.since(since) >= self.config.interval,
                 ReplicaLag::ReportedByPeer { .. } => true,
-                ReplicaLag::PossiblyBehind { .. } | ReplicaLag::CatchingUp { .. } => false,
+                ReplicaLag::PossiblyBehind { .. }
+                | ReplicaLag::CatchingUp { .. }
+                | ReplicaLag::Superseded { .. } => false,
             };
             is_overdue && self.address_book.can_gossip_with(id) && !self.missing_updates().is_link_one_way(id)
         };
@@ -77,8 +79,8 @@ impl Gossiper {
     }
 
     /// Records which of `peer`'s `digest_entries` are newer than this node's replicas, with the peer as a
-    /// source. A replica is also doubted if the updates might not arrive, because the peer has missed a
-    /// response.
+    /// source. A replica is also doubted if its owner has restarted, or if the updates might not arrive,
+    /// because the peer has missed a response.
     pub(super) fn record_newer_peer_versions<'a>(
         &mut self,
         now: Time,
@@ -94,6 +96,9 @@ impl Gossiper {
             let is_unanswered = self.address_book.wrong_address_hints(peer).missed_answers > 0;
             if (is_unanswered || self.needs.is_doubted(held.id)) && !self.has_health_up_to(&held) {
                 self.needs.on_missing_version(held, now.moment);
+            }
+            if self.health_revision(held.id).is_some_and(|(generation, _)| generation < held.generation) {
+                self.needs.on_missing_generation(held, now.moment + self.config.interval);
             }
             if let Some(address) = self.routes().sendable_address(peer)
                 && self.address_validator.is_validated(address, now.moment)
@@ -158,6 +163,7 @@ impl MissingUpdates<'_> {
             ReplicaLag::PossiblyBehind { .. }
             | ReplicaLag::CatchingUp { .. }
             | ReplicaLag::ReportedByPeer { .. } => true,
+            ReplicaLag::Superseded { overdue_at, .. } => now >= overdue_at,
             ReplicaLag::NotYetRequested { since, .. } => {
                 self.is_link_one_way(id) && now.since(since) >= UPDATE_WAIT_INTERVALS * self.config.interval
             }
@@ -179,7 +185,7 @@ impl MissingUpdates<'_> {
             ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing } => {
                 Some(missing)
             }
-            ReplicaLag::CatchingUp { missing } => {
+            ReplicaLag::CatchingUp { missing } | ReplicaLag::Superseded { missing, .. } => {
                 (self.address_book.wrong_address_hints(id).missed_answers > 0).then_some(missing)
             }
             ReplicaLag::PossiblyBehind { .. } => None,

@@ -115,11 +115,23 @@ impl Gossiper {
             }
         };
         self.cluster.update_own_replica(|replica| change.apply_to(replica, version));
+        if !self.has_started() {
+            self.seal_initial_state();
+        }
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, previous_digest_entry.id);
         self.update_health_view(self.cluster.local_id(), changes.iter().map(|(key, ..)| key));
         self.dispatch_changes(now, self.cluster.local_id(), changes);
         let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
         self.tombstone_collector.on_write(has_tombstones, now.moment);
+    }
+
+    /// Makes this node's visible writes part of the state with which it will first gossip.
+    fn seal_initial_state(&mut self) {
+        if self.cluster.own_endpoint().replica().tombstone_count() > 0 {
+            // An incremental save finds deletions by their tombstones, which are about to be dropped.
+            self.owner.persistence.require_whole_save();
+        }
+        self.cluster.update_own_replica(Replica::seal_initial_state);
     }
 
     /// Starts a new incarnation of this node with the given `generation`, keeping all its keys.

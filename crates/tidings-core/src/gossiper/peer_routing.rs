@@ -115,6 +115,15 @@ impl<'a> RouteTable<'a> {
         )
     }
 
+    /// Returns whether a later incarnation of node `id` sends from another address than the known one. Its
+    /// advertised address is unknown until its state has arrived.
+    pub(super) fn has_moved(&self, id: NodeId) -> bool {
+        let observed_address = self.address_book.wrong_address_hints(id).observed_address;
+        observed_address
+            .zip(self.cluster.endpoint(id))
+            .is_some_and(|((_, generation), endpoint)| generation > endpoint.generation())
+    }
+
     /// Returns the maximum size of a datagram to node `id`, in bytes. The size shrinks after missed
     /// responses, in case large datagrams are being dropped.
     pub(super) fn max_datagram_bytes(&self, id: Option<NodeId>) -> usize {

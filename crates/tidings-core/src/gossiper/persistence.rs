@@ -119,8 +119,8 @@ impl Gossiper {
         addresses
     }
 
-    /// Adds peer addresses that an earlier incarnation of this node saved. They are contacted like
-    /// unreachable nodes until the first live node is known.
+    /// Adds peer addresses that an earlier incarnation of this node saved. They count as seeds until this
+    /// node has joined and knows a live node.
     pub fn handle_remembered_peers(&mut self, addresses: Vec<SocketAddr>) {
         let peer_addresses = self.routes().dedup_without_self(addresses);
         self.address_book.remember_addresses(peer_addresses);

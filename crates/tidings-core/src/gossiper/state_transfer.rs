@@ -15,6 +15,7 @@ use crate::protocol::digest;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::delta_pieces::{PieceRequest, ReassemblyOutcome};
+use crate::protocol::transfer::held_deltas::{HeldDelta, refresh_heartbeat};
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::rejections::RejectionCause;
 use crate::protocol::transfer::over_limit_deltas::{AppendOutcome, OverLimitDeltas};
@@ -26,7 +27,7 @@ use crate::state::outbox::{self, Outbox};
 use crate::state::owner::flow_control::FlowControl;
 use crate::types::config::Config;
 use crate::types::counter_plausibility;
-use crate::types::delta::Delta;
+use crate::types::delta::{Delta, Introduction};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
@@ -168,7 +169,7 @@ impl Gossiper {
         }
     }
 
-    /// Ends the transfers that have timed out, and requests overdue pieces again.
+    /// Ends the transfers that have timed out, requests overdue pieces again, and advances the held deltas.
     pub(super) fn expire_transfers(&mut self, now: Time) {
         if self.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
             return;
@@ -185,6 +186,7 @@ impl Gossiper {
         for request in self.streams.reassembler.poll_retries(now.moment, timeout) {
             self.transfer_handler().request_pieces(request);
         }
+        self.advance_held_deltas(now, timeout);
     }
 
     /// Records the failure of an outbound stream. If streams to that address now count as blocked, the peer
@@ -281,8 +283,12 @@ impl Gossiper {
             ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),
             ReassemblyOutcome::Ignored | ReassemblyOutcome::Incomplete => {}
             ReassemblyOutcome::RequestMore(request) => self.transfer_handler().request_pieces(request),
-            ReassemblyOutcome::Complete(delta) => {
+            ReassemblyOutcome::Complete(mut delta) => {
                 self.on_direct_contact(now, sender);
+                if !refresh_heartbeat(&mut delta, sender) && self.should_probe_owner_first(&delta) {
+                    self.streams.held_deltas.hold(*delta, fetch, sender.id, now.moment);
+                    return Ok(());
+                }
                 let owner = delta.owner;
                 let held_by_peer = DigestEntry { max: delta.max, ..delta.digest_entry() };
                 let summary = self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]);
@@ -306,6 +312,33 @@ impl Gossiper {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the reassembled `delta` introduces an incarnation that this node can probe.
+    fn should_probe_owner_first(&self, delta: &Delta) -> bool {
+        let is_routable = |introduction: &Introduction| {
+            self.address_book.is_routable(&self.cluster, self.config.reach, delta.owner, introduction.address)
+        };
+        delta.introduction.as_ref().is_some_and(is_routable)
+            && delta.generation > self.cluster.digest_entry(delta.owner).generation
+            && delta.owner != self.cluster.local_id()
+            && !self.address_book.has_neighbours()
+            && self.streams.held_deltas.can_hold(delta.owner)
+    }
+
+    /// Probes the owners of the held deltas, and applies the deltas that need not wait any longer.
+    fn advance_held_deltas(&mut self, now: Time, probe_timeout: Duration) {
+        for address in self.streams.held_deltas.poll_probes(now.moment, probe_timeout) {
+            self.send_syn(now, address, None, None, self.config.datagram.min(512));
+        }
+        for HeldDelta { delta, fetch, peer, .. } in self.streams.held_deltas.take_released(now.moment) {
+            let digest_entry = delta.digest_entry();
+            let summary = self.apply_deltas(now, peer, ArrivalPath::Stream, &[delta]);
+            self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
+            let has_arrived = self.cluster.compare_digest_entry(&digest_entry).is_ge();
+            self.on_fetch_complete(now, fetch, &BTreeSet::from_iter(has_arrived.then_some(digest_entry.id)));
+            self.join_tracker().join_if_caught_up();
+        }
     }
 }
 

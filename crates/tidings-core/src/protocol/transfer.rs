@@ -5,6 +5,7 @@
 //! `over_limit_deltas` merges the deltas of an owner that exceeded this node's limits.
 
 pub(crate) mod delta_pieces;
+pub(crate) mod held_deltas;
 pub(crate) mod needs;
 pub(crate) mod over_limit_deltas;
 pub(crate) mod scheduler;

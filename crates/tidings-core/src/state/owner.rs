@@ -107,8 +107,8 @@ impl WriteLimitHeadroom {
 pub(crate) struct LocalOwner {
     /// The changes that are waiting to be saved to disk.
     pub persistence: PersistQueue,
-    /// Whether the current generation may be sent to peers, because it has been saved or the node has no
-    /// disk.
+    /// Whether the current generation may be sent to peers, because it has been saved together with the
+    /// node's initial writes, or the node has no disk.
     pub is_generation_durable: bool,
     /// The highest generation of this node that a peer is known to have accepted.
     pub accepted_generation: Generation,
@@ -270,7 +270,9 @@ impl LocalOwner {
         mark: PersistMark,
     ) -> (Option<Generation>, Vec<(Version, StateChange)>) {
         let committed = self.persistence.on_save_completed(mark);
-        self.is_generation_durable |= committed.is_some();
+        if committed.is_some() && !self.is_generation_durable {
+            self.is_generation_durable = !self.persistence.has_pending_initial_changes();
+        }
         committed.unwrap_or_default()
     }
 

@@ -88,10 +88,10 @@ impl HeartbeatHistory {
         self.mean_arrival_age = saturating_nanos(age);
     }
 
-    /// Starts over for a new incarnation, whose first heartbeat was produced at `authored_at`. Resets the
-    /// time of the last contact and drops any suspicion.
-    pub(crate) fn begin_incarnation(&mut self, authored_at: Moment) {
-        self.last_contact_at = authored_at;
+    /// Starts over for a new incarnation, which was last known to be alive at `contact_at`. Drops any
+    /// suspicion.
+    pub(crate) fn begin_incarnation(&mut self, contact_at: Moment) {
+        self.last_contact_at = contact_at;
         self.suspicion = None;
     }
 

@@ -179,12 +179,23 @@ impl Replica {
     }
 
     /// Moves the replica and its values into the owner's new incarnation `generation`. Only the owner calls
-    /// this. Tombstones are dropped, because no peer has any state of the new incarnation for them to delete.
+    /// this.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.generation = generation;
+        self.seal_initial_state();
+    }
+
+    /// Makes the current entries the state with which the incarnation begins. Only the owner calls this, while
+    /// no peer has any state of the incarnation.
+    ///
+    /// Every peer is then below `gc_version` and needs a reset, which it applies whole or not at all. Unlike a
+    /// collection, this needs no version, because no peer has tombstones to drop.
+    pub(crate) fn seal_initial_state(&mut self) {
         self.gc_version = self.max_version;
         self.drop_collected_tombstones();
-        self.gc_version = Version(0);
+        if planted!(BeginsWithoutReset) {
+            self.gc_version = Version(0);
+        }
     }
 
     /// Returns the version that follows `max_version`.

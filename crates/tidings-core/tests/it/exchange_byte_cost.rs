@@ -45,6 +45,8 @@ fn owners_with_config(count: usize, config: &Config) -> Vec<Gossiper> {
         .collect();
     for node in &mut owners {
         write_key(node, "old");
+        // Once a node has started, its writes are no longer part of its initial state.
+        node.handle_timeout(time_at_second(0));
     }
     owners
 }

@@ -123,3 +123,36 @@ fn incremental_saves_add_up_to_the_full_state() {
         "{incremental_saves} of {total_saves}"
     );
 }
+
+#[test]
+fn node_starts_only_with_its_initial_writes_even_if_the_first_save_is_slow() {
+    let mut node = durable_node();
+    let name = node.name().clone();
+    node.set(time_at_millis(0), [(Key::new("grpc").unwrap(), Value::from("1"))]).unwrap();
+    let first_save = node.poll_persist().unwrap();
+    node.handle_persist_late(time_at_millis(250), first_save.mark);
+    node.handle_persisted(time_at_millis(300), first_save.mark);
+    node.handle_timeout(time_at_millis(300));
+    assert!(!node.has_started(), "the write was renumbered, and has to be saved again");
+
+    let second_save = node.poll_persist().unwrap();
+    node.handle_persisted(time_at_millis(310), second_save.mark);
+    node.handle_timeout(time_at_millis(310));
+    assert!(node.has_started() && node.value(&name, "grpc").is_some());
+    assert_eq!(node.replica(name.id()).unwrap().gc_version(), node.own_version());
+}
+
+#[test]
+fn deletion_that_is_announced_before_the_start_is_saved() {
+    let mut node = durable_node();
+    let key = Key::new("key").unwrap();
+    node.set(time_at_millis(0), [(key.clone(), Value::from("value"))]).unwrap();
+    let first_save = node.poll_persist().unwrap();
+    node.handle_persisted(time_at_millis(1), first_save.mark);
+    node.announce(time_at_millis(2), [(key, None)]).unwrap();
+    let saved = match node.poll_save(10_000).unwrap().what {
+        SavePayload::Whole(saved) => saved,
+        SavePayload::Changes(changes) => first_save.saved.with_changes([changes]),
+    };
+    assert!(saved.entries.iter().all(|(key, _)| key.as_str() != "key"));
+}

@@ -227,6 +227,7 @@ fn node_with_old_tombstone() -> Gossiper {
     let config = Config { grace: Duration::from_secs(100), ..durable_config() };
     let mut node = start_node(config, None, time_at_millis(0, 0));
     complete_saves(&mut node, time_at_millis(0, 0));
+    run_until(&mut node, 0, 0);
     node.set(time_at_millis(0, 0), key_value("key", "v")).unwrap();
     complete_saves(&mut node, time_at_millis(0, 0));
     node.delete(time_at_millis(0, 0), Key::new("key").unwrap()).unwrap();
@@ -271,6 +272,7 @@ fn hung_disk_queues_at_most_one_tombstone_collection() {
 fn key_limit_triggers_early_tombstone_collection() {
     let config = Config { max_keys: 4, ..Config::new("test") };
     let mut node = start_node(config, None, time_at_millis(0, 0));
+    run_until(&mut node, 0, 0);
     for key in ["a", "b", "c", "d"] {
         node.set(time_at_millis(0, 0), key_value(key, "v")).unwrap();
     }

@@ -146,6 +146,8 @@ fn restarted_owner_keeps_outcomes_until_synced_with_the_requester() {
     let id = ann.request(time_at_second(1), previous_owner.name(), large_request, HOUR).unwrap();
     replicate(&ann, &mut previous_owner, time_at_second(1));
     let mut owner = start_owner(own_entries(&previous_owner));
+    // Only writes that follow a node's initial state can arrive in parts.
+    replicate(&start_requester_ann(), &mut owner, time_at_second(2));
     replicate_with_byte_limit(&ann, &mut owner, time_at_second(2), 600);
     let known_version = owner.replica(ann.name().id()).unwrap().max_version();
     assert!(known_version < ann.own_version(), "the request has not come yet");

@@ -26,6 +26,7 @@ mod model_checking;
 mod mtu_nat_and_dual_stack;
 mod node_identity;
 mod node_removal;
+mod planned_restarts;
 mod planted_faults;
 mod pubsub_topics;
 mod regressions;
@@ -36,6 +37,7 @@ mod scenario_validation;
 mod service_routing;
 mod split_cluster_merging;
 mod watch_events;
+mod whole_generations;
 mod write_propagation_tracing;
 mod write_spread_time;
 

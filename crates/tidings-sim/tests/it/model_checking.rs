@@ -324,7 +324,7 @@ mod planted {
         assert_detected_within_bounds(
             Bounds { lives: 2, ..Bounds::default() },
             PlantedFault::MixesGenerations,
-            Invariant::Kept,
+            Invariant::OnlyDeleted,
         );
     }
 

@@ -75,8 +75,9 @@ fault_detection_tests! {
     s6_detects_node_that_bumps_heartbeat_twice: BumpsHeartbeatTwice violates S6 with seed 0;
     s6_detects_node_that_decreases_heartbeat: DecreasesHeartbeat violates S6 with seed 0;
     s6_detects_node_that_bumps_generation_without_claim: BumpsGenerationWithoutClaim violates S6 with seed 0;
-    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 16;
+    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 30;
     s6_detects_node_that_writes_outcome_before_change: WritesOutcomeBeforeChange violates S6 with seed 5;
+    s7_detects_incarnation_that_begins_without_reset: BeginsWithoutReset violates S7 with seed 7;
     s7_detects_node_that_applies_delta_across_gap: AppliesDeltaAcrossGap violates S7 with seed 0;
     s7_detects_node_that_halves_ttl: HalvesTtl violates S7 with seed 0;
     s8_detects_node_that_accepts_foreign_cluster: AcceptsForeignCluster violates S8 with seed 19;
@@ -94,7 +95,7 @@ fault_detection_tests! {
     s13_detects_announcement_waiting_for_disk: AnnouncementWaitsForDisk violates S13 with seed 76;
     s14_detects_node_that_yields_name_to_replaced_process: YieldsNameToReplacedProcess violates S14 with seed 263;
     l1_detects_node_that_never_relays_some_owners: NeverRelaysSomeOwners violates L1 with seed 22;
-    l1_detects_node_that_relies_on_stale_sketch: ReliesOnStaleSketch violates L1 with seed 515;
+    l1_detects_node_that_relies_on_stale_sketch: ReliesOnStaleSketch violates L1 with seed 672;
     l2_detects_node_that_stops_contacting_seeds: StopsContactingSeeds violates L2 with seed 16;
     l3_detects_node_that_never_revives_unreachable_node: NeverRevivesUnreachableNode violates L3 with seed 1;
     l4_detects_node_that_starves_small_deltas: StarvesSmallDeltas violates L4 with seed 9;

@@ -17,7 +17,8 @@ impl Checker {
     /// node knew of. An unconfirmed leave is a violation if a healthy peer remains and no fault could have
     /// blocked the message.
     pub(super) fn check_departure(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper) {
-        let Some(own_id) = self.node_observations_mut(node_index).node_id.filter(|_| core.has_left()) else {
+        let has_departed = core.has_left() && !core.is_stopping_for_restart();
+        let Some(own_id) = self.node_observations_mut(node_index).node_id.filter(|_| has_departed) else {
             return;
         };
         if std::mem::replace(&mut self.node_observations_mut(node_index).has_left, true) {

@@ -49,6 +49,8 @@ pub(super) struct IncarnationHistory {
     /// The newest write of each key.
     pub latest_writes: BTreeMap<Key, (Version, Option<Value>)>,
     pub max_version: Version,
+    /// The version that this incarnation had reached before it first gossiped.
+    pub initial_version: Version,
     /// The version up to which the checker has scanned the owner's state for writes that bypassed
     /// [`Checker::on_write`], such as those that other nodes requested.
     scanned_up_to_version: Version,
@@ -104,7 +106,12 @@ impl IncarnationHistory {
     /// is the same instant on the owner's clock.
     fn from_replica(replica: &Replica, now: Moment, local_now: Moment) -> Self {
         let max_version = replica.max_version();
-        let mut incarnation = Self { max_version, scanned_up_to_version: max_version, ..Self::default() };
+        let mut incarnation = Self {
+            max_version,
+            initial_version: max_version,
+            scanned_up_to_version: max_version,
+            ..Self::default()
+        };
         for (key, Entry { value, version, expires, is_ephemeral }) in replica.entries() {
             let ttl = (*expires != Moment::NEVER).then(|| expires.since(local_now));
             incarnation.record_write(*version, key.clone(), value.clone());
@@ -219,11 +226,11 @@ impl IncarnationHistory {
     /// tombstones before reaching `max_version`. The owner may have left the cluster afterwards, which uses
     /// up one more version.
     fn record_tombstone_gc(&mut self, max_version: Version, replica: &Replica) {
+        let has_departed = replica.entry(DEPARTED_KEY).is_some_and(|entry| entry.version == max_version);
         if self.max_version > Version(0)
-            && self.max_version < max_version
+            && self.max_version.0 + u64::from(has_departed) < max_version.0
             && replica.gc_version() == self.max_version
         {
-            let has_departed = replica.entry(DEPARTED_KEY).is_some_and(|entry| entry.version == max_version);
             // While the disk is slow or failing, the owner leaves 1,024 versions free below a collection that
             // waits for the disk. Writes that bypass the disk use at most half of them.
             let skipped_versions = max_version.0 - self.max_version.0 >= 512;
@@ -242,6 +249,7 @@ impl IncarnationHistory {
         self.max_heartbeat = Heartbeat(0);
         // The node may have collected its tombstones just before, which consumes a version.
         let max_version = replica.max_version();
+        self.initial_version = max_version;
         let has_written = replica.entries().any(|(_, entry)| entry.version == max_version);
         if self.max_version > Version(0) && self.max_version.0 + 1 == max_version.0 && !has_written {
             self.max_version = max_version;
@@ -682,6 +690,9 @@ impl Checker {
         let Some(history) = self.owner_histories.get_mut(&id) else { return };
         let Some(incarnation) = history.incarnations.get_mut(&heartbeat.generation) else { return };
         incarnation.max_heartbeat = incarnation.max_heartbeat.max(heartbeat.heartbeat);
+        if !core.has_started() && core.name_conflict().is_none() {
+            incarnation.initial_version = max_version;
+        }
         if max_version == incarnation.max_version && !was_dirty {
             return;
         }

@@ -32,8 +32,9 @@ pub(super) struct JoinAttempt {
     peer_revisions_at_reply: BTreeMap<(NodeIndex, u32), OwnerRevisions>,
     /// The ids of the gossip exchanges that this node started and that an already joined peer replied to.
     exchanges_acked_by_joined_peers: Vec<u32>,
-    /// When an ACK from a joined node last arrived, or `None` if none has arrived.
-    last_joined_peer_ack_at: Option<Moment>,
+    /// When an ACK from each joined node last arrived. A node is removed if it has responded as a new node
+    /// since, because it has then lost the cluster's state.
+    joined_peer_acks: BTreeMap<NodeId, Moment>,
 }
 
 impl Checker {
@@ -66,12 +67,14 @@ impl Checker {
     pub(crate) fn record_join_ack_received(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
         let is_ack_reliable = self.assumptions.is_believed && self.assumptions.is_prompt;
         let attempt = &mut self.node_observations_mut(node_index).join_attempt;
-        if is_ack_reliable
+        let Body::Ack(ack) = &message.body else { return };
+        if ack.newcomer.is_some() {
+            attempt.joined_peer_acks.remove(&message.sender.id);
+        } else if is_ack_reliable
             && !attempt.has_joined
-            && matches!(message.body, Body::Ack(_))
             && attempt.exchanges_acked_by_joined_peers.contains(&message.exchange)
         {
-            attempt.last_joined_peer_ack_at = Some(now);
+            attempt.joined_peer_acks.insert(message.sender.id, now);
         }
     }
 
@@ -91,14 +94,14 @@ impl Checker {
         if attempt.has_joined || !core.has_joined() {
             return;
         }
-        let JoinAttempt { peer_revisions_at_reply: offered_digests, last_joined_peer_ack_at, .. } =
+        let JoinAttempt { peer_revisions_at_reply: offered_digests, joined_peer_acks, .. } =
             std::mem::replace(attempt, JoinAttempt { has_joined: true, ..JoinAttempt::default() });
         let has_no_seeds =
             node.neighbours.as_ref().unwrap_or(&node.seeds).iter().all(|seed| *seed == node_index)
                 || core.seed_count() == 0;
         // The 10% margin allows for clock drift.
         let is_cold_start = now.since(started_at) >= MIN_BOOTSTRAP_WAIT * 9 / 10
-            && last_joined_peer_ack_at.is_none_or(|acked_at| {
+            && joined_peer_acks.into_values().all(|acked_at| {
                 now.since(acked_at) >= node.config.interval * BOOTSTRAP_DELAY_INTERVALS * 9 / 10
             });
         let has_fetched_state = offered_digests

@@ -286,7 +286,10 @@ impl Checker {
                     .as_ref()
                     .is_some_and(|(previous_generation, ..)| *previous_generation < generation);
                 incarnation.is_none_or(|incarnation| {
-                    may_key_be_absent(incarnation, now, key, version, is_new_incarnation)
+                    // A key that did not survive the restart is rightly deleted, even if it was written again.
+                    let is_lost = is_new_incarnation
+                        && may_key_be_absent(incarnation, now, key, incarnation.initial_version);
+                    is_lost || may_key_be_absent(incarnation, now, key, version)
                 })
             });
         let name = self.display_name(id);
@@ -325,16 +328,7 @@ impl Checker {
 
 /// Returns whether `key` may legitimately be absent at `version` of `incarnation`: it was deleted, expired or
 /// never written.
-///
-/// The state of a new incarnation may take several deltas to transfer, so a key written after `version` may
-/// also be missing until the remaining deltas arrive.
-fn may_key_be_absent(
-    incarnation: &IncarnationHistory,
-    now: Moment,
-    key: &Key,
-    version: Version,
-    is_new_incarnation: bool,
-) -> bool {
+fn may_key_be_absent(incarnation: &IncarnationHistory, now: Moment, key: &Key, version: Version) -> bool {
     let writes_of_key = incarnation
         .writes
         .iter()
@@ -343,14 +337,7 @@ fn may_key_be_absent(
         value.is_none() || incarnation.may_have_expired(now, *written_version, written_key)
     };
     let mut removals = writes_of_key.map(is_removed).peekable();
-    // The new incarnation's write may still be in flight. A tombstone from the earlier incarnation never
-    // arrives, because a new incarnation starts without tombstones.
-    let is_rewrite_in_flight = is_new_incarnation
-        && incarnation
-            .writes
-            .keys()
-            .any(|(written_version, written_key)| written_key == key && *written_version > version);
-    removals.peek().is_none() || removals.any(|is_removed| is_removed) || is_rewrite_in_flight
+    removals.peek().is_none() || removals.any(|is_removed| is_removed)
 }
 
 /// Returns the keys that applications see, with their versions and values. Skips tombstones and reserved
@@ -401,6 +388,12 @@ fn find_replica_violation(
     }
     if is_own {
         return None;
+    }
+    if max_version < incarnation.initial_version {
+        let initial_version = incarnation.initial_version;
+        let description =
+            format!("is at version {max_version}, but the incarnation began at version {initial_version}");
+        return Some((Promise::S7, description));
     }
     // One pass is enough, because the replica and the history are both sorted by key.
     let mut entries = replica.entries().peekable();

@@ -178,20 +178,20 @@ pub(super) fn check_replicas_agree(
 }
 
 /// Checks that no visible key disappears between the `old` and `new` state of a replica, unless it was
-/// deleted or has expired. If `may_hide` is true, an overwritten key may also disappear until its new value
-/// arrives.
+/// deleted, has expired, or the owner restarted without its state. If `may_hide` is true, an overwritten key may
+/// also disappear until its new value arrives.
 pub(super) fn check_no_key_lost(
     owner: &ModelOwner,
     old: &CompactReplica,
     new: &CompactReplica,
     may_hide: bool,
 ) -> Result<(), InvariantViolation> {
-    if old.generation != new.generation {
-        return Ok(());
-    }
-    let Some(incarnation) = owner.incarnation(old.generation) else { return Ok(()) };
+    let Some(incarnation) = owner.incarnation(new.generation) else { return Ok(()) };
     for (key_index, key_name) in KEYS.iter().enumerate() {
-        let Some(old_version) = old.keys[key_index].visible_version() else { continue };
+        let CompactKeyEntry::Value(old_version, write) = old.keys[key_index] else { continue };
+        if write.last_empty_start_generation != incarnation.last_empty_start_generation {
+            continue;
+        }
         let new_version = new.keys[key_index].visible_version();
         let is_hidden = may_hide && incarnation.keys[key_index].latest_version > new.max_version;
         if new_version.is_none()

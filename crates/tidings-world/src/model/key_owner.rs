@@ -244,7 +244,7 @@ impl ModelOwner {
         next.replica = core.intern_replica(Replica::restored(
             generation,
             replica.max_version(),
-            Version(0),
+            replica.max_version(),
             visible_entries,
         ));
         next

@@ -66,7 +66,11 @@ impl FailureDetection<'_> {
         let now = self.now.moment;
         let endpoint = self.cluster.endpoint_mut(id)?;
         let known_state = endpoint.heartbeat_state();
-        if heartbeat_state <= known_state || heartbeat_state.generation > known_state.generation {
+        if heartbeat_state.generation > known_state.generation {
+            self.on_later_incarnation_alive(id, authored_at);
+            return Some(false);
+        }
+        if heartbeat_state <= known_state {
             if planted!(CountsKnownHeartbeatAsContact) && heartbeat_state == known_state {
                 endpoint.heartbeat_history.record_contact(now);
                 self.record_liveness(id, now, None);
@@ -82,6 +86,16 @@ impl FailureDetection<'_> {
         let refuted_suspicion = endpoint.heartbeat_history.record_contact(authored_at);
         self.record_liveness(id, authored_at, refuted_suspicion);
         Some(true)
+    }
+
+    /// Records that a later incarnation of the node `id`, whose state has not arrived, was alive at
+    /// `alive_at`. That keeps a live node live during the transfer. Any other node has to wait for the state.
+    fn on_later_incarnation_alive(&mut self, id: NodeId, alive_at: Moment) {
+        if self.cluster.member_state(id) == Some(MemberState::Live) {
+            let refuted_suspicion =
+                self.heartbeat_history_mut(id).and_then(|history| history.record_contact(alive_at));
+            self.record_liveness(id, alive_at, refuted_suspicion);
+        }
     }
 
     /// Handles a message sent by the node `id` itself, which proves that it is running now even without a
@@ -252,9 +266,13 @@ impl FailureDetection<'_> {
     /// The suspicion against the old incarnation ends. The estimates of how often and how late the node's
     /// heartbeats arrive are kept, because they depend on the network path.
     pub(crate) fn evaluate_restarted_node(&mut self, id: NodeId, is_unreachable: bool) {
+        let is_live = self.cluster.member_state(id) == Some(MemberState::Live);
         let Some(endpoint) = self.cluster.endpoint_mut(id) else { return };
         let authored_at = endpoint.heartbeat_authored_at;
-        endpoint.heartbeat_history.begin_incarnation(authored_at);
+        // After a slow transfer, the heartbeat in the delta is older than the signs of life that overtook it.
+        let last_contact_at = endpoint.heartbeat_history.last_contact_at;
+        let contact_at = if is_live { authored_at.max(last_contact_at) } else { authored_at };
+        endpoint.heartbeat_history.begin_incarnation(contact_at);
         // The new incarnation may have crashed too, so an unreachable node's unanswered probes still count.
         // The exception is a start after the crash watch saw the previous process end.
         let follows_crash = self.detector.crash_checks.verdicts.remove(&id).is_some()

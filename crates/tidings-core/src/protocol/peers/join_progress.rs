@@ -50,6 +50,9 @@ pub(crate) struct JoinProgress {
     joined_peer_seen_at: Option<Moment>,
     /// The last time at which a joined node responded directly to this node. `None` if none has.
     joined_peer_answered_at: Option<Moment>,
+    /// When the last joined node that had responded to this node turned out to have restarted. Earlier
+    /// contacts with joined nodes no longer show that a cluster exists.
+    last_source_restarted_at: Option<Moment>,
     search: SearchForJoinedPeer,
     initial_sync: Option<InitialSync>,
 }
@@ -121,12 +124,14 @@ impl JoinProgress {
         seed_count: usize,
         config: &Config,
     ) -> bool {
+        self.forget_source_if_restarted(source, now);
         // Measuring from when the SYN was sent keeps the reported time from looking younger after each hop.
-        if let Some(elapsed) = peer_status
+        let reported_contact_at = peer_status
             .informed_ago
             .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
-        {
-            self.record_joined_peer_contact(syn_sent_at - elapsed);
+            .map(|elapsed| syn_sent_at - elapsed);
+        if let Some(contact_at) = reported_contact_at.filter(|at| Some(*at) > self.last_source_restarted_at) {
+            self.record_joined_peer_contact(contact_at);
         }
         self.search.was_answered_this_round = true;
         let search_started_at = *self.search.started_at.get_or_insert(now);
@@ -140,6 +145,21 @@ impl JoinProgress {
             self.set_sync_source(source, now, true);
         }
         is_search_over
+    }
+
+    /// Handles a response from the new node `source`, which may be a joined peer that has restarted since.
+    ///
+    /// When a whole cluster restarts, the last node to stop may still respond to the first that is back. If
+    /// no other joined node has responded, the search starts again, or all nodes would wait for that one.
+    fn forget_source_if_restarted(&mut self, (id, generation): InitialSyncPeer, now: Moment) {
+        let Some(sync) = self.initial_sync.as_mut().filter(|sync| !sync.is_starting_new_cluster) else {
+            return;
+        };
+        sync.peers.retain(|&(peer, joined_generation)| peer != id || joined_generation >= generation);
+        if sync.peers.is_empty() {
+            let starts_new_cluster = self.starts_new_cluster;
+            *self = Self { starts_new_cluster, last_source_restarted_at: Some(now), ..Self::default() };
+        }
     }
 
     fn record_joined_peer_contact(&mut self, contact_at: Moment) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::protocol::peers::join_progress::InitialSyncPeer;
 use crate::protocol::transfer::delta_pieces::{DeltaReassembler, EncodedDeltaCache};
+use crate::protocol::transfer::held_deltas::HeldDeltas;
 use crate::protocol::transfer::over_limit_deltas::OverLimitDeltas;
 use crate::protocol::transfer::scheduler::{PlannedFetch, Subject};
 use crate::types::config::Config;
@@ -36,6 +37,7 @@ pub(crate) struct Streams {
     fetch_backoffs: BTreeMap<(NodeId, FetchScope), (Moment, Duration)>,
     pub(crate) reassembler: DeltaReassembler,
     pub(crate) encoded_deltas: EncodedDeltaCache,
+    pub(crate) held_deltas: HeldDeltas,
     address_block_duration: Duration,
 }
 
@@ -182,6 +184,7 @@ impl Streams {
             fetch_backoffs: BTreeMap::new(),
             reassembler: DeltaReassembler::new(config.max_stream_message_len()),
             encoded_deltas: EncodedDeltaCache::default(),
+            held_deltas: HeldDeltas::default(),
             address_block_duration: 30 * config.interval,
         }
     }
@@ -290,12 +293,16 @@ impl Streams {
         outbound.chain(inbound).filter(|(_, deadline)| *deadline <= now).map(|(id, _)| id).collect()
     }
 
-    /// Returns the earliest time at which a stream times out or a request for pieces (datagram-sized
-    /// fragments of a large delta) must be repeated.
+    /// Returns the earliest time at which a stream times out, a request for pieces (datagram-sized
+    /// fragments of a large delta) must be repeated, or a held delta is due.
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
         let outbound = self.outbound.values().map(|stream| stream.stall_deadline);
         let inbound = self.inbound.values().map(|stream| stream.close_deadline);
-        outbound.chain(inbound).chain(self.reassembler.next_retry_at()).min()
+        outbound
+            .chain(inbound)
+            .chain(self.reassembler.next_retry_at())
+            .chain(self.held_deltas.next_deadline())
+            .min()
     }
 
     /// Records that a stream to `address` has failed. Returns whether the address is now blocked for streams.

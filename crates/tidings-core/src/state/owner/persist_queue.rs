@@ -38,6 +38,8 @@ struct PendingChange {
     /// The version assigned to the change.
     version: Version,
     change: StateChange,
+    /// Whether the change was made before the first save was requested.
+    is_initial: bool,
 }
 
 /// A [`SaveRequest`] that the driver has not confirmed yet.
@@ -188,7 +190,8 @@ impl PersistQueue {
             }
         };
         change.apply_to(self.staged_replica.get_or_insert_with(|| replica.clone()), version);
-        self.pending_changes.push_back(PendingChange { save_id: mark, version, change });
+        let is_initial = self.next_save_id == 0;
+        self.pending_changes.push_back(PendingChange { save_id: mark, version, change, is_initial });
         (version, None)
     }
 
@@ -469,6 +472,12 @@ impl PersistQueue {
         !self.pending_changes.is_empty()
     }
 
+    /// Returns whether a change that preceded the first save is still waiting. That happens if the first save
+    /// was so slow that its changes were renumbered.
+    pub(crate) fn has_pending_initial_changes(&self) -> bool {
+        self.pending_changes.iter().any(|pending| pending.is_initial)
+    }
+
     /// Returns whether a tombstone collection is waiting for the disk.
     pub(crate) fn has_pending_tombstone_collection(&self) -> bool {
         self.pending_changes.iter().any(|pending| matches!(pending.change, StateChange::CollectTombstones))
@@ -484,6 +493,11 @@ impl PersistQueue {
     pub(crate) fn discard_pending_changes(&mut self) {
         self.pending_changes.clear();
         self.staged_replica = None;
+        self.require_whole_save();
+    }
+
+    /// Makes the next save write the whole state instead of the changes.
+    pub(crate) fn require_whole_save(&mut self) {
         self.disk_state = None;
         if let Some(save) = &mut self.in_flight {
             save.resulting_disk_state = None;

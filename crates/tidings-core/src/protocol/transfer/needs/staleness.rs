@@ -30,6 +30,9 @@ pub(crate) enum ReplicaLag {
     NotYetRequested { missing: DigestEntry, since: Moment },
     /// A peer has reported that it cannot fetch the version in `missing`, which this node lacks too.
     ReportedByPeer { missing: DigestEntry },
+    /// The owner has restarted, and its new generation, up to `missing`, has not arrived. The replica counts
+    /// as outdated from `overdue_at` on, so that a prompt transfer goes unnoticed.
+    Superseded { missing: DigestEntry, overdue_at: Moment },
 }
 
 impl Needs {
@@ -66,10 +69,19 @@ impl Needs {
             Some(
                 ReplicaLag::CatchingUp { .. }
                 | ReplicaLag::NotYetRequested { .. }
-                | ReplicaLag::ReportedByPeer { .. },
+                | ReplicaLag::ReportedByPeer { .. }
+                | ReplicaLag::Superseded { .. },
             ) => return,
         };
         self.set_doubt(missing_entry.id, lag);
+    }
+
+    /// Records that a peer has `missing_entry`, a later generation of an owner than the local replica. Call
+    /// [`on_missing_version`](Self::on_missing_version) first if the replica is already doubted.
+    pub(crate) fn on_missing_generation(&mut self, missing_entry: DigestEntry, overdue_at: Moment) {
+        if let None | Some(ReplicaLag::NotYetRequested { .. }) = self.doubt(missing_entry.id) {
+            self.set_doubt(missing_entry.id, ReplicaLag::Superseded { missing: missing_entry, overdue_at });
+        }
     }
 
     /// Records a peer's report that it cannot fetch `missing_entry`. The owner may still be unknown here if
@@ -130,7 +142,8 @@ impl ReplicaLag {
             Self::PossiblyBehind { .. } => None,
             Self::CatchingUp { missing }
             | Self::NotYetRequested { missing, .. }
-            | Self::ReportedByPeer { missing } => Some(missing),
+            | Self::ReportedByPeer { missing }
+            | Self::Superseded { missing, .. } => Some(missing),
         }
     }
 
@@ -139,7 +152,8 @@ impl ReplicaLag {
             Self::PossiblyBehind { until } => *until <= now,
             Self::CatchingUp { missing }
             | Self::NotYetRequested { missing, .. }
-            | Self::ReportedByPeer { missing } => cluster.compare_digest_entry(missing).is_ge(),
+            | Self::ReportedByPeer { missing }
+            | Self::Superseded { missing, .. } => cluster.compare_digest_entry(missing).is_ge(),
         }
     }
 }

@@ -499,7 +499,7 @@ impl Quota {
     /// need more.
     ///
     /// Returns whether this node must publish its [`Ledger`]. It must do so after a transfer, and also if its
-    /// demand has changed while some node lacks capacity.
+    /// demand has outgrown its share, or has changed while some node lacks capacity.
     fn transfer_surplus_capacity(&mut self, limit: f64, demand: f64, active_peers: &[&PeerLedger]) -> bool {
         let balances = self.node_shares_and_demands(demand, active_peers);
         let live_balances: Vec<_> = balances.iter().filter(|ledger| ledger.is_live).collect();
@@ -522,7 +522,11 @@ impl Quota {
         let has_demand_changed = (self.ledger.demand - demand).abs() > MIN_TRANSFER_FRACTION * equal_share;
         let recipients: Vec<_> = (1..live_balances.len()).filter(|index| is_short(*index)).collect();
         if own_surplus < MIN_TRANSFER_FRACTION * equal_share || recipients.is_empty() {
-            return has_demand_changed && (is_short(0) || !recipients.is_empty());
+            // If the published demands add up to the limit, no node looks short. Peers whose demand has fallen
+            // then stay silent until they learn that this node wants more.
+            let sufficient_rate = live_balances[0].share_rate + MIN_TRANSFER_FRACTION * equal_share;
+            let has_outgrown_share = self.ledger.demand <= sufficient_rate && demand > sufficient_rate;
+            return has_outgrown_share || has_demand_changed && (is_short(0) || !recipients.is_empty());
         }
         let total_surplus = (0..live_balances.len())
             .map(|index| (live_balances[index].share_rate - fair_share[index]).max(0.0))

@@ -441,3 +441,15 @@ fn late_peer_claim_makes_a_node_release_acquired_capacity() {
     idle_quota.update(&[&claiming_peer], None, started_at + ACQUIRE_FREE_CAPACITY_DELAY + TIME_STEP);
     assert_eq!(idle_quota.share(), 0.0);
 }
+
+#[test]
+fn node_publishes_demand_that_outgrows_its_share_although_the_peer_seems_to_need_the_rest() {
+    let mut now = Moment::default();
+    let mut quota = fast_start_quota(2, 1);
+    quota.update(&[], None, now);
+    let half = RATE_LIMIT / 2.0;
+    let ledger = Ledger { limit: RATE_LIMIT, demand: half, id: 7, start: half, given: BTreeMap::new() };
+    let published =
+        run_with_excess_demand(&mut quota, &[&PeerLedger { ledger, lost: None }], &mut now, 1_000);
+    assert!(published.is_some_and(|published| published.ledger.demand > half));
+}

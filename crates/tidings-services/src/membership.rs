@@ -153,6 +153,7 @@ impl Membership {
         Ring::new(
             running.map(|(name, status)| (name.clone(), node_spec(name, status.weight, status.zone.clone()))),
         )
+        .with_completeness(self.has_joined)
     }
 
     pub(crate) fn is_cut_off_from(&self, node: &NodeName) -> bool {

@@ -39,6 +39,7 @@ pub struct Ring<M> {
     /// The hash of each member's name, in the same order as `members`.
     name_hashes: Vec<u64>,
     weight_zone_groups: Vec<WeightZoneGroup>,
+    is_complete: bool,
 }
 
 /// The identity, weight and zone of a member of a [`Ring`].
@@ -117,7 +118,20 @@ impl<M> Ring<M> {
             members,
             name_hashes: specs.iter().map(|spec: &RingMemberSpec| spec.id).collect(),
             weight_zone_groups: classes,
+            is_complete: true,
         }
+    }
+
+    /// Returns whether the ring was built from all members. That is not so if it came from a node that had not
+    /// joined its cluster. Such a ring assigns keys differently from the rings of other nodes, possibly all of
+    /// them to its own node.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(crate) fn with_completeness(self, is_complete: bool) -> Self {
+        Self { is_complete, ..self }
     }
 
     /// Returns up to `max_owners` members that own `key`, starting with the primary owner.

@@ -279,7 +279,8 @@ impl Directory {
         service: &Label,
         filter: impl Fn(&Instance) -> bool,
     ) -> Result<Ring<Instance>, LookupError> {
-        self.lookup(ClientKind::Balancer, Some(service), filter).map(Ring::from_all_instances)
+        let instances = self.lookup(ClientKind::Balancer, Some(service), filter)?;
+        Ok(Ring::from_all_instances(instances).with_completeness(self.has_joined()))
     }
 
     /// Divides this node's requests for `service` among groups of instances, according to the zone

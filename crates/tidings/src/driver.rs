@@ -4,7 +4,9 @@
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
 //! only the fields they need: `Transmitter`, `StateSaver`, `KeyringManager` and `AddressUpdater`.
 
+mod contested_names;
 pub(crate) mod join_probes;
+mod join_waiters;
 mod keyring_manager;
 pub(crate) mod local_address;
 mod lookup_changes;
@@ -56,7 +58,7 @@ use crate::transport::ByteStream;
 use self::join_probes::JoinProbe;
 use self::keyring_manager::read_clock_and_renew_session_if_jumped;
 use self::local_address::{LocalAddressState, is_local_ip};
-use self::persistence::PendingSave;
+use self::persistence::{PeerSaveWaiters, PendingSave};
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
 
@@ -139,6 +141,10 @@ pub(crate) enum Command {
     SendJoinProbe(JoinProbe),
     /// Starts one gossip exchange with the given address.
     Join(SocketAddr),
+    /// Replies once the node has joined its cluster.
+    WaitUntilJoined(oneshot::Sender<()>),
+    /// Saves the addresses of the known nodes. Replies once they are on disk, or the save has failed.
+    SavePeers(oneshot::Sender<()>),
     /// Replies with the gossip exchanges that this node started recently.
     ListExchanges(oneshot::Sender<Vec<Exchange>>),
     /// Replaces the network faults, such as packet loss and delay, that are injected into outgoing traffic.
@@ -147,6 +153,8 @@ pub(crate) enum Command {
     Pause(oneshot::Receiver<()>, oneshot::Sender<()>),
     /// Announces the departure to the cluster, and then stops the node.
     Leave,
+    /// Hands the last writes to a peer, and then stops the node without a departure.
+    StopForRestart,
     /// Stops the node without announcing it.
     Stop,
 }
@@ -182,10 +190,13 @@ impl std::fmt::Debug for Command {
             Self::HasFixedNeighbours(_) => "HasFixedNeighbours",
             Self::SendJoinProbe(_) => "SendJoinProbe",
             Self::Join(_) => "Join",
+            Self::WaitUntilJoined(_) => "WaitUntilJoined",
+            Self::SavePeers(_) => "SavePeers",
             Self::ListExchanges(_) => "ListExchanges",
             Self::InjectFaults(..) => "InjectFaults",
             Self::Pause(..) => "Pause",
             Self::Leave => "Leave",
+            Self::StopForRestart => "StopForRestart",
             Self::Stop => "Stop",
         })
     }
@@ -229,6 +240,7 @@ pub(crate) struct Driver {
     pending_save: PendingSave,
     peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
     saved_peers: SavedPeers,
+    peer_save_waiters: PeerSaveWaiters,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
     peer_save_deadline: Instant,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
@@ -244,6 +256,10 @@ pub(crate) struct Driver {
     change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
     contact_points: ContactPoints,
     seed_warning_log: SeedWarningLogThrottle,
+    /// The callers of `Node::joined` that are still waiting.
+    join_waiters: Vec<oneshot::Sender<()>>,
+    /// The names whose repeated claims by other processes have been logged, and still continue.
+    logged_contested_names: Vec<NodeName>,
     /// The name queries of `Node::join`. Finished ones are dropped when the next one is sent.
     join_probes: Vec<JoinProbe>,
     events: broadcast::Sender<Arc<Event>>,
@@ -348,6 +364,7 @@ impl Driver {
             pending_save: PendingSave::default(),
             peers_save_task: None,
             saved_peers: SavedPeers::default(),
+            peer_save_waiters: PeerSaveWaiters::default(),
             peer_save_deadline: Instant::now(),
             maintenance_sync_at: Some(Instant::now()),
             pending_writes: Vec::new(),
@@ -356,6 +373,8 @@ impl Driver {
             change_request_decision_task: None,
             contact_points,
             seed_warning_log: SeedWarningLogThrottle::default(),
+            join_waiters: Vec::new(),
+            logged_contested_names: Vec::new(),
             join_probes: Vec::new(),
             events,
             live_snapshot_sender: None,
@@ -381,11 +400,14 @@ impl Driver {
         self
     }
 
-    /// Sets the members that were known before the restart, so that the status can warn about missing ones.
-    /// `expects_others` is true if the cluster is known to have other nodes.
-    pub(crate) fn with_previous_members(mut self, members: Vec<NodeName>, expects_others: bool) -> Self {
-        self.stats.missing_previous_members = members;
+    /// Sets the other nodes that were known before the restart. They count as seeds, and the status warns about
+    /// missing ones. `expects_others` is true if the cluster is known to have other nodes.
+    pub(crate) fn with_previous_peers(mut self, peers: SavedPeers, expects_others: bool) -> Self {
+        let (addresses, names) = &peers;
+        self.stats.remembers_peers = !addresses.is_empty() || !names.is_empty();
+        self.stats.missing_previous_members.clone_from(names);
         self.stats.expects_other_nodes = expects_others;
+        self.saved_peers = peers;
         self
     }
 
@@ -435,13 +457,18 @@ impl Driver {
     async fn run(mut self) {
         self.event_loop().await;
         self.flush_core_output().await;
-        if self.core.has_left() && !self.core.is_departure_confirmed() {
+        if self.core.has_left() && !self.core.is_departure_confirmed() && !self.core.is_stopping_for_restart()
+        {
             tracing::warn!(
                 "no other node confirmed that this node is leaving, so the cluster may report this node as \
                  unreachable instead of departed"
             );
         }
         self.streams.abort_connection_attempts().await;
+        if self.core.has_left() {
+            // A watch connection that closes without its last message looks like a crash.
+            self.streams.flush(&mut self.stream_events).await;
+        }
         self.shut_down().await;
     }
 
@@ -493,7 +520,10 @@ impl Driver {
                 },
                 result = join_task_if_running(&mut self.state_save_task) => self.state_saver().on_state_saved(result),
                 () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.state_saver().on_save_overdue(),
-                result = join_task_if_running(&mut self.peers_save_task) => self.state_saver().on_peers_saved(result),
+                result = join_task_if_running(&mut self.peers_save_task) => {
+                    self.state_saver().on_peers_saved(result);
+                    self.state_saver().save_peers_if_awaited();
+                }
                 result = join_task_if_running(&mut self.keyring_save_task) => self.keyring_manager().on_keys_saved(result),
                 (request, decision) = join_task_if_running(&mut self.change_request_decision_task) => {
                     self.core.handle_decision(self.clock.now(), &request, decision);
@@ -538,6 +568,7 @@ impl Driver {
         self.core.handle_timeout(now);
         self.address_updater().check_local_address().await;
         self.save_peers_and_check_seeds_if_due();
+        self.log_contested_names();
         self.unresponsive_node_waiters.notify_if_any_node_unresponsive(&self.core, now.moment);
     }
 
@@ -592,6 +623,7 @@ impl Driver {
         self.start_port_checks();
         self.complete_pending_writes();
         self.complete_pending_change_requests();
+        self.notify_join_waiters();
     }
 
     /// Starts the tests of other nodes' ports that the core requests, except across an injected partition.
@@ -628,38 +660,63 @@ impl Driver {
         }
     }
 
+    /// Passes the core's events to their readers. Readers of the snapshot see all of them take effect at once,
+    /// because they may belong to one atomic write, or to the state with which a node starts.
     fn emit_events(&mut self) {
-        while let Some(event) = self.core.poll_event() {
-            self.stats.contact_history.record_event(&event, self.clock.now().moment);
-            // A datagram that was still in flight may have cancelled the record of the closed ports.
-            if matches!(event.kind, EventKind::Unreachable { .. })
-                && self.core.crash_evidence(&event.node).is_some()
-            {
-                self.stats.contact_history.record_closed_ports(event.node.id());
-            }
-            tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
-            self.notify_lookup_readers(&event);
-            if self.needs_maintenance_sync(&event) {
-                self.maintenance_sync_at = Some(Instant::now());
-            }
-            if matches!(event.kind, EventKind::Forgotten { .. }) {
-                self.saved_key_fingerprints_by_node.remove(&event.node);
-            }
-            // The event is sent while the snapshot is locked, so that a reader of both never sees one ahead
-            // of the other. Sending fails only if there is no reader.
-            let event = Arc::new(event);
-            if let Some(snapshot_sender) = &self.live_snapshot_sender {
-                snapshot_sender.send_if_modified(|snapshot| {
-                    let has_changed = snapshot.apply_event(&self.core, &event);
-                    let _ = self.events.send(event);
-                    has_changed
-                });
-            } else {
-                let _ = self.events.send(event);
-            }
-            self.stats.emitted_event_count += 1;
+        let events: Vec<Event> = std::iter::from_fn(|| self.core.poll_event()).collect();
+        for event in &events {
+            self.record_event(event);
+        }
+        if !events.is_empty() {
+            self.publish_events(events);
         }
         self.emit_lookup_changes();
+    }
+
+    /// Updates the driver's own records with `event`.
+    fn record_event(&mut self, event: &Event) {
+        self.stats.contact_history.record_event(event, self.clock.now().moment);
+        // A datagram that was still in flight may have cancelled the record of the closed ports.
+        if matches!(event.kind, EventKind::Unreachable { .. })
+            && self.core.crash_evidence(&event.node).is_some()
+        {
+            self.stats.contact_history.record_closed_ports(event.node.id());
+        }
+        tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
+        self.notify_lookup_readers(event);
+        if self.needs_maintenance_sync(event) {
+            self.maintenance_sync_at = Some(Instant::now());
+        }
+        if matches!(event.kind, EventKind::Live | EventKind::Departed | EventKind::Forgotten { .. }) {
+            self.state_saver().save_peers_if_first_or_last();
+        }
+        if matches!(event.kind, EventKind::Forgotten { .. }) {
+            self.saved_key_fingerprints_by_node.remove(&event.node);
+        }
+        self.stats.emitted_event_count += 1;
+    }
+
+    fn publish_events(&self, events: Vec<Event>) {
+        let send_all = |events: Vec<Event>| {
+            for event in events {
+                // Sending fails only if there is no reader.
+                let _ = self.events.send(Arc::new(event));
+            }
+        };
+        let Some(snapshot_sender) = &self.live_snapshot_sender else { return send_all(events) };
+        // The snapshot is updated in a cheap copy, so that a large batch does not block its readers.
+        let mut next_snapshot = snapshot_sender.borrow().clone();
+        let mut has_changed = false;
+        for event in &events {
+            has_changed |= next_snapshot.apply_event(&self.core, event);
+        }
+        // The events are sent while the snapshot is locked, so that a reader of both never sees one ahead of
+        // the other.
+        snapshot_sender.send_if_modified(|snapshot| {
+            std::mem::swap(snapshot, &mut next_snapshot);
+            send_all(events);
+            has_changed
+        });
     }
 
     /// Copies the new addresses of nodes whose address changed into the cluster snapshot that the driver
@@ -876,10 +933,7 @@ impl Driver {
             }
             Command::SetMaintenance(reason, reply) => respond(reply, self.set_maintenance(now, reason)),
             Command::RemoveNode(name, reply) => respond(reply, self.remove_node(now, &name)),
-            Command::Inspect(inspect) => {
-                self.expire_values_and_emit_events(now);
-                inspect(&DriverStateView { core: &self.core, now, stats: &self.stats, events: &self.events });
-            }
+            Command::Inspect(inspect) => inspect(&self.up_to_date_view(now)),
             Command::WaitForSilentNode(check_interval, reply) => {
                 self.unresponsive_node_waiters.add(now.moment, check_interval, reply);
             }
@@ -926,12 +980,15 @@ impl Driver {
             }
             Command::HasFixedNeighbours(reply) => respond(reply, self.contact_points.are_neighbours),
             Command::Join(address) => self.core.handle_join(now, address),
+            Command::WaitUntilJoined(reply) => self.add_join_waiter(reply),
+            Command::SavePeers(reply) => self.state_saver().reply_when_peers_saved(reply),
             Command::ListExchanges(reply) => respond(reply, self.recent_exchanges()),
             Command::InjectFaults(fault_injector, reply) => {
                 self.fault_injector = Some(fault_injector);
                 respond(reply, ());
             }
             Command::Leave => self.core.leave(now),
+            Command::StopForRestart => self.core.stop_for_restart(now),
             Command::Pause(..) | Command::SendJoinProbe(_) | Command::Stop => {
                 unreachable!("see `event_loop`")
             }
@@ -966,6 +1023,7 @@ impl Driver {
             // No node has known this member since the restart, so the list of missing members is its only
             // trace.
             self.stats.missing_previous_members.retain(|missing| missing != name);
+            self.stats.remembers_peers &= !self.stats.missing_previous_members.is_empty();
             return Ok(RemovedNode {
                 was: None,
                 quiet: Duration::ZERO,
@@ -984,6 +1042,12 @@ impl Driver {
     fn expire_values_and_emit_events(&mut self, now: Time) {
         self.core.handle_timeout(now);
         self.emit_events();
+    }
+
+    /// Returns the state for a read, after [expiring values](Self::expire_values_and_emit_events).
+    fn up_to_date_view(&mut self, now: Time) -> DriverStateView<'_> {
+        self.expire_values_and_emit_events(now);
+        DriverStateView { core: &self.core, now, stats: &self.stats, events: &self.events }
     }
 
     /// Replaces the seeds (or the neighbours) with `seeds`. With `keep_existing`, the current ones are kept

@@ -1,7 +1,7 @@
 //! A snapshot of all nodes and their keys that any thread can read without calling the driver.
 //!
-//! The driver applies each event to a [`LiveSnapshot`], and publishes it on a tokio watch channel. The
-//! snapshot consists of persistent trees, which share their unchanged parts, so an update copies only a path
+//! The driver applies each batch of events to a [`LiveSnapshot`], and publishes it on a tokio watch channel.
+//! The snapshot consists of persistent trees, which share their unchanged parts, so an update copies only a path
 //! of each tree and a reader's copy is a pointer. [`LiveNodesWatcher`] exposes the live nodes, and
 //! `Node::get` reads the keys of all nodes.
 

@@ -67,6 +67,8 @@ const OPEN_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a write may make no progress before the stream fails. This is long because a socket becomes
 /// writable only once much of its buffer is free, which takes many seconds on a slow link.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node that stops gracefully waits for its streams to write their last messages.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The size of each stream's read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -132,6 +134,15 @@ impl PeerStreams {
     /// already open continue until they end.
     pub(crate) async fn abort_connection_attempts(&mut self) {
         self.connect_tasks.shutdown().await;
+    }
+
+    /// Closes all streams, and waits for up to [`FLUSH_TIMEOUT`] until their queued messages are written. No
+    /// stream can be used afterwards. `events` is the receiver that [`new`](Self::new) returned.
+    pub(crate) async fn flush(&mut self, events: &mut mpsc::Receiver<(StreamId, StreamEvent)>) {
+        self.write_queues.clear();
+        // The channel closes when the last task has dropped its sender.
+        self.events = mpsc::channel(1).0;
+        let _ = timeout(FLUSH_TIMEOUT, async { while events.recv().await.is_some() {} }).await;
     }
 
     /// Spawns the task for a stream that another node opened. With `accepts_plaintext`, the stream may be

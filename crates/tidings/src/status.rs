@@ -76,8 +76,8 @@ pub struct Status {
     /// Whether the node has joined its cluster. A node joins by fetching the state of a node that has already
     /// joined, or by starting a new cluster together with other new nodes.
     ///
-    /// A node without seeds counts as joined. So does a node whose only seed is itself, unless it [expects
-    /// others](crate::Builder::expect_others) or its data directory lists other nodes.
+    /// The nodes that the data directory lists count as seeds. A node without any seeds counts as joined. So
+    /// does a node whose only seed is itself, unless it [expects others](crate::Builder::expect_others).
     pub joined: bool,
     /// Whether the node has found its cluster, but is still fetching the cluster's state and therefore has
     /// not [joined](Self::joined) yet.

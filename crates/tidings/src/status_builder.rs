@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings_core::{Event, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
+use tidings_core::{ContestedName, Event, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
 use tidings_services::ContactHistory;
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, watch};
@@ -79,6 +79,8 @@ pub(crate) struct DriverStats {
     /// The nodes that were members before this node restarted, and that it has not heard of since the
     /// restart.
     pub(crate) missing_previous_members: Vec<NodeName>,
+    /// Whether the data directory listed other nodes at startup, and they have not all been removed since.
+    pub(crate) remembers_peers: bool,
     /// Whether the cluster is known to have other nodes. If so, this node does not count as joined merely
     /// because all of its seeds are its own addresses.
     pub(crate) expects_other_nodes: bool,
@@ -262,6 +264,7 @@ impl DriverStateView<'_> {
         warnings.extend(self.late_rounds_warning());
         warnings.extend(self.network_link_warnings(unresponsive));
         warnings.extend(self.missing_nodes_warning());
+        warnings.extend(self.core.contested_names(self.now.moment).iter().map(describe_contested_name));
         warnings.extend(self.rejected_datagram_warnings(dropped));
         warnings.extend(self.key_mismatch_warning(dropped));
         warnings.extend(self.slow_join_warning());
@@ -378,7 +381,7 @@ impl DriverStateView<'_> {
                 if known_names.len() > 1 {
                     "each missing node is running, or remove the nodes that were shut down permanently"
                 } else {
-                    "this machine can reach the other nodes"
+                    "this machine can reach the other nodes, or remove those that were shut down permanently"
                 }
             )
         })
@@ -522,4 +525,14 @@ impl DriverStateView<'_> {
 /// Formats a count as "1 other" or "7 others".
 fn format_count_of_others(count: usize) -> String {
     format!("{count} other{}", if count == 1 { "" } else { "s" })
+}
+
+/// Describes the processes that keep trying to take a running node's name, for the status and the log.
+pub(crate) fn describe_contested_name(contested: &ContestedName) -> String {
+    let ContestedName { name, claimant, .. } = contested;
+    format!(
+        "a process at {claimant} keeps trying to start under the name of the running node {name}, and will replace \
+         that node and its keys if {name} stops: stop that process, or give it another name and an empty data \
+         directory"
+    )
 }

@@ -97,7 +97,7 @@ impl Builder {
         let mut core =
             Gossiper::with_extended_config(config, self.extended_config, identity, rng_seed, clock.now())?;
         if !are_neighbours {
-            core.handle_remembered_peers(peer_addresses);
+            core.handle_remembered_peers(peer_addresses.clone());
         }
         let contact_points = ContactPoints {
             are_neighbours,
@@ -128,8 +128,9 @@ impl Builder {
             startup_result_sender: startup_reply,
             name_conflict: Arc::clone(&name_conflict),
         });
-        let driver =
-            driver.with_damage_report(damage).with_previous_members(member_names, self.expects_other_nodes);
+        let driver = driver
+            .with_damage_report(damage)
+            .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes);
         let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
         let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
         driver.with_request_handler(self.request_handler).spawn();

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::WriteReplySender;
-use super::{Driver, SavedPeers, join_task_if_running};
+use super::{Driver, SavedPeers, join_task_if_running, respond};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -46,6 +46,15 @@ pub(super) struct PendingSave {
     overdue_at: Instant,
     /// The waiting callers, each with the `PersistMark` that identifies the save it waits for.
     waiters: Vec<(PersistMark, oneshot::Sender<()>)>,
+}
+
+/// The callers that wait until the known peers are saved.
+#[derive(Debug, Default)]
+pub(super) struct PeerSaveWaiters {
+    /// The callers for which the running save is enough.
+    for_running_save: Vec<oneshot::Sender<()>>,
+    /// The callers that need a save that has not started yet.
+    for_next_save: Vec<oneshot::Sender<()>>,
 }
 
 impl Default for PendingSave {
@@ -88,6 +97,7 @@ impl Driver {
             pending_save: &mut self.pending_save,
             peers_save_task: &mut self.peers_save_task,
             saved_peers: &mut self.saved_peers,
+            peer_save_waiters: &mut self.peer_save_waiters,
             pending_writes: &mut self.pending_writes,
             startup_result_sender: &mut self.startup_result_sender,
             has_failed_to_start: &mut self.has_failed_to_start,
@@ -113,12 +123,17 @@ impl Driver {
             let result = join_task_if_running(&mut self.keyring_save_task).await;
             self.keyring_manager().on_keys_saved(result);
         }
+        self.finish_peers_save().await;
         // A caller that dropped the node may be about to delete its data directory, so no new save is started
         // then. Little is lost, because the peers are saved every few seconds anyway.
         if !self.commands.is_closed() {
             self.state_saver().save_peers();
             self.state_saver().compact_journal().await;
         }
+        self.finish_peers_save().await;
+    }
+
+    async fn finish_peers_save(&mut self) {
         if self.peers_save_task.is_some() {
             let result = join_task_if_running(&mut self.peers_save_task).await;
             self.state_saver().on_peers_saved(result);
@@ -135,6 +150,7 @@ pub(super) struct StateSaver<'a> {
     pending_save: &'a mut PendingSave,
     peers_save_task: &'a mut Option<JoinHandle<io::Result<SavedPeers>>>,
     saved_peers: &'a mut SavedPeers,
+    peer_save_waiters: &'a mut PeerSaveWaiters,
     pending_writes: &'a mut Vec<(Version, WriteReplySender)>,
     startup_result_sender: &'a mut Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: &'a mut bool,
@@ -239,6 +255,39 @@ impl StateSaver<'_> {
         }
     }
 
+    /// Replies once the currently known peers are saved, or the save has failed.
+    pub(super) fn reply_when_peers_saved(&mut self, reply: oneshot::Sender<()>) {
+        self.peer_save_waiters.for_next_save.retain(|waiter| !waiter.is_closed());
+        self.peer_save_waiters.for_next_save.push(reply);
+        self.save_peers_if_awaited();
+    }
+
+    /// Starts the save of the peers that callers wait for, unless a save is running. If there is nothing to
+    /// save, replies to those callers instead.
+    pub(super) fn save_peers_if_awaited(&mut self) {
+        if self.peers_save_task.is_some() || self.peer_save_waiters.for_next_save.is_empty() {
+            return;
+        }
+        self.save_peers();
+        let waiters = std::mem::take(&mut self.peer_save_waiters.for_next_save);
+        if self.peers_save_task.is_some() {
+            self.peer_save_waiters.for_running_save = waiters;
+        } else {
+            for reply in waiters {
+                respond(reply, ());
+            }
+        }
+    }
+
+    /// Saves the peers without waiting for the periodic save, if the first peer has appeared or the last one
+    /// has gone. That decides whether the next start waits for a cluster.
+    pub(super) fn save_peers_if_first_or_last(&mut self) {
+        let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
+        if (live_count + unreachable_count > 1) == self.saved_peers.0.is_empty() {
+            self.save_peers();
+        }
+    }
+
     /// Starts saving the addresses and names of the other nodes, if they changed since the last save.
     pub(super) fn save_peers(&mut self) {
         let now = self.clock.now().moment;
@@ -259,7 +308,13 @@ impl StateSaver<'_> {
         members.extend(self.stats.missing_previous_members.iter().cloned());
         members.sort_unstable();
         let peers = (self.core.peer_addresses(MAX_SAVED_PEERS), members);
-        if !peers.0.is_empty() && peers != *self.saved_peers {
+        // The saved addresses are the only way to find the remembered nodes, so they stay until this node has
+        // found its cluster, and are not dropped while a member is missing.
+        let is_searching = self.stats.remembers_peers
+            && !self.core.has_joined()
+            && self.peer_save_waiters.for_next_save.is_empty();
+        let would_lose_members = peers.0.is_empty() && !peers.1.is_empty();
+        if !is_searching && !would_lose_members && peers != *self.saved_peers {
             let disk = Arc::clone(disk);
             let save = move || {
                 disk.save_member_names(&peers.1)?;
@@ -270,6 +325,9 @@ impl StateSaver<'_> {
     }
 
     pub(super) fn on_peers_saved(&mut self, result: io::Result<SavedPeers>) {
+        for reply in self.peer_save_waiters.for_running_save.drain(..) {
+            respond(reply, ());
+        }
         match result {
             Ok(peers) => {
                 *self.saved_peers = peers;

@@ -1,4 +1,5 @@
-//! [`Node::join`], which merges the cluster of a running node with the cluster at another address.
+//! [`Node::join`], which merges the cluster of a running node with the cluster at another address, and
+//! [`Node::joined`], which waits for a cluster's state.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
@@ -24,11 +25,43 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the TCP test of an address that does not answer datagrams may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long `join` waits for the disk to save the new peers.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// # Joining
 ///
-/// Join a cluster after the node has started.
+/// Wait until the node has joined its cluster, or join one after the node has started.
 impl Node {
+    /// Waits until this node has [joined](crate::diagnostics::Status::joined) its cluster. Until then it may
+    /// not know all nodes and keys, so an absent key or a [ring](Self::ring) means little.
+    ///
+    /// The wait does not end while no seed can be reached, so consider a timeout.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::testing::Network;
+    /// use tidings::Node;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// let network = Network::new();
+    /// let _ann = Node::builder("ann").network(&network).start().await?;
+    /// let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await?;
+    /// bob.joined().await?;
+    /// assert_eq!(bob.ring().await?.members().len(), 2);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node stops first.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn joined(&self) -> Result<(), Error> {
+        self.call_driver(Command::WaitUntilJoined).await
+    }
+
     /// The maximum number of addresses that one call of [`join`](Self::join) contacts.
     pub const MAX_JOIN_ADDRESSES: usize = 32;
 
@@ -36,7 +69,8 @@ impl Node {
     /// cluster with the cluster of each node that answers. Returns the result for each address, in order,
     /// within 15 seconds. The other cluster's state may still be arriving at that time.
     ///
-    /// Unlike [`add_seeds`](Self::add_seeds), this method does not keep the targets or retry them later.
+    /// Unlike [`add_seeds`](Self::add_seeds), this method does not retry the targets later. A node with a data
+    /// directory saves the nodes that answered before the method returns, and finds them again after a restart.
     ///
     /// # Errors
     /// Returns [`Error::Seed`] if any target is invalid, in which case none is contacted, and
@@ -78,6 +112,10 @@ impl Node {
         }
         for (index, outcome) in contacts.join_all().await {
             attempts[index].outcome = outcome?;
+        }
+        if attempts.iter().any(|attempt| matches!(attempt.outcome, JoinOutcome::Joined(_))) {
+            // A disk that hangs or fails is reported in the status, and does not undo the join.
+            let _ = timeout(SAVE_TIMEOUT, self.call_driver(Command::SavePeers)).await;
         }
         Ok(attempts)
     }

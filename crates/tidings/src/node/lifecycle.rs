@@ -1,6 +1,7 @@
 //! The methods of [`Node`] that start, identify and stop a node.
 //!
-//! Only `leave` tells the cluster. `stop` and dropping the last handle look like a crash to other nodes.
+//! Only `leave` tells the cluster. `stop_for_restart` looks like a pause to other nodes, whereas `stop` and
+//! dropping the last handle look like a crash.
 
 use std::net::SocketAddr;
 
@@ -79,6 +80,26 @@ impl Node {
         // A failed drain must not prevent the node from leaving.
         let _ = self.drain_all_instances().await;
         self.send_command(Command::Leave).await?;
+        self.stopped().await;
+        Ok(())
+    }
+
+    /// Stops this node for a restart, which other nodes treat as a short pause.
+    ///
+    /// Unlike [`leave`](Self::leave), this neither drains the node's service instances nor departs. The node
+    /// waits for its last writes to reach the disk, and for up to half a second until a peer has them. Other
+    /// nodes keep the node live if it is back within their [patience](Builder::patience), and treat it as
+    /// crashed otherwise. Its keys survive only with a [data directory](Builder::data_dir).
+    ///
+    /// The method returns once the node has stopped.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node had already stopped.
+    ///
+    /// # Cancel safety
+    /// The node may still stop if the future is dropped.
+    pub async fn stop_for_restart(&self) -> Result<(), Error> {
+        self.send_command(Command::StopForRestart).await?;
         self.stopped().await;
         Ok(())
     }

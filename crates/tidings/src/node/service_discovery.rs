@@ -318,6 +318,9 @@ impl Node {
     /// [`Builder::zone`](crate::Builder::zone). It is a snapshot, and does not follow later membership
     /// changes.
     ///
+    /// A node that has not joined its cluster knows few or no other nodes, and so would own most keys. Wait for
+    /// [`joined`](Self::joined) first, or check [`Ring::is_complete`].
+    ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.
     ///

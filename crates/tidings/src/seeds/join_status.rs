@@ -50,7 +50,7 @@ impl DriverStateView<'_> {
     /// Returns whether this node has joined its cluster. See
     /// [`Status::joined`](crate::diagnostics::Status::joined).
     pub(crate) fn has_joined(&self) -> bool {
-        self.stats.seeds.is_none() || self.core.has_joined() || self.is_first_node_of_cluster()
+        self.core.has_joined() || self.is_first_node_of_cluster()
     }
 
     /// Returns whether this node is the first node of a new cluster, so that joining nodes may treat its
@@ -61,7 +61,7 @@ impl DriverStateView<'_> {
     pub(crate) fn is_first_node_of_cluster(&self) -> bool {
         let is_first_node =
             |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.all_seeds_resolve_to_self(seeds);
-        self.stats.missing_previous_members.is_empty()
+        !self.stats.remembers_peers
             && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
     }
 

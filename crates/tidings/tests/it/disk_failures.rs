@@ -255,7 +255,11 @@ async fn a_dropped_node_stops_using_the_data_directory() {
     let bob_dir = dir.path().join("bob");
     let bob = Node::builder("bob").network(&network).seeds(["ann"]).data_dir(&bob_dir);
     let bob = bob.start().await.expect("the node starts");
-    live_nodes.wait_for(|nodes| nodes.len() == 2).await.expect("the node is running");
+    bob.join(["ann"]).await.expect("the node is running");
+    // The first peer has been saved, whereas the second one would wait for the next periodic save.
+    fs::remove_file(bob_dir.join("peers")).expect("it is there");
+    let _cid = Node::builder("cid").network(&network).seeds(["bob"]).start().await.expect("the node starts");
+    live_nodes.wait_for(|nodes| nodes.len() == 3).await.expect("the node is running");
     let list_files = || {
         let entries = fs::read_dir(&bob_dir).expect("it is there");
         entries.map(|entry| entry.expect("it can be read").file_name()).collect::<BTreeSet<_>>()
@@ -266,7 +270,7 @@ async fn a_dropped_node_stops_using_the_data_directory() {
     ended.await;
     assert_eq!(list_files(), files_before, "nothing new is written for a node that was dropped");
     fs::remove_dir_all(&bob_dir).expect("nobody writes there");
-    live_nodes.wait_for(|nodes| nodes.len() == 1).await.expect("the node is running");
+    live_nodes.wait_for(|nodes| nodes.len() == 2).await.expect("the node is running");
     assert!(!bob_dir.exists());
 }
 

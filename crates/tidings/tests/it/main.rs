@@ -18,6 +18,7 @@ mod load_balancing;
 mod node_maintenance;
 mod pubsub;
 mod rate_limit;
+mod restarts;
 mod service_discovery;
 mod service_drain;
 mod state_watch;

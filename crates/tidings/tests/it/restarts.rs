@@ -1,0 +1,148 @@
+//! Tests what readers see while a node starts or restarts, and when a node counts as joined.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use tidings::membership::LiveNodes;
+use tidings::testing::Network;
+use tidings::{Builder, Node};
+use tokio::time::timeout;
+
+const KEY_COUNT: usize = 300;
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn builder(name: &str, network: &Network) -> Builder {
+    Node::builder(name).network(network)
+}
+
+/// Calls `check` on another thread with one snapshot of `node` after the other, while `action` runs.
+async fn check_snapshots_during(node: &Node, check: fn(&LiveNodes), action: impl Future<Output = ()>) {
+    let watcher = node.live_nodes().await.unwrap();
+    let is_done = Arc::new(AtomicBool::new(false));
+    let is_reader_done = Arc::clone(&is_done);
+    let reader = thread::spawn(move || {
+        while !is_reader_done.load(Ordering::Relaxed) {
+            check(&watcher.nodes());
+        }
+    });
+    action.await;
+    is_done.store(true, Ordering::Relaxed);
+    reader.join().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_on_another_thread_sees_a_batch_whole() {
+    let node = builder("ann", &Network::new()).start().await.unwrap();
+    let check = |nodes: &LiveNodes| {
+        let ann = nodes.get("ann").unwrap();
+        assert_eq!(ann.get("key/0"), ann.get("key/9"));
+    };
+    let write_batches = async {
+        for round in 0..500 {
+            node.set_many((0..10).map(|index| (format!("key/{index}"), round.to_string()))).await.unwrap();
+        }
+    };
+    check_snapshots_during(&node, check, write_batches).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_never_live_without_its_builder_keys_or_its_saved_keys() {
+    let network = Network::new();
+    let ann = builder("ann", &network).patience(600).start().await.unwrap();
+    let dir = TempDir::new().unwrap();
+    let bob = builder("bob", &network).seeds(["ann"]).data_dir(dir.path());
+    let check =
+        |nodes: &LiveNodes| assert!(nodes.get("bob").is_none_or(|bob| bob.keys().count() == KEY_COUNT));
+    let start_and_restart = async {
+        let mut watcher = ann.live_nodes().await.unwrap();
+        let mut builder =
+            (0..KEY_COUNT).fold(bob.clone(), |bob, index| bob.set(format!("key/{index}"), "x".repeat(50)));
+        for rng_seed in 0..4 {
+            let node = builder.rng_seed(rng_seed).start().await.unwrap();
+            let generation = node.generation().await.unwrap();
+            let is_current = |nodes: &LiveNodes| {
+                check(nodes);
+                nodes.get("bob").is_some_and(|bob| bob.generation == generation)
+            };
+            watcher.wait_for(is_current).await.unwrap();
+            node.stop_for_restart().await.unwrap();
+            assert!(watcher.nodes().get("bob").is_some(), "a stop for a restart is no departure");
+            builder = bob.clone();
+        }
+    };
+    check_snapshots_during(&ann, check, start_and_restart).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn ring_is_incomplete_until_the_node_has_joined() {
+    let network = Network::new();
+    let bob = builder("bob", &network).seeds(["ann"]).start().await.unwrap();
+    assert!(timeout(MINUTE, bob.joined()).await.is_err());
+    assert!(!bob.ring().await.unwrap().is_complete());
+
+    let _ann = builder("ann", &network).start().await.unwrap();
+    bob.joined().await.unwrap();
+    let ring = bob.ring().await.unwrap();
+    assert!(ring.is_complete());
+    assert_eq!(ring.members().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn remembered_peers_count_as_seeds_until_they_have_departed_or_are_removed() {
+    for has_peer_departed in [true, false] {
+        let network = Network::new();
+        let dir = TempDir::new().unwrap();
+        let start_ann = || builder("ann", &network).data_dir(dir.path()).start();
+        let ann = start_ann().await.unwrap();
+        let bob = builder("bob", &network).seeds(["ann"]).start().await.unwrap();
+        ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
+        bob.joined().await.unwrap();
+        if has_peer_departed {
+            bob.leave().await.unwrap();
+        } else {
+            bob.stop().await;
+        }
+        ann.stop().await;
+
+        let ann = start_ann().await.unwrap();
+        assert_eq!(timeout(MINUTE, ann.joined()).await.is_ok(), has_peer_departed);
+        if !has_peer_departed {
+            ann.remove("bob").await.unwrap();
+            ann.joined().await.unwrap();
+        }
+        ann.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_without_seeds_that_restarts_at_once_joins_with_all_its_state() {
+    let network = Network::new();
+    let machines = ["ann", "bob", "cid"].map(|name| (name, TempDir::new().unwrap()));
+    let mut nodes = Vec::new();
+    for (name, dir) in &machines {
+        let node = builder(name, &network).data_dir(dir.path()).set("color", "green").start().await.unwrap();
+        node.join(["ann"]).await.unwrap();
+        nodes.push(node);
+    }
+    for node in &nodes {
+        node.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 3).await.unwrap();
+    }
+    for node in nodes.drain(..) {
+        node.stop_for_restart().await.unwrap();
+    }
+
+    for (name, dir) in &machines {
+        let node = builder(name, &network).data_dir(dir.path()).start().await.unwrap();
+        assert!(!node.status().await.unwrap().joined);
+        nodes.push(node);
+    }
+    for node in &nodes {
+        timeout(Duration::from_secs(8), node.joined()).await.unwrap().unwrap();
+        for (owner, _) in &machines {
+            assert!(node.get(owner, "color").await.unwrap().is_some());
+        }
+    }
+}

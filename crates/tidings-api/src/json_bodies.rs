@@ -396,6 +396,10 @@ pub struct StatusBody {
     pub silent: usize,
     pub unreachable: usize,
     pub departed: usize,
+    /// Whether the node has joined its cluster, and so knows all nodes and their keys. Agents of earlier
+    /// releases omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined: Option<bool>,
     /// Whether the node's most recent gossip exchanges found no missing updates.
     pub converged: bool,
     /// A hash of the state that this node holds for all live nodes. Two nodes with equal hashes hold the same
@@ -658,6 +662,7 @@ impl StatusBody {
             silent: status.silent,
             unreachable: status.unreachable,
             departed: status.departed,
+            joined: Some(status.joined),
             converged: status.converged,
             digest: status.digest,
             rounds: status.rounds,

@@ -532,6 +532,7 @@ mod tests {
             name: "api-1".to_owned(),
             cluster: "tidings".to_owned(),
             version: "0.1.0".to_owned(),
+            joined: Some(true),
             gossip: ([127, 0, 0, 1], 8434).into(),
             api: "127.0.0.1:8435".to_owned(),
             api_socket: None,

@@ -23,10 +23,12 @@ pub(crate) fn retain_key(body: &str, key: &str) -> Result<String, CliError> {
     Ok(Value::Array(nodes).to_string())
 }
 
-/// Warns if the agent is not ready, because a search would then miss the keys of other nodes.
+/// Warns if the agent has not joined its cluster, because a search would then miss the keys of
+/// other nodes.
 pub(crate) fn warn_if_not_joined(client: &AgentClient) {
-    if let Err(RequestError::ErrorResponse(problem)) = client.get("/readyz") {
-        print_warning(&format!("the keys of other nodes may be missing: {}", problem.detail));
+    let status = client.get("/v1/status").ok().and_then(|body| serde_json::from_str::<Value>(&body).ok());
+    if status.is_some_and(|status| status["joined"] == false) {
+        print_warning("the keys of other nodes may be missing: this node has not joined its cluster yet");
     }
 }
 

@@ -16,11 +16,14 @@ use tidings_api::text_format::{escape_for_terminal, format_count};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
 use crate::output;
+use own_instances::OwnInstancesCondition;
+
+mod own_instances;
 
 /// The arguments of `tidings wait`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("condition").required(true).multiple(true)
-          .args(["members", "at_least", "converged", "ready", "services", "keys"]))]
+          .args(["members", "at_least", "converged", "ready", "own_instances", "services", "keys"]))]
 pub struct WaitArgs {
     /// Wait until exactly this many nodes are live, including this node
     #[arg(long, value_name = "NUMBER")]
@@ -34,6 +37,10 @@ pub struct WaitArgs {
     /// Wait until this node has joined its cluster and is ready to serve lookups, as reported by /readyz
     #[arg(long)]
     pub(crate) ready: bool,
+    /// Wait until every service instance of this node has passed its health check or is in maintenance, and
+    /// all live nodes have confirmed that they know. Use this between the nodes of a rolling restart
+    #[arg(long)]
+    pub(crate) own_instances: bool,
     /// Wait until the service has a live instance, or at least NUMBER live instances, for example web=3. Can
     /// be repeated
     #[arg(long = "service", id = "services", value_name = "NAME[=NUMBER]")]
@@ -121,9 +128,16 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     let started_at = Instant::now();
     let client = AgentClient::new(&args.client_args, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
     let mut should_report_progress = io::stderr().is_terminal();
+    let mut own_instances = OwnInstancesCondition::default();
     loop {
         let remaining = args.timeout.saturating_sub(started_at.elapsed());
-        let evaluation = evaluate_conditions(args, &client.with_timeout(remaining.max(MIN_REQUEST_TIMEOUT)));
+        let client = client.with_timeout(remaining.max(MIN_REQUEST_TIMEOUT));
+        let evaluation = evaluate_conditions(args, &client).and_then(|mut conditions| {
+            if args.own_instances {
+                conditions.push(own_instances.evaluate(&client)?);
+            }
+            Ok(conditions)
+        });
         let is_timed_out = args.timeout.saturating_sub(started_at.elapsed()).is_zero();
         match evaluation {
             Ok(conditions) => {
@@ -245,7 +259,11 @@ fn evaluate_key_condition(
         client.get(&key_url_path(owner, &condition.key))
     }) {
         Ok((_, body)) => Some(output::parse_response::<KeyEntryBody>(&body)?.value),
-        Err(RequestError::ErrorResponse(problem)) if problem.status == 404 => None,
+        Err(RequestError::ErrorResponse(problem))
+            if problem.status == 404 || problem.kind.ends_with(":starting") =>
+        {
+            None
+        }
         Err(error) => return Err(error.into()),
     };
     let full_key =

@@ -2,7 +2,7 @@
 //!
 //! The agent binds its listeners, starts a [`Node`], and then starts the health checks and the HTTP, DNS and
 //! Consul servers around it. SIGHUP reloads the configuration. SIGTERM and SIGINT make the node leave the
-//! cluster, after which the process exits.
+//! cluster or stop for a restart, after which the process exits.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -15,9 +15,8 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::ReadyBody;
 use tidings_api::listen_address::ApiAddress;
 use tidings_consul::Instance;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
@@ -28,19 +27,21 @@ use crate::http::access_control::AccessControl;
 use crate::http::app_state::{AppConfig, AppState};
 use crate::http::event_log::EventLog;
 use crate::http::propagation_settings::GossipTiming;
-use crate::http::{self, ConnectionTracker, Listeners, StartupGate};
+use crate::http::{self, ConnectionTracker, StartupGate};
 use crate::limits;
 use crate::log::LogHandle;
 use crate::loopback::{self, GossipAddressSettings};
 use crate::runtime::build_runtime;
 use crate::services::{ServiceCatalog, ServiceRegistry, StartupInstances};
 use config_reload::ConfigReloader;
-use signals::{SignalAction, Signals};
+use shutdown::{HttpServerTask, RunningAgent};
+use signals::{SignalAction, Signals, StopSignal};
 
 mod address_monitor;
 mod config_reload;
 mod data_dir_lock;
 mod http_listener_setup;
+mod shutdown;
 mod signals;
 mod systemd;
 
@@ -119,6 +120,7 @@ async fn start_node(
         let mut startup_instances =
             StartupInstances::load(&config.services, config.data_dir.as_deref()).await;
         startup_instances.remove_undefined_consul_instances(consul_definitions);
+        startup_instances.load_restart_record(config.gossip_interval * config.patience_intervals);
         if !config.serves_consul() {
             startup_instances.suspend_consul_checks();
         }
@@ -129,7 +131,7 @@ async fn start_node(
             let register_result = builder.try_register(
                 instance.service.as_str(),
                 instance.id.as_str(),
-                instance.initial_registration(),
+                startup_instances.initial_registration(instance),
             );
             builder = register_result.map_err(|error| node_error_to_cli_error(&error))?;
         }
@@ -169,7 +171,7 @@ async fn start_node(
 async fn run_unless_shutdown<T>(startup: impl Future<Output = T>, signals: &mut Signals) -> Option<T> {
     tokio::select! {
         output = startup => Some(output),
-        () = signals.wait_for_shutdown() => {
+        _ = signals.wait_for_shutdown() => {
             tracing::info!("the agent was stopped before it had finished starting");
             None
         }
@@ -178,24 +180,24 @@ async fn run_unless_shutdown<T>(startup: impl Future<Output = T>, signals: &mut 
 
 /// Handles reload signals and requests until a shutdown signal arrives or the node stops.
 ///
-/// Returns `true` after a shutdown signal, in which case the node still has to leave the cluster.
+/// Returns the shutdown signal, or `None` if the node has stopped without one.
 async fn handle_signals(
     signals: &mut Signals,
     mut reload_requests: mpsc::Receiver<ReloadRequest>,
     reloader: &mut ConfigReloader<'_>,
-) -> bool {
+) -> Option<StopSignal> {
     loop {
         let request = tokio::select! {
             action = signals.next_action() => match action {
-                SignalAction::Shutdown => return true,
+                SignalAction::Shutdown(signal) => return Some(signal),
                 SignalAction::Reload => None,
             },
             Some(request) = reload_requests.recv() => Some(request),
-            () = reloader.node.stopped() => return false,
+            () = reloader.node.stopped() => return None,
         };
         tokio::select! {
             () = reloader.reload(request) => {}
-            () = signals.wait_for_shutdown() => return true,
+            signal = signals.wait_for_shutdown() => return Some(signal),
         }
     }
 }
@@ -277,27 +279,8 @@ async fn run_node_and_servers(
         #[cfg(feature = "consul")]
         consul_api,
     };
-    let should_leave = handle_signals(&mut signals, reload_requests, &mut reloader).await;
-    shut_down(&node, &state, should_leave, http_server, &registry, &event_log).await
-}
-
-/// Leaves the cluster if `should_leave` is set, stops the background tasks, and returns the exit result.
-async fn shut_down(
-    node: &Node,
-    state: &AppState,
-    should_leave: bool,
-    http_server: HttpServerTask,
-    registry: &ServiceRegistry,
-    event_log: &EventLog,
-) -> Result<(), CliError> {
-    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-    // Further signals are ignored from here on, because terminals and supervisors often send two.
-    if should_leave {
-        leave_cluster(state, deadline).await?;
-    }
-    let has_left = state.is_leaving();
-    stop_background_tasks(http_server, registry, event_log, deadline).await;
-    agent_exit_result(node, has_left)
+    let signal = handle_signals(&mut signals, reload_requests, &mut reloader).await;
+    RunningAgent { state: &state, http_server }.shut_down(signal, &reloader.running_config).await
 }
 
 /// Collects the settings and shared handles that the HTTP handlers need.
@@ -323,75 +306,6 @@ fn build_app_config(
         seeds_setting_origin: settings.describe_seeds_origin(),
         gossip_address_settings: Some(GossipAddressSettings::new(settings)),
     }
-}
-
-/// The task that serves the HTTP API. Dropping this value begins a graceful shutdown of the server.
-struct HttpServerTask {
-    shutdown_sender: oneshot::Sender<()>,
-    task: JoinHandle<()>,
-}
-
-impl HttpServerTask {
-    fn spawn(
-        routes: Router,
-        listeners: Listeners,
-        connections: ConnectionTracker,
-        state: Arc<AppState>,
-    ) -> Self {
-        let (shutdown_sender, shutdown_receiver) = oneshot::channel();
-        let shutdown_signal = async {
-            // Nothing is ever sent: dropping the sender is the signal.
-            let _ = shutdown_receiver.await;
-        };
-        let task = tokio::spawn(http::serve(routes, listeners, connections, state, shutdown_signal));
-        Self { shutdown_sender, task }
-    }
-
-    /// Stops the server, and waits for the requests in progress, but not beyond `deadline`.
-    async fn shut_down(self, deadline: Instant) {
-        drop(self.shutdown_sender);
-        // The client that asked the agent to leave should get its response, but a slow client must not delay
-        // the exit.
-        let _ = timeout_at(deadline.min(Instant::now() + HTTP_SHUTDOWN_TIMEOUT), self.task).await;
-    }
-}
-
-/// Stops the HTTP server and the health checks, and waits until the event log is saved.
-///
-/// Each step has its own timeout. `deadline` additionally limits the wait for the HTTP server.
-async fn stop_background_tasks(
-    http_server: HttpServerTask,
-    registry: &ServiceRegistry,
-    event_log: &EventLog,
-    deadline: Instant,
-) {
-    http_server.shut_down(deadline).await;
-    // The processes of command checks must not outlive the agent.
-    let _ = timeout_at(Instant::now() + CHECK_SHUTDOWN_TIMEOUT, registry.stop()).await;
-    let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, event_log.wait_until_timeline_saved()).await;
-}
-
-/// Returns the agent's exit result after its node has stopped. The result is `Ok` only if the node left the
-/// cluster and no other node had a conflicting name.
-fn agent_exit_result(node: &Node, has_left: bool) -> Result<(), CliError> {
-    if let Some(conflict) = node.name_conflict_error() {
-        return Err(node_error_to_cli_error(&conflict));
-    }
-    if has_left {
-        tracing::info!("left");
-        return Ok(());
-    }
-    Err(CliError::new(ExitKind::Failed, "the node stopped unexpectedly", "see the log above for the cause"))
-}
-
-/// Leaves the cluster gracefully. If that is not finished by `deadline`, logs a warning and gives up.
-async fn leave_cluster(state: &AppState, deadline: Instant) -> Result<(), CliError> {
-    tracing::info!("received a stop signal: leaving the cluster");
-    match timeout_at(deadline, state.leave()).await {
-        Ok(result) => result.map_err(|error| node_error_to_cli_error(&error))?,
-        Err(_) => tracing::warn!("timed out while leaving the cluster: the agent is exiting now"),
-    }
-    Ok(())
 }
 
 /// Validates `config`, and returns a node builder with its settings.
@@ -470,13 +384,3 @@ fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul
     // reads.
     let _ = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{ready_json}"));
 }
-
-/// How long leaving the cluster and stopping the HTTP server may take together, counted from the first
-/// shutdown signal.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(7_800);
-/// How long HTTP requests in progress may take to finish after the node has stopped.
-const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait at shutdown for the latest membership events to be saved to disk.
-const HISTORY_SAVE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long to wait at shutdown for the health checks to stop. They stop at once unless the disk hangs.
-const CHECK_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);

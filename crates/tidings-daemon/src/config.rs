@@ -104,6 +104,10 @@ pub struct AgentConfig {
     pub is_flow_control_enabled: bool,
     pub patience_intervals: u32,
     pub is_crash_watch_enabled: bool,
+    /// Whether SIGINT makes the node leave its cluster. Otherwise the agent stops for a restart.
+    pub leaves_on_interrupt: bool,
+    /// Whether SIGTERM makes the node leave its cluster. Otherwise the agent stops for a restart.
+    pub leaves_on_terminate: bool,
     pub is_compression_enabled: bool,
     pub max_datagram_bytes: usize,
     pub max_keys_per_node: usize,
@@ -175,6 +179,8 @@ impl Default for AgentConfig {
             is_flow_control_enabled: core_defaults.flow_control,
             patience_intervals: core_defaults.patience,
             is_crash_watch_enabled: true,
+            leaves_on_interrupt: true,
+            leaves_on_terminate: true,
             is_compression_enabled: true,
             max_datagram_bytes: core_defaults.datagram,
             max_keys_per_node: core_defaults.max_keys,

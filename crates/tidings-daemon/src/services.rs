@@ -16,6 +16,7 @@ mod local_instance;
 mod registry;
 mod remote_check_results;
 mod restart_detection;
+mod restart_record;
 mod scheduler;
 mod startup_instances;
 #[cfg(all(test, feature = "consul"))]

@@ -154,6 +154,7 @@ fn status_reports_all_documented_fields() {
         "encrypted",
         "generation",
         "gossip",
+        "joined",
         "live",
         "loopback",
         "mode",

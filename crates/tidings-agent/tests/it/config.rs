@@ -146,6 +146,8 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("flow_control", "off"),
         ("patience", "3"),
         ("crash_watch", "off"),
+        ("leave_on_interrupt", "off"),
+        ("leave_on_terminate", "off"),
         ("compression", "off"),
         ("datagram", "1400B"),
         ("max_keys", "6"),
@@ -255,6 +257,8 @@ fn config_table_shows_the_origin_of_each_value() {
         flow_control           on                  default
         patience               2                   default
         crash_watch            on                  default
+        leave_on_interrupt     on                  default
+        leave_on_terminate     on                  default
         compression            on                  default
         datagram               1200B               default
         max_keys               16384               default

@@ -151,7 +151,7 @@ fn handler_gets_no_empty_list_from_a_restarted_agent() {
     // These incarnations gossip at other addresses, where the peer cannot find them.
     for (args, warning) in [
         (&["--seed", &dead_seed, "--ready-alone-after", "never"][..], "not joined"),
-        (&["--seed", &dead_seed, "--ready-alone-after", "1s"], "not reached any of its seeds"),
+        (&["--seed", &dead_seed, "--ready-alone-after", "1s"], "has not joined its cluster; run"),
         (&[], "found no other node since it restarted"),
     ] {
         let _isolated_agent = start_agent(args);

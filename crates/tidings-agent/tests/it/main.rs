@@ -45,6 +45,7 @@ mod name_conflicts;
 mod node_removal;
 mod openapi;
 mod ordinary_input;
+mod planned_restarts;
 mod pubsub_topics;
 mod raw_and_blocking_reads;
 mod resilience;

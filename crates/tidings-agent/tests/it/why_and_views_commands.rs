@@ -25,6 +25,7 @@ fn why_command_explains_a_peer_crash_after_an_agent_restart() {
         members.as_array().expect("a list").iter().find(|member| member["name"] == "bob").expect("bob");
     assert_eq!(bob_member["release"], env!("CARGO_PKG_VERSION"));
     assert!(bob_member["since"].is_string() && bob_member["place"].is_u64(), "{bob_member}");
+    ann.run_cli(&["why", "nobody"]).assert_failed(1, "unknown node \"nobody\"");
     let gossip_address = ann.gossip_address.to_string();
     ann.signal("TERM");
     ann.wait_for_exit();
@@ -35,7 +36,8 @@ fn why_command_explains_a_peer_crash_after_an_agent_restart() {
     assert!(why_output.contains("unreachable: ") && why_output.contains("last contact "), "{why_output}");
     assert!(why_output.contains("failed probes: ") && why_output.contains(" by ann"), "{why_output}");
     assert_history_is_consistent(&ann, "bob");
-    ann.run_cli(&["why", "nobody"]).assert_failed(1, "unknown node \"nobody\"");
+    // Only bob could tell the restarted node which other nodes exist.
+    ann.run_cli(&["why", "nobody"]).assert_failed(3, "has not joined its cluster");
 }
 
 /// Asserts that the history route, the timeline route, `tidings why` and `tidings timeline` report the same

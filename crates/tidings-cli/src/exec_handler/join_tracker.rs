@@ -1,7 +1,8 @@
 //! Detects an agent that reports itself as ready, although it does not know its cluster's state.
 //!
-//! An agent without seeds is ready as soon as it has restarted, and one whose seeds are down is ready after
-//! `ready_alone_after`. A handler that acted on such an agent's lists would drop every other node.
+//! An agent whose seeds are down is ready after `ready_alone_after` without having joined. A handler that acted
+//! on its lists would drop every other node. The same holds after the restart of an agent that has neither seeds
+//! nor a data directory. It cannot remember its peers, so the command remembers them in its place.
 
 use tidings_api::json_bodies::StatusBody;
 
@@ -32,6 +33,9 @@ enum JoinProgress {
 impl JoinTracker {
     /// Checks the `status` of a ready agent. Fails with the reason if the agent's lists may be incomplete.
     pub(super) fn check(&mut self, status: &StatusBody) -> Result<(), &'static str> {
+        if status.joined == Some(false) {
+            return Err("the agent has not joined its cluster; run `tidings status` to see why");
+        }
         if status.generation != self.generation {
             self.generation = status.generation;
             self.progress = JoinProgress::Alone;
@@ -52,11 +56,8 @@ impl JoinTracker {
 
     fn check_first_contact(&self, status: &StatusBody) -> Result<JoinProgress, &'static str> {
         let is_alone = status.live <= 1 && status.unreachable == 0 && status.departed == 0;
-        let mut other_seeds = status.seeds.iter().filter(|seed| seed.found != [status.gossip]).peekable();
-        if is_alone && other_seeds.peek().is_some() && other_seeds.all(|seed| seed.answered_at.is_none()) {
-            return Err("the agent has not reached any of its seeds; run `tidings status` to see why");
-        }
-        match (self.had_peers, is_alone) {
+        let has_forgotten_peers = self.had_peers && status.disk == "none";
+        match (has_forgotten_peers, is_alone) {
             (true, true) => {
                 Err("the agent has found no other node since it restarted; if it is now the only \
                                  node, restart this command")

@@ -181,6 +181,8 @@ impl ConfigReloader<'_> {
                 self.log_handle.set_level(&new.log_level);
                 running.log_level.clone_from(&new.log_level);
             }
+            "leave_on_interrupt" => running.leaves_on_interrupt = new.leaves_on_interrupt,
+            "leave_on_terminate" => running.leaves_on_terminate = new.leaves_on_terminate,
             "patience" => {
                 self.node.set_patience(new.patience_intervals).await?;
                 running.patience_intervals = new.patience_intervals;

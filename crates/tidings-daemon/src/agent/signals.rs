@@ -10,11 +10,17 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::runtime::system_error;
 
+/// A signal that stops the agent.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StopSignal {
+    Interrupt,
+    Terminate,
+}
+
 /// The action that a signal requests.
-#[derive(PartialEq, Eq)]
 pub(super) enum SignalAction {
-    /// Leave the cluster and exit.
-    Shutdown,
+    /// Exit, after leaving the cluster unless the configuration says otherwise for this signal.
+    Shutdown(StopSignal),
     /// Reload the configuration.
     Reload,
 }
@@ -57,9 +63,12 @@ impl Signals {
 
     /// Waits for a shutdown signal. A reload that is requested meanwhile is returned by the next call of
     /// [`next_action`](Self::next_action).
-    pub(super) async fn wait_for_shutdown(&mut self) {
-        while self.receive_signal().await != SignalAction::Shutdown {
-            self.is_reload_pending = true;
+    pub(super) async fn wait_for_shutdown(&mut self) -> StopSignal {
+        loop {
+            match self.receive_signal().await {
+                SignalAction::Shutdown(signal) => return signal,
+                SignalAction::Reload => self.is_reload_pending = true,
+            }
         }
     }
 
@@ -74,8 +83,8 @@ impl Signals {
 
     async fn receive_signal(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.terminate.recv() => SignalAction::Shutdown,
-            () = recv_optional_signal(&mut self.interrupt) => SignalAction::Shutdown,
+            _ = self.terminate.recv() => SignalAction::Shutdown(StopSignal::Terminate),
+            () = recv_optional_signal(&mut self.interrupt) => SignalAction::Shutdown(StopSignal::Interrupt),
             () = recv_optional_signal(&mut self.hangup) => SignalAction::Reload,
         }
     }

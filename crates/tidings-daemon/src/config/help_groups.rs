@@ -30,6 +30,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
     ),
     (Some("Logging"), &["log_level", "log_format"]),
     (Some("Failure detection"), &["interval", "patience", "crash_watch", "forget_after"]),
+    (Some("Stopping"), &["leave_on_interrupt", "leave_on_terminate"]),
     (Some("Storage limits"), &["max_keys", "max_bytes", "grace", "retention"]),
     (
         Some("Observing a Cassandra cluster"),

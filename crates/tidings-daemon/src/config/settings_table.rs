@@ -748,6 +748,26 @@ pub const SETTINGS: &[SettingSpec] = &[
         to_json: |config| json!(if config.is_crash_watch_enabled { "on" } else { "off" }),
     },
     SettingSpec {
+        key: "leave_on_interrupt",
+        value_name: "ON|OFF",
+        help: "Whether SIGINT drains the node's services and leaves the cluster. If off, the agent stops for \
+               a restart, and its services stay in lookups",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| store_parsed_value(&mut config.leaves_on_interrupt, parse_on_off(value)?),
+        to_json: |config| json!(if config.leaves_on_interrupt { "on" } else { "off" }),
+    },
+    SettingSpec {
+        key: "leave_on_terminate",
+        value_name: "ON|OFF",
+        help: "Whether SIGTERM drains the node's services and leaves the cluster. If off, the agent stops for \
+               a restart, and its services stay in lookups",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| store_parsed_value(&mut config.leaves_on_terminate, parse_on_off(value)?),
+        to_json: |config| json!(if config.leaves_on_terminate { "on" } else { "off" }),
+    },
+    SettingSpec {
         key: "compression",
         value_name: "ON|OFF",
         help: "Whether to compress large transfers between nodes. Encryption does not hide compressed lengths",

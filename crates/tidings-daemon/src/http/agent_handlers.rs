@@ -15,6 +15,7 @@ use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody,
 use crate::http::app_state::AppState;
 use crate::http::extractors::{self, expand_bare_query_flags};
 use crate::http::node_maintenance_handlers::maintenance_body;
+use crate::http::not_found_errors::still_joining_problem;
 use crate::http::one_way_link_detection;
 use crate::http::problem_details::{Problem, ProblemKind};
 
@@ -79,6 +80,7 @@ pub(super) async fn list_keys(
             )
         })?;
     let nodes = match filter.owner {
+        None if !state.is_ready().await? => return Err(still_joining_problem()),
         None => state.node.snapshot_with_prefix(&filter.prefix).await?.nodes,
         Some(owner) => {
             let owner = if owner == extractors::SELF_ALIAS { state.node.name().to_string() } else { owner };

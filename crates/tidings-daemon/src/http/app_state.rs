@@ -10,7 +10,7 @@ use tidings_api::json_bodies::LoopbackNotice;
 use tidings_api::listen_address::ApiAddress;
 use tidings_api::timestamps;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use crate::config::reload_request::ReloadRequest;
 use crate::http::access_control::AccessControl;
@@ -23,13 +23,13 @@ use crate::services::{RemoteCheckCache, ServiceCatalog, ServiceRegistry};
 
 /// The state that all HTTP handlers share: the node, the data derived from it, and the API's settings.
 pub struct AppState {
-    pub(super) node: Node,
-    pub(super) event_log: Arc<EventLog>,
+    pub(crate) node: Node,
+    pub(crate) event_log: Arc<EventLog>,
     pub(super) cluster_views_cache: ClusterViewsCache,
     /// A cache of the health check results that other nodes reported recently.
     pub(super) remote_check_cache: RemoteCheckCache,
-    pub(super) registry: Arc<ServiceRegistry>,
-    pub(super) catalog: Arc<ServiceCatalog>,
+    pub(crate) registry: Arc<ServiceRegistry>,
+    pub(crate) catalog: Arc<ServiceCatalog>,
     /// The zone for instances that are registered without one.
     pub(super) default_zone: Option<String>,
     /// The gossip settings, used to estimate how long a write takes to spread.
@@ -139,7 +139,8 @@ impl AppState {
     pub(crate) async fn wait_until_ready(&self) {
         let mut poll_interval = Duration::from_millis(50);
         while matches!(self.is_ready().await, Ok(false)) {
-            sleep(poll_interval).await;
+            // The timeout is for a node that becomes ready without joining.
+            let _ = timeout(poll_interval, self.node.joined()).await;
             poll_interval = (2 * poll_interval).min(Duration::from_secs(2));
         }
     }

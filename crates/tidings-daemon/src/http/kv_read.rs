@@ -56,7 +56,13 @@ pub(super) async fn get_key(
     let owner =
         if key_path.is_owned_by(state.node.name()) { state.node.name().as_str() } else { &key_path.owner };
     let preconditions = Preconditions::from_headers(&headers)?;
-    let Some(record) = wait_for_key_change(&state, owner, &key_path.key, &preconditions, wait).await? else {
+    let mut record = wait_for_key_change(&state, owner, &key_path.key, &preconditions, wait).await?;
+    if record.is_none() && owner != state.node.name().as_str() {
+        state.require_joined().await?;
+        // The node may have joined since the first read.
+        record = state.node.get(owner, &key_path.key).await?;
+    }
+    let Some(record) = record else {
         return Err(match state.node.state(owner).await? {
             Some(_) => state.key_not_found(owner, &key_path.key).await,
             None => state.node_not_found(owner).await,

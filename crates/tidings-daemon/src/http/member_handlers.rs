@@ -14,6 +14,7 @@ use tidings_api::timestamps::{format_timestamp, timestamp_ago};
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::{MemberPath, SELF_ALIAS, expand_bare_query_flags};
+use crate::http::not_found_errors::unknown_node_problem;
 use crate::http::problem_details::{Problem, ProblemKind};
 
 /// The query parameters for listing nodes.
@@ -65,7 +66,7 @@ pub(super) async fn remove_member(
     let name = if name == SELF_ALIAS { state.node.name().to_string() } else { name };
     let removed = match state.node.remove(&name).await {
         Err(tidings::Error::Remove(RemoveError::Unknown { .. }) | tidings::Error::Name(_)) => {
-            return Err(state.node_not_found(&name).await);
+            return Err(unknown_node_problem(&name, &state.node.members().await?));
         }
         removed => removed?,
     };

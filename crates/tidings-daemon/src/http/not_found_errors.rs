@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use tidings::services::{Directory, Label, ZonePreference};
+use tidings::Member;
+use tidings::services::{Directory, Label, LookupState, ZonePreference};
 use tidings_api::text_format::{closest_match, format_truncated_list};
 
 use crate::http::app_state::AppState;
@@ -15,15 +16,28 @@ use crate::services::InstanceFilter;
 const MAX_LISTED_ZONES: usize = 5;
 
 impl AppState {
-    /// Builds the error response for an unknown node name.
+    /// Returns an error response unless the node has joined its cluster. Until then, it cannot tell whether
+    /// another node or its key does not exist, or has merely not arrived.
+    pub(super) async fn require_joined(&self) -> Result<(), Problem> {
+        if self.node.membership().await?.state() == LookupState::Starting {
+            return Err(still_joining_problem());
+        }
+        Ok(())
+    }
+
+    /// Builds the error response for a read of, or a request to, an unknown node. That is a 404 only if this
+    /// node has joined its cluster.
     pub(super) async fn node_not_found(&self, name: &str) -> Problem {
+        if let Err(problem) = self.require_joined().await {
+            return problem;
+        }
         // An error is ignored, because the members are only needed for the suggestion.
         let members = self.node.members().await.unwrap_or_default();
-        let fix = format_suggestion(
-            closest_match(name, members.iter().map(|member| member.name.as_str())),
-            "tidings members",
-        );
-        Problem::new(ProblemKind::NoSuchNode, format!("unknown node {name:?}"), fix)
+        if members.iter().any(|member| member.name.as_str() == name) {
+            // The node has arrived since the caller looked for it.
+            return still_joining_problem();
+        }
+        unknown_node_problem(name, &members)
     }
 
     /// Builds the error response for a key that the known node `owner` does not have.
@@ -47,6 +61,22 @@ impl AppState {
         );
         Problem::new(ProblemKind::NoSuchService, format!("no service named {name} is registered"), fix)
     }
+}
+
+/// Builds the error response for the node `name`, which is not among `members`.
+pub(super) fn unknown_node_problem(name: &str, members: &[Member]) -> Problem {
+    let suggestion = closest_match(name, members.iter().map(|member| member.name.as_str()));
+    let fix = format_suggestion(suggestion, "tidings members");
+    Problem::new(ProblemKind::NoSuchNode, format!("unknown node {name:?}"), fix)
+}
+
+/// Builds the error response for a read that needs the keys or the names of all nodes.
+pub(super) fn still_joining_problem() -> Problem {
+    Problem::new(
+        ProblemKind::AgentStarting,
+        "this node has not joined its cluster yet, so it may not know all nodes and their keys",
+        "try again shortly, or run `tidings status` to find out why it has not joined",
+    )
 }
 
 /// Builds the error response for a known service that has no live instance matching `filter`.

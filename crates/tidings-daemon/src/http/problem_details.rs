@@ -171,7 +171,7 @@ impl Problem {
     pub(crate) fn node_leaving() -> Self {
         Self::new(
             ProblemKind::NodeLeaving,
-            "this node is leaving the cluster",
+            "this node is leaving the cluster or restarting",
             "send the request to another agent",
         )
     }
@@ -380,7 +380,7 @@ mod tests {
               "type": "urn:tidings:problem:leaving",
               "title": "Node is leaving",
               "status": 503,
-              "detail": "this node is leaving the cluster",
+              "detail": "this node is leaving the cluster or restarting",
               "fix": "send the request to another agent"
             }"#]]
         .assert_eq(&serde_json::to_string_pretty(&body).expect("plain data"));

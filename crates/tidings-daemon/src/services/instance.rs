@@ -15,6 +15,7 @@ use crate::services::health_check::{CheckError, CheckErrorKind, truncate_to_byte
 use crate::services::local_instance::{
     CheckDefinitions, InstanceKey, LocalInstance, RegistrationSource, host_not_found_reason,
 };
+use crate::services::restart_record::{PassingCheck, RestartRecord};
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 use checks::Checks;
 use drain::Drain;
@@ -85,6 +86,24 @@ impl InstanceState {
         };
         state.schedule_removal();
         state
+    }
+
+    /// Creates the state of a restored instance, with the health that `record` carries over a planned restart.
+    pub(super) fn restored(
+        instance: LocalInstance,
+        record: &RestartRecord,
+        is_node_in_maintenance: bool,
+        now: Now,
+    ) -> Self {
+        let carried = record.health_of(&instance);
+        let mut state = Self::new(instance, is_node_in_maintenance, now);
+        state.checks.carry_over(carried, now);
+        state
+    }
+
+    /// Returns the instance with the results that a planned restart carries over.
+    pub(super) fn to_restart_entry(&self) -> (LocalInstance, Vec<PassingCheck>) {
+        (self.instance.clone(), self.checks.passing_checks())
     }
 
     /// Returns the state after the instance is registered again as `replacement`.

@@ -5,6 +5,8 @@
 //! machine, and a [`Change`] carries out the effects.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use tidings::services::{DrainReport, Health, Label};
 use tidings::{Error, Node};
 use tidings_api::health_check::HealthCheckResultBody;
 use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::services::background_saver::BackgroundSaver;
@@ -21,6 +24,7 @@ use crate::services::detached_tasks::DetachedTasks;
 use crate::services::instance::{Effects, InstanceState, TaskId, TaskOutput};
 use crate::services::local_instance::{InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
+use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::{Scheduler, now};
 use change::{Change, IfRefused};
 use entries::RegistryEntries;
@@ -46,6 +50,7 @@ pub struct ServiceRegistry {
     /// Saves instances to disk. `None` without a data directory, in which case instances registered over HTTP
     /// are lost at a restart.
     saver: Option<BackgroundSaver>,
+    restart_record_path: Option<PathBuf>,
     /// Whether the files with the saved instances were intact at startup.
     disk_health_at_start: DiskHealth,
     entries: Mutex<RegistryEntries>,
@@ -267,6 +272,17 @@ impl ServiceRegistry {
         if let Some(saver) = &self.saver {
             saver.close().await;
         }
+    }
+
+    /// Saves which checks are passing, so that their instances stay passing after a restart. Call it after
+    /// [`stop`](Self::stop).
+    pub(crate) async fn save_restart_record(&self) -> io::Result<()> {
+        let Some(path) = self.restart_record_path.clone() else { return Ok(()) };
+        let entries = self.entries.lock().await;
+        let record =
+            RestartRecord::new(entries.iter().map(|(_, state)| state.to_restart_entry()), now().unix_ms);
+        drop(entries);
+        spawn_blocking(move || record.save(&path)).await?
     }
 
     async fn begin_change(self: &Arc<Self>) -> Change<'_> {

@@ -5,7 +5,8 @@
 //! instances.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidings::diagnostics::DiskHealth;
@@ -16,6 +17,7 @@ use tidings_consul::Status;
 use crate::services::disk_format::{LoadedInstances, SavedServiceFiles};
 use crate::services::instance::{InstanceState, has_failed_check};
 use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
+use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::now;
 
 /// The output recorded for a Consul check while the Consul API is disabled.
@@ -27,6 +29,9 @@ const SUSPENDED_CHECK_OUTPUT: &str =
 pub struct StartupInstances {
     /// The files in which instances are saved. `None` without a data directory.
     pub(super) files: Option<SavedServiceFiles>,
+    /// The path of the [`RestartRecord`]. `None` without a data directory.
+    pub(super) restart_record_path: Option<PathBuf>,
+    pub(super) restart_record: RestartRecord,
     /// The instances to register at startup.
     pub(super) instances: Vec<LocalInstance>,
     /// The saved instances that came from the configuration file and are no longer in it.
@@ -58,7 +63,23 @@ impl StartupInstances {
         let mut configured = configured.to_vec();
         // The merge compares addresses, so it has to come after the lookups.
         resolve_hostnames(&mut loaded.instances, &mut configured).await;
-        Self::merge(files, loaded, &configured)
+        Self {
+            restart_record_path: data_dir.map(RestartRecord::path_in),
+            ..Self::merge(files, loaded, &configured)
+        }
+    }
+
+    /// Reads the health that the instances had if the agent stopped for a restart. `patience` is how long peers
+    /// wait for this node.
+    pub(crate) fn load_restart_record(&mut self, patience: Duration) {
+        if let Some(path) = &self.restart_record_path {
+            self.restart_record = RestartRecord::load(path).with_patience(patience);
+        }
+    }
+
+    /// Builds the registration to publish for `instance` at startup, before any check has run.
+    pub(crate) fn initial_registration(&self, instance: &LocalInstance) -> Registration {
+        InstanceState::restored(instance.clone(), &self.restart_record, false, now()).registration()
     }
 
     fn merge(
@@ -77,6 +98,8 @@ impl StartupInstances {
         // are compared.
         Self {
             files,
+            restart_record_path: None,
+            restart_record: RestartRecord::default(),
             instances: merged,
             removed_from_config,
             disk_health,
@@ -171,7 +194,7 @@ fn merge_saved_and_configured(
 }
 
 impl LocalInstance {
-    /// Builds the registration to publish at startup, before any check has run.
+    /// Builds the registration of an instance whose checks have no result.
     pub(crate) fn initial_registration(&self) -> Registration {
         InstanceState::new(self.clone(), false, now()).registration()
     }

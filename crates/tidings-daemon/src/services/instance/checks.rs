@@ -9,10 +9,11 @@ use super::consul::ConsulChecks;
 use super::effects::Effects;
 use super::health_state::HealthState;
 use super::native::NativeCheck;
-use super::probe_runs::ProbeRuns;
+use super::probe_runs::{ProbeRuns, is_restart_doubt};
 use super::task::{Now, ProbeOutcome, Target, Task, TaskId};
 use crate::services::health_check::{CheckError, STATE_NO_CHECK};
 use crate::services::local_instance::CheckDefinitions;
+use crate::services::restart_record::{CarriedHealth, PassingCheck};
 
 /// The published reason why an instance is doubtful.
 const CHECK_CANNOT_RUN_REASON: &str = "its health check cannot run";
@@ -70,6 +71,24 @@ impl Checks {
                     check.assume_health(HealthState::passing(), previous.doubt().cloned(), now);
                 }
             }
+        }
+    }
+
+    /// Returns the results that a planned restart carries over.
+    pub(super) fn passing_checks(&self) -> Vec<PassingCheck> {
+        match self {
+            Self::None => Vec::new(),
+            Self::Native(check) => Vec::from_iter(check.passing_check()),
+            Self::Consul(checks) => checks.passing_checks(),
+        }
+    }
+
+    /// Makes the checks that passed before a planned restart pass until their first result.
+    pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
+        match self {
+            Self::None => {}
+            Self::Native(check) => check.carry_over(carried, now),
+            Self::Consul(checks) => checks.carry_over(carried, now),
         }
     }
 
@@ -193,10 +212,12 @@ impl Checks {
             Self::Native(check) => check.apply_health_to(registration),
             Self::Consul(checks) => checks.apply_health_to(registration),
         }
-        if self.doubt().is_some() && registration.health == Health::Passing {
+        if let Some(doubt) = self.doubt().filter(|_| registration.health == Health::Passing) {
+            let reason =
+                if is_restart_doubt(doubt) { &doubt.gossiped_reason } else { CHECK_CANNOT_RUN_REASON };
             registration.doubtful = true;
             registration.inconclusive = true;
-            registration.reason = Some(CHECK_CANNOT_RUN_REASON.to_owned());
+            registration.reason = Some(reason.to_owned());
         }
     }
 

@@ -15,10 +15,11 @@ use tidings_consul::{Check, Instance, Status};
 use tokio::time::Instant;
 
 use super::effects::{Effects, Transition};
-use super::probe_runs::ProbeRuns;
+use super::probe_runs::{ProbeRuns, is_restart_doubt};
 use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
 use super::task::{saturating_deadline, take_if_finished};
 use crate::services::health_check::{CheckError, RECHECK_SPEEDUP, STATE_ANSWERED, STATE_NO_CHECK};
+use crate::services::restart_record::{CarriedHealth, PassingCheck};
 use output_throttle::OutputThrottle;
 use status_thresholds::StatusThresholds;
 
@@ -100,6 +101,37 @@ impl ConsulChecks {
                 progress.critical_since =
                     progress.critical_since.map(|since| old_progress.critical_since.unwrap_or(since));
                 progress.runs.doubt.clone_from(&old_progress.runs.doubt);
+                progress.runs.passed_at_ms = old_progress.runs.passed_at_ms;
+            }
+        }
+    }
+
+    /// Returns what a planned restart carries over: the probes that are not critical.
+    pub(super) fn passing_checks(&self) -> Vec<PassingCheck> {
+        let probes =
+            self.instance.checks().iter().filter(|check| !check.is_ttl() && check.status != Status::Critical);
+        let to_passing = |check: &Check| {
+            Some(PassingCheck {
+                definition: definition_of(check),
+                passed_at_ms: self.progress.get(&check.id)?.runs.trusted_success_ms()?,
+                consul_result: Some((check.status, check.output.clone())),
+            })
+        };
+        probes.filter_map(to_passing).collect()
+    }
+
+    /// Gives the restored probes the results that they had before a planned restart. Their thresholds stay those
+    /// of a critical check that passed earlier, so the first new result alone decides.
+    pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
+        for check in self.instance.checks().to_vec().into_iter().filter(Check::awaits_recheck) {
+            if let Some(passing) = carried.find(&definition_of(&check))
+                && let Some((status, output)) = &passing.consul_result
+                && let Some(progress) = self.progress.get_mut(&check.id)
+            {
+                let is_current = carried.is_current(passing, check.every, check.limit, now.unix_ms);
+                progress.runs.carry_over(passing.passed_at_ms, is_current);
+                progress.critical_since = None;
+                self.instance.record_check_result(&check.id, *status, output, passing.passed_at_ms);
             }
         }
     }
@@ -174,7 +206,7 @@ impl ConsulChecks {
     ) {
         let Some(progress) = self.progress.get_mut(check_id) else { return };
         let is_critical = status == Status::Critical;
-        progress.runs.record_result(!is_critical, is_critical, effects);
+        progress.runs.record_result(!is_critical, is_critical, now.unix_ms, effects);
         self.record_status(check_id, status, output, now, effects);
         // The time of the result decides how much of the TTL is left after a restart.
         effects.should_save = true;
@@ -196,7 +228,8 @@ impl ConsulChecks {
             Err(error) => (Status::Critical, error.to_string()),
         };
         let status = progress.thresholds.record(result);
-        progress.runs.record_result(result != Status::Critical, status == Some(Status::Critical), effects);
+        let is_failing = status == Some(Status::Critical);
+        progress.runs.record_result(result != Status::Critical, is_failing, now.unix_ms, effects);
         if let Some(status) = status {
             self.record_status(check_id, status, &output, now, effects);
         }
@@ -296,7 +329,11 @@ impl ConsulChecks {
         let mut visible = self.instance.clone();
         for check in self.instance.checks() {
             if let Some(error) = self.doubt_of(check) {
-                let output = format!("the check cannot run: {error}");
+                let output = if is_restart_doubt(error) {
+                    error.to_string()
+                } else {
+                    format!("the check cannot run: {error}")
+                };
                 visible.record_check_result(&check.id, Status::Critical, &output, check.heard.unwrap_or(0));
             }
         }
@@ -318,15 +355,21 @@ impl ConsulChecks {
             return HealthCheckResultBody::with_state(STATE_NO_CHECK);
         };
         let last_result_ms = self.instance.find_check(&worst.id).and_then(|check| check.heard);
+        let is_unconfirmed = self.doubt_of(worst).is_some()
+            || worst.status < Status::Critical && self.runs().any(|runs| runs.awaits_result);
         HealthCheckResultBody {
             at: last_result_ms.map(|at_ms| format_timestamp(WallClock(at_ms))),
-            passed: self.doubt_of(worst).is_none().then_some(worst.status < Status::Critical),
+            passed: (!is_unconfirmed).then_some(worst.status < Status::Critical),
             output: Some(worst.output.clone()).filter(|output| !output.is_empty()),
             what: Some(worst.to_string()),
             every_ms: Some(saturating_millis(worst.every)),
             ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         }
     }
+}
+
+fn definition_of(check: &Check) -> String {
+    format!("{} {check}", check.id)
 }
 
 /// Returns whether a check of `instance` is critical for a reason other than the agent's restart.

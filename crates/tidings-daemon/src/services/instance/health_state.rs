@@ -60,7 +60,7 @@ struct HealthHysteresis {
 }
 
 impl HealthState {
-    /// Returns the health of an instance that is known to be passing, but not from a native check.
+    /// Returns the health of an instance that is known to be passing, but not from a result of this check.
     pub(super) fn passing() -> Self {
         let mut health_state = Self::default();
         health_state.hysteresis.set_passing(true);

@@ -13,6 +13,7 @@ use super::probe_runs::ProbeRuns;
 use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
 use super::task::{saturating_deadline, take_if_finished};
 use crate::services::health_check::{CheckError, CheckSchedule, STATE_ANSWERED};
+use crate::services::restart_record::{CarriedHealth, PassingCheck};
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
 /// The one health check of a native instance, with its results.
@@ -52,6 +53,7 @@ impl NativeCheck {
             self.health.keep_failing_since(&previous.health);
         } else {
             self.assume_health(previous.health.clone(), previous.runs.doubt.clone(), now);
+            self.runs.passed_at_ms = previous.runs.passed_at_ms;
         }
     }
 
@@ -64,6 +66,25 @@ impl NativeCheck {
         }
         self.health = health;
         self.runs.doubt = doubt;
+    }
+
+    /// Returns what a planned restart carries over, if this check is a probe and is passing.
+    pub(super) fn passing_check(&self) -> Option<PassingCheck> {
+        let is_passing_probe = self.health.is_passing() && self.schedule.ttl().is_none();
+        let passed_at_ms = self.runs.trusted_success_ms().filter(|_| is_passing_probe)?;
+        Some(PassingCheck { definition: self.schedule.check.to_string(), passed_at_ms, consul_result: None })
+    }
+
+    /// Makes this new check pass until its first result, if it passed before a planned restart.
+    pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
+        let CheckSchedule { check, interval, timeout, .. } = &self.schedule;
+        if let Some(passing) = carried.find(&check.to_string()) {
+            self.health = HealthState::passing();
+            self.runs.carry_over(
+                passing.passed_at_ms,
+                carried.is_current(passing, *interval, *timeout, now.unix_ms),
+            );
+        }
     }
 
     /// Records a received or missed heartbeat, and times what is left of the TTL. Does nothing unless this is
@@ -119,7 +140,7 @@ impl NativeCheck {
         } else {
             self.health.apply_result(result, now.instant)
         };
-        self.runs.record_result(has_passed, !self.health.is_passing(), effects);
+        self.runs.record_result(has_passed, !self.health.is_passing(), now.unix_ms, effects);
         if has_changed {
             let to_transition = |error: &CheckError| Transition::Failing { error: error.describe() };
             effects.transitions.push(self.health.last_error().map_or(Transition::Passing, to_transition));

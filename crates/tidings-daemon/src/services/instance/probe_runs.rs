@@ -5,6 +5,8 @@ use crate::services::health_check::CheckError;
 
 /// The number of consecutive inconclusive runs after which the last result is no longer trusted.
 pub(super) const INCONCLUSIVE_RUNS_BEFORE_DOUBT: u32 = 3;
+/// The published reason why an instance is doubtful after a restart that took too long.
+const NOT_RECHECKED_REASON: &str = "it has not been checked since its agent restarted";
 
 /// What the recent runs of a check say about how far its health can be trusted.
 #[derive(Debug, Clone, Default)]
@@ -17,7 +19,14 @@ pub(super) struct ProbeRuns {
     pub(super) inconclusive_error: Option<CheckError>,
     /// The error that explains why the check's health is not trusted. `None` while it is trusted.
     pub(super) doubt: Option<CheckError>,
+    /// When the check last passed, possibly before a planned restart.
+    pub(super) passed_at_ms: Option<u64>,
     inconclusive_runs: u32,
+}
+
+/// Returns whether `doubt` is only due to the age of a result from before the agent's restart.
+pub(super) fn is_restart_doubt(doubt: &CheckError) -> bool {
+    doubt.gossiped_reason == NOT_RECHECKED_REASON
 }
 
 impl ProbeRuns {
@@ -35,11 +44,29 @@ impl ProbeRuns {
     }
 
     /// Records a conclusive result. `is_failing` is the check's health after that result.
-    pub(super) fn record_result(&mut self, has_passed: bool, is_failing: bool, effects: &mut Effects) {
+    pub(super) fn record_result(
+        &mut self,
+        has_passed: bool,
+        is_failing: bool,
+        now_ms: u64,
+        effects: &mut Effects,
+    ) {
         // A failure below the threshold must not make a doubtful instance live again.
         let doubt = self.doubt.clone().filter(|_| !has_passed && !is_failing);
         effects.should_publish |= doubt != self.doubt;
-        *self = Self { has_passed, doubt, ..Self::default() };
+        let passed_at_ms = if has_passed { Some(now_ms) } else { self.passed_at_ms };
+        *self = Self { has_passed, doubt, passed_at_ms, ..Self::default() };
+    }
+
+    /// Records a success from before a planned restart, which is doubted unless it `is_current`.
+    pub(super) fn carry_over(&mut self, passed_at_ms: u64, is_current: bool) {
+        self.passed_at_ms = Some(passed_at_ms);
+        self.doubt = (!is_current).then(|| CheckError::new(NOT_RECHECKED_REASON, ""));
+    }
+
+    /// Returns when the check last passed, unless it has become unable to run since.
+    pub(super) fn trusted_success_ms(&self) -> Option<u64> {
+        self.passed_at_ms.filter(|_| self.doubt.as_ref().is_none_or(is_restart_doubt))
     }
 
     /// Records that the earlier results were about another check or another process.

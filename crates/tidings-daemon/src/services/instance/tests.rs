@@ -15,6 +15,7 @@ mod checks;
 mod drains;
 mod hostnames;
 mod orderings;
+mod restarts;
 
 const HOST: &str = "10.0.0.7";
 

@@ -21,6 +21,7 @@ use crate::services::detached_tasks::DetachedTasks;
 use crate::services::instance::{Effects, InstanceState};
 use crate::services::local_instance::{InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::remote_check_results::serve_check_queries;
+use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::{Scheduler, now};
 use crate::services::startup_instances::StartupInstances;
 
@@ -38,6 +39,8 @@ impl ServiceRegistry {
     pub async fn start(node: Node, startup: StartupInstances) -> Result<Arc<Self>, Error> {
         let StartupInstances {
             files,
+            restart_record_path,
+            restart_record,
             mut instances,
             removed_from_config,
             disk_health,
@@ -45,6 +48,10 @@ impl ServiceRegistry {
             is_publishing_deferred,
             are_consul_checks_suspended,
         } = startup;
+        if let Some(path) = &restart_record_path {
+            // The record is outdated from the first check on. If it cannot be deleted, its age still limits it.
+            let _ = std::fs::remove_file(path);
+        }
         report_damaged_files(&node, disk_health, &damage_reports).await?;
         // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
         if disk_health != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
@@ -58,13 +65,21 @@ impl ServiceRegistry {
                 .map(|files| BackgroundSaver::spawn(files, disk_health == DiskHealth::Damaged, node.clone())),
             scheduler: Scheduler::new(node.clone()),
             node,
+            restart_record_path,
             disk_health_at_start: disk_health,
             entries: Mutex::default(),
             detached_tasks: DetachedTasks::default(),
         });
         registry.follow_node_maintenance().await?;
         let mut change = registry.begin_change().await;
-        change.restore_instances(instances, is_publishing_deferred, are_consul_checks_suspended).await?;
+        change
+            .restore_instances(
+                instances,
+                &restart_record,
+                is_publishing_deferred,
+                are_consul_checks_suspended,
+            )
+            .await?;
         if change.record_missing_check_definitions(&registry.node).await? {
             tokio::spawn(poll_instances_missing_checks(Arc::downgrade(&registry)));
         }
@@ -88,6 +103,7 @@ impl Change<'_> {
     async fn restore_instances(
         &mut self,
         instances: Vec<LocalInstance>,
+        restart_record: &RestartRecord,
         should_publish: bool,
         are_consul_checks_suspended: bool,
     ) -> Result<(), Error> {
@@ -97,7 +113,8 @@ impl Change<'_> {
             .min(STARTUP_STAGGER_WINDOW / u32::try_from(consul_count).unwrap_or(u32::MAX).max(1));
         let mut consul_delay = Duration::ZERO;
         for instance in instances {
-            let mut state = InstanceState::new(instance, self.entries.is_node_in_maintenance, now());
+            let mut state =
+                InstanceState::restored(instance, restart_record, self.entries.is_node_in_maintenance, now());
             if state.consul_instance().is_some() {
                 state
                     .start_consul_checks_after((!are_consul_checks_suspended).then_some(consul_delay), now());

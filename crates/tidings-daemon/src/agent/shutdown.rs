@@ -1,0 +1,145 @@
+//! Stops a running agent, whose node either leaves its cluster or stops for a restart.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use tidings_api::error::{CliError, ExitKind};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::node_error_to_cli_error;
+use super::signals::StopSignal;
+use crate::config::AgentConfig;
+use crate::http::app_state::AppState;
+use crate::http::{self, ConnectionTracker, Listeners};
+
+/// How long leaving the cluster and stopping the HTTP server may take together, counted from the first
+/// shutdown signal.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(7_800);
+/// How long HTTP requests in progress may take to finish.
+const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait at shutdown for the latest membership events to be saved to disk.
+const HISTORY_SAVE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long to wait at shutdown for the health checks to stop. They stop at once unless the disk hangs.
+const CHECK_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long to wait for the disk to save the health of the instances before a restart.
+const RESTART_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The parts of an agent that have to be stopped in order.
+pub(super) struct RunningAgent<'a> {
+    pub(super) state: &'a AppState,
+    pub(super) http_server: HttpServerTask,
+}
+
+impl RunningAgent<'_> {
+    /// Stops the agent as `config` prescribes for `signal`, and returns the exit result. Without a signal, the
+    /// node has stopped already.
+    pub(super) async fn shut_down(
+        self,
+        signal: Option<StopSignal>,
+        config: &AgentConfig,
+    ) -> Result<(), CliError> {
+        let state = self.state;
+        // Further signals are ignored from here on, because terminals and supervisors often send two.
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        let is_restart =
+            signal.is_some_and(|signal| is_restart_signal(signal, config)) && !state.is_leaving();
+        if is_restart {
+            self.stop_for_restart(deadline).await;
+        } else {
+            if signal.is_some() {
+                leave_cluster(state, deadline).await?;
+            }
+            self.stop_server_and_checks(deadline).await;
+        }
+        let _ = timeout(HISTORY_SAVE_TIMEOUT, state.event_log.wait_until_timeline_saved()).await;
+        if let Some(conflict) = state.node.name_conflict_error() {
+            return Err(node_error_to_cli_error(&conflict));
+        }
+        if !state.is_leaving() {
+            let fix = "see the log above for the cause";
+            return Err(CliError::new(ExitKind::Failed, "the node stopped unexpectedly", fix));
+        }
+        tracing::info!("{}", if is_restart { "stopped for a restart" } else { "left" });
+        Ok(())
+    }
+
+    /// Stops the node last, because the time until the next start counts against the peers' patience.
+    async fn stop_for_restart(self, deadline: Instant) {
+        tracing::info!("received a stop signal: stopping for a restart, without leaving the cluster");
+        let state = self.state;
+        state.catalog.begin_leaving();
+        self.stop_server_and_checks(deadline).await;
+        let save_result = timeout(RESTART_RECORD_TIMEOUT, state.registry.save_restart_record()).await;
+        if let Err(error) = save_result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(
+                %error,
+                "cannot save the health of the service instances, so they will be failing after the restart until \
+                 their first check"
+            );
+        }
+        // If the node has stopped already, the exit result says why.
+        let _ = timeout_at(deadline, state.node.stop_for_restart()).await;
+    }
+
+    /// Stops the HTTP server and the health checks. Each step has its own timeout, and `deadline` additionally
+    /// limits the wait for the server.
+    async fn stop_server_and_checks(self, deadline: Instant) {
+        self.http_server.shut_down(deadline).await;
+        // The processes of command checks must not outlive the agent.
+        let _ = timeout(CHECK_SHUTDOWN_TIMEOUT, self.state.registry.stop()).await;
+    }
+}
+
+/// Returns whether `signal` stops the agent for a restart. An agent without a data directory always leaves,
+/// because it cannot restore anything.
+fn is_restart_signal(signal: StopSignal, config: &AgentConfig) -> bool {
+    let should_leave = match signal {
+        StopSignal::Interrupt => config.leaves_on_interrupt,
+        StopSignal::Terminate => config.leaves_on_terminate,
+    };
+    !should_leave && config.data_dir.is_some()
+}
+
+/// Leaves the cluster gracefully. If that is not finished by `deadline`, logs a warning and gives up.
+async fn leave_cluster(state: &AppState, deadline: Instant) -> Result<(), CliError> {
+    tracing::info!("received a stop signal: leaving the cluster");
+    match timeout_at(deadline, state.leave()).await {
+        Ok(result) => result.map_err(|error| node_error_to_cli_error(&error))?,
+        Err(_) => tracing::warn!("timed out while leaving the cluster: the agent is exiting now"),
+    }
+    Ok(())
+}
+
+/// The task that serves the HTTP API. Dropping this value begins a graceful shutdown of the server.
+pub(super) struct HttpServerTask {
+    shutdown_sender: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl HttpServerTask {
+    pub(super) fn spawn(
+        routes: Router,
+        listeners: Listeners,
+        connections: ConnectionTracker,
+        state: Arc<AppState>,
+    ) -> Self {
+        let (shutdown_sender, shutdown_receiver) = oneshot::channel();
+        let shutdown_signal = async {
+            // Nothing is ever sent: dropping the sender is the signal.
+            let _ = shutdown_receiver.await;
+        };
+        let task = tokio::spawn(http::serve(routes, listeners, connections, state, shutdown_signal));
+        Self { shutdown_sender, task }
+    }
+
+    /// Stops the server, and waits for the requests in progress, but not beyond `deadline`.
+    async fn shut_down(self, deadline: Instant) {
+        drop(self.shutdown_sender);
+        // The client that asked the agent to leave should get its response, but a slow client must not delay
+        // the exit.
+        let _ = timeout_at(deadline.min(Instant::now() + HTTP_SHUTDOWN_TIMEOUT), self.task).await;
+    }
+}

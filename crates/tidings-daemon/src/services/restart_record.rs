@@ -1,0 +1,151 @@
+//! The file `restart`, which carries the health of passing checks across a planned restart.
+//!
+//! The agent writes the file when it stops for a restart, and the next start deletes it. It is not synced to
+//! disk, because it is void after a reboot anyway. A missing or damaged file only means that instances are
+//! failing until their first check, as after a crash.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use tidings_api::timestamps::saturating_millis;
+use tidings_consul::Status;
+
+use crate::services::local_instance::LocalInstance;
+
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The checks that were passing when the agent stopped for a restart.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct RestartRecord {
+    /// The ID of the machine's boot, or `None` on systems without one. No instance survives a reboot.
+    boot_id: Option<String>,
+    stopped_at_ms: u64,
+    instances: Vec<RecordedInstance>,
+    /// How long after its next result was due a check still counts as current. It comes from the settings of
+    /// the agent that reads the record.
+    #[serde(skip)]
+    patience: Duration,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct RecordedInstance {
+    identity: InstanceIdentity,
+    checks: Vec<PassingCheck>,
+}
+
+/// What must be unchanged for the health of an instance to be about the same process.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct InstanceIdentity {
+    service: String,
+    id: String,
+    address: Option<IpAddr>,
+    port: u16,
+}
+
+/// The last success of a check that the agent runs.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct PassingCheck {
+    /// What the check tests. A check that was edited during the restart has no record.
+    pub(super) definition: String,
+    pub(super) passed_at_ms: u64,
+    /// The status and the output of a Consul check, which clients see. `None` for a native check.
+    pub(super) consul_result: Option<(Status, String)>,
+}
+
+/// The part of a [`RestartRecord`] that is about one instance.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CarriedHealth<'a> {
+    record: &'a RestartRecord,
+    checks: &'a [PassingCheck],
+}
+
+impl InstanceIdentity {
+    fn of(instance: &LocalInstance) -> Self {
+        Self {
+            service: instance.service.to_string(),
+            id: instance.id.to_string(),
+            address: instance.registration.address,
+            port: instance.registration.port,
+        }
+    }
+}
+
+impl RestartRecord {
+    pub(super) fn path_in(data_dir: &Path) -> PathBuf {
+        data_dir.join("restart")
+    }
+
+    /// Creates the record of an agent that stops at `now_ms`.
+    pub(super) fn new(
+        instances: impl Iterator<Item = (LocalInstance, Vec<PassingCheck>)>,
+        now_ms: u64,
+    ) -> Self {
+        let to_recorded =
+            |(instance, checks)| RecordedInstance { identity: InstanceIdentity::of(&instance), checks };
+        let instances = instances.map(to_recorded).filter(|recorded| !recorded.checks.is_empty()).collect();
+        Self { boot_id: current_boot_id(), stopped_at_ms: now_ms, instances, patience: Duration::ZERO }
+    }
+
+    pub(super) fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    pub(super) fn save(&self, path: &Path) -> io::Result<()> {
+        fs::write(path, serde_json::to_vec(self)?)
+    }
+
+    /// Reads the record at `path`. The result is empty if there is none, or it is damaged or from another boot.
+    pub(super) fn load(path: &Path) -> Self {
+        match fs::read(path).and_then(|bytes| Ok(serde_json::from_slice::<Self>(&bytes)?)) {
+            Ok(record) if record.boot_id == current_boot_id() => record,
+            Ok(_) => Self::default(),
+            Err(error) => {
+                if error.kind() != io::ErrorKind::NotFound {
+                    tracing::warn!(
+                        %error, path = %path.display(),
+                        "cannot read the health that the service instances had before the restart, so they are \
+                         failing until their first check"
+                    );
+                }
+                Self::default()
+            }
+        }
+    }
+
+    pub(super) fn health_of(&self, instance: &LocalInstance) -> CarriedHealth<'_> {
+        let identity = InstanceIdentity::of(instance);
+        let recorded = self.instances.iter().find(|recorded| recorded.identity == identity);
+        CarriedHealth { record: self, checks: recorded.map_or(&[], |recorded| &recorded.checks) }
+    }
+}
+
+impl<'a> CarriedHealth<'a> {
+    pub(super) fn find(self, definition: &str) -> Option<&'a PassingCheck> {
+        self.checks.iter().find(|check| check.definition == definition)
+    }
+
+    /// Returns whether the success of `check`, which has this `interval` and `timeout`, is still current.
+    ///
+    /// The next result was due one interval after the success, or at the stop if the check was running then.
+    /// The success is current until the patience has passed since, just as peers wait that long for a node.
+    pub(super) fn is_current(
+        self,
+        check: &PassingCheck,
+        interval: Duration,
+        timeout: Duration,
+        now_ms: u64,
+    ) -> bool {
+        let age_at_stop = Duration::from_millis(self.record.stopped_at_ms.saturating_sub(check.passed_at_ms));
+        let due_after = age_at_stop.clamp(interval, interval.saturating_add(timeout));
+        let max_age_ms = saturating_millis(due_after.saturating_add(self.record.patience));
+        // If the clock was set back, the age is unknown.
+        now_ms >= self.record.stopped_at_ms && now_ms.saturating_sub(check.passed_at_ms) <= max_age_ms
+    }
+}
+
+fn current_boot_id() -> Option<String> {
+    fs::read_to_string(BOOT_ID_PATH).ok().map(|boot_id| boot_id.trim().to_owned())
+}

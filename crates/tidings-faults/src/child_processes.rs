@@ -18,7 +18,7 @@ use crate::fault_plan::{
 };
 use crate::network_namespaces::Machine;
 use crate::run_history::ClusterCondition::{
-    Departed, LowLimits, MaybeOut, Out, PreviousRelease, Process, Running, Seedless,
+    Departed, LowLimits, MaybeOut, Out, PlannedRestart, PreviousRelease, Process, Running, Seedless,
 };
 use crate::run_history::{HOSTS, Node, Outage, Port, ResourceSample};
 use crate::service_layout::SLOW_RESPONSE_SECS;
@@ -89,8 +89,10 @@ impl AgentProcess {
         let log_file =
             File::options().create(true).append(true).open(run.output_dir.join(format!("{node}.log")))?;
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
+        // Unlike a flag, an unknown variable does not keep an earlier release from starting.
+        command.env("TIDINGS_LEAVE_ON_INTERRUPT", "off");
 
-        run.recorder.end_condition(Departed(node));
+        run.recorder.end_conditions(&[Departed(node), PlannedRestart(node)]);
         run.recorder.begin_conditions(&[Process(node), Running(node)]);
         if previous_binary.is_some() {
             run.recorder.begin_condition(PreviousRelease(node));
@@ -102,10 +104,14 @@ impl AgentProcess {
         Ok(Self { node, child })
     }
 
-    /// Sends SIGKILL or SIGTERM, and waits for the agent to exit.
+    /// Sends SIGKILL, SIGTERM or SIGINT, and waits for the agent to exit.
     pub(crate) fn stop(&mut self, run: &TestRun, signal: Signal) -> Result<()> {
         run.recorder.end_condition(Running(self.node));
-        if signal == Signal::TERM {
+        let releases = run.recorder.lock_history().times(PreviousRelease(self.node));
+        let is_previous_release = releases.overlaps(Span::at(run.recorder.now()));
+        if signal == Signal::INT && !is_previous_release {
+            run.recorder.begin_condition(PlannedRestart(self.node));
+        } else if signal != Signal::KILL {
             run.recorder.begin_condition(Departed(self.node));
         }
         send_signal(&self.child, signal);
@@ -113,7 +119,7 @@ impl AgentProcess {
         let deadline = run.recorder.now() + LEAVE_TIMEOUT_SECS;
         while self.child.try_wait()?.is_none() {
             if run.recorder.now() > deadline {
-                run.recorder.record_process_failure(self.node, "ignored SIGTERM");
+                run.recorder.record_process_failure(self.node, "ignored the signal to stop");
                 self.child.kill()?;
                 self.child.wait()?;
             }

@@ -57,6 +57,7 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
         Fault::CrashAgent { host, under_load, kills_during_startup } => {
             crash_agent(run, host, duration_secs, under_load, kills_during_startup, &mut rng)
         }
+        Fault::RestartAgent { host } => restart_agent(run, host, Signal::INT, || Ok(())),
         Fault::StopAgentGracefully { host } => restart_agent(run, host, Signal::TERM, || {
             wait_for_fault_end();
             Ok(())

@@ -49,6 +49,10 @@ pub(crate) enum Fault {
     StopAgentGracefully {
         host: Node,
     },
+    /// Stops the agent for a restart with SIGINT, and starts it again at once.
+    RestartAgent {
+        host: Node,
+    },
     /// Suspends the agent with SIGSTOP, and resumes it later.
     PauseAgent {
         host: Node,
@@ -161,7 +165,7 @@ enum ExclusiveResource {
 }
 
 impl Fault {
-    const KIND_COUNT: usize = 21;
+    const KIND_COUNT: usize = 22;
 
     fn random(kind_index: usize, rng: &mut Rng) -> Self {
         let host = HOSTS[rng.usize(..HOSTS.len())];
@@ -199,6 +203,7 @@ impl Fault {
             17 => Self::EditCheck { host, service },
             18 => Self::BreakNames { host, killed_service: rng.bool().then_some(service) },
             19 => Self::MessageBurst { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
+            20 => Self::RestartAgent { host },
             _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
         }
     }
@@ -207,6 +212,7 @@ impl Fault {
         match *self {
             Self::CrashAgent { host, .. }
             | Self::StopAgentGracefully { host }
+            | Self::RestartAgent { host }
             | Self::PauseAgent { host } => {
                 vec![ExclusiveResource::Agent(host)]
             }
@@ -276,7 +282,7 @@ impl Fault {
     }
 
     fn restarts_agent_under_leak_check(&self) -> bool {
-        matches!(self, Self::CrashAgent { host, .. } | Self::StopAgentGracefully { host } | Self::CorruptDataFile { host } if *host <= LAST_STABLE_SOAK_HOST)
+        matches!(self, Self::CrashAgent { host, .. } | Self::StopAgentGracefully { host } | Self::RestartAgent { host } | Self::CorruptDataFile { host } if *host <= LAST_STABLE_SOAK_HOST)
     }
 }
 
@@ -291,6 +297,7 @@ impl fmt::Display for Fault {
                 )
             }
             Self::StopAgentGracefully { host } => write!(f, "{host} is stopped with SIGTERM"),
+            Self::RestartAgent { host } => write!(f, "{host} makes a planned restart"),
             Self::PauseAgent { host } => write!(f, "{host} is paused"),
             Self::CorruptDataFile { host } => {
                 write!(f, "{host} is killed, and a file in its data directory is damaged")
@@ -478,9 +485,8 @@ mod tests {
     #[test]
     fn a_soak_test_never_restarts_the_stable_hosts() {
         let restarts_stable_host = |is_soak| {
-            FaultPlan::generate(1, 3_600.0, is_soak)
-                .planned_faults
-                .iter()
+            (0..10)
+                .flat_map(|seed| FaultPlan::generate(seed, 3_600.0, is_soak).planned_faults)
                 .any(|step| step.fault.restarts_agent_under_leak_check())
         };
         assert!(restarts_stable_host(false));

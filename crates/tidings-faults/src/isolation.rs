@@ -31,6 +31,8 @@ pub(crate) fn check_prerequisites<'a>(binaries: impl IntoIterator<Item = &'a Pat
 pub(crate) fn reexec(extra_args: &[&str], stdout: Stdio) -> Result<Output> {
     let mut child = Command::new("unshare")
         .args(["--pid", "--fork", "--kill-child", "--mount-proc", "--net"])
+        // Agents inherit an ignored SIGINT, which is what a shell gives its background jobs.
+        .args(["env", "--default-signal=INT"])
         .arg(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
         .args(extra_args)

@@ -38,6 +38,7 @@ mod name_resolver;
 mod network_namespaces;
 mod poll_pace;
 mod report;
+mod restart_trials;
 mod run_history;
 mod service_definitions;
 mod service_layout;
@@ -99,12 +100,16 @@ struct Args {
 enum Command {
     /// Time fixed situations with bad links, and exit with 1 if one misses its goal
     Measure(measurement::MeasureArgs),
+    /// Restart agents while clients keep reading, and exit with 1 if a client notices
+    Restarts(restart_trials::RestartArgs),
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
     let result = if let Some(Command::Measure(args)) = &args.command {
         measurement::run(args)
+    } else if let Some(Command::Restarts(args)) = &args.command {
+        restart_trials::run(args)
     } else if let Some(port) = args.serve {
         child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::run_history::Node;
 
-const GOSSIP_PORT: u16 = 8434;
+pub(crate) const GOSSIP_PORT: u16 = 8434;
 
 /// A simulated machine: a network namespace with one IP address. Each permanent node (host) has its own
 /// machine. Short-lived nodes (pods) take turns on the remaining machines.

@@ -52,6 +52,8 @@ pub(crate) enum ClusterCondition {
     Running(Node),
     /// The agent was told to leave the cluster, and has not been started again.
     Departed(Node),
+    /// The agent was told to stop for a restart, and has not been started again.
+    PlannedRestart(Node),
     /// The agent runs the previous release, so the checker ignores its answers.
     PreviousRelease(Node),
     /// The agent is configured without seeds.

@@ -1,6 +1,7 @@
 //! Looks up service instances through each interface of an agent, and reduces the answers to one form.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use serde::Deserialize;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, DNS_ADDRESS, HTTP_ADDRESS};
 use crate::run_history::{ListedHealth, LookupInterface, Port};
-use crate::service_layout::Service;
 
 /// An instance in a response of the native API, or in the value of a service key.
 #[derive(Deserialize)]
@@ -64,7 +64,7 @@ struct ConsulCheck {
 pub(crate) fn lookup_instances(
     client: &AgentClient,
     interface: LookupInterface,
-    service: Service,
+    service: impl fmt::Display,
 ) -> Result<BTreeMap<Port, ListedHealth>> {
     match interface {
         LookupInterface::HttpCatalog => list_native(client, "/v1/services"),

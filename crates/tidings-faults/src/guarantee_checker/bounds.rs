@@ -31,7 +31,7 @@ pub(super) const ONE_WAY_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOIC
 /// For the crash watch to notice a dead process (guarantee 1).
 pub(super) const CRASH_WATCH_SECS: f64 = 1.0;
 /// For the failure detector to notice a node that hangs, is cut off, or dies unwatched (guarantee 1).
-pub(super) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
+pub(crate) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The same for an agent that loses most of its peers at once, and so has no helpers to confirm its failed
 /// probes (`docs/operations.md`).
 pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;

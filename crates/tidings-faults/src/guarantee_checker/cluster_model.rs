@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::KnownFailure;
-use super::bounds::{HARMLESS_PAUSE_SECS, LOST_MEMBER_WAIT_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS};
+use super::bounds::{
+    HARMLESS_PAUSE_SECS, LOST_MEMBER_WAIT_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS, SCHEDULING_SECS,
+};
 use super::data_volume::DataVolume;
 use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
@@ -13,7 +15,7 @@ use super::link_capacity::LinkCapacity;
 use super::observer_knowledge::InheritedKnowledge;
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
-    PreviousRelease, Process, Running, Seedless, Stall,
+    PlannedRestart, PreviousRelease, Process, Running, Seedless, Stall,
 };
 use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -66,6 +68,8 @@ pub(super) struct NodeTimeline {
     /// The pauses after which other nodes may rightly call the node unreachable.
     pub(super) long_pauses: TimeSet,
     pub(super) departed: TimeSet,
+    /// The planned restarts that other nodes must not notice, each from the stop signal until the agent is ready.
+    pub(super) smooth_restarts: TimeSet,
     pub(super) isolated: TimeSet,
     /// A partition certainly separates the node from all others.
     pub(super) alone: TimeSet,
@@ -99,6 +103,7 @@ impl NodeTimeline {
             incarnations,
             process,
             running,
+            smooth_restarts: smooth_restarts(history, node, &serving, &active),
             dependable_source: active.minus(&on_previous_release).minus(&maybe_rejecting),
             active,
             serving,
@@ -123,6 +128,24 @@ impl NodeTimeline {
     pub(super) fn restarts(&self) -> TimeSet {
         self.incarnations.iter().skip(1).map(|incarnation| incarnation.startup()).collect()
     }
+}
+
+/// Returns the planned restarts of `node` that were as short as a harmless pause. The node must have been running
+/// normally before, because failed probes and overdue checks add to the pause.
+fn smooth_restarts(history: &History, node: Node, serving: &TimeSet, active: &TimeSet) -> TimeSet {
+    let planned = history.times(PlannedRestart(node));
+    let disturbances = [PacketLoss, Stall].map(|condition| history.times(condition));
+    let disturbed: TimeSet = disturbances
+        .into_iter()
+        .chain([history.times(Isolated(node)), history.times(Degraded(node))])
+        .collect();
+    let is_smooth = |gap: &Span| {
+        planned.overlaps(*gap)
+            && gap.secs() <= HARMLESS_PAUSE_SECS
+            && active.covers(Span { start: gap.start - REPAIR_SECS, end: gap.start - SCHEDULING_SECS })
+            && !disturbed.overlaps(gap.extend_into_past(REPAIR_SECS))
+    };
+    serving.complement().spans().filter(is_smooth).collect()
 }
 
 /// What was true during a run, in the form that the rules need.

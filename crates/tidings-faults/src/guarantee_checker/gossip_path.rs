@@ -109,7 +109,7 @@ impl GossipPath {
             .or_behind(&links.backlog, flowing.clone(), LOSSY_REPAIR_SECS);
         let overtaking = flowing.minus(&links.without_notices);
         let unreachable: TimeSet = [
-            owner_times.serving.complement(),
+            owner_times.serving.complement().minus(&owner_times.smooth_restarts),
             owner_times.long_pauses.clone(),
             observer_times.long_pauses.clone(),
             separated,

@@ -1,7 +1,8 @@
 //! What an instance's own agent must, and may, publish about the instance at each time.
 
 use super::bounds::{
-    HARMLESS_HANG_SECS, NAME_RETRY_SECS, SCHEDULING_SECS, detection_secs, first_result_secs, recovery_secs,
+    HARMLESS_HANG_SECS, NAME_RETRY_SECS, REPAIR_SECS, SCHEDULING_SECS, detection_secs, first_result_secs,
+    recovery_secs,
 };
 use super::cluster_model::{ClusterModel, NodeTimeline};
 use super::{KnownFailure, Rule};
@@ -35,7 +36,7 @@ impl InstanceTruth {
         let unregistered = timelines.unregistered();
         let maybe_unhealthy =
             timelines.maybe_unhealthy().union(&timelines.until_new_instance_passes(&unregistered));
-        let unchecked_after_restart = timelines.until_first_result(&timelines.owner.restarts());
+        let unchecked_after_restart = timelines.until_first_result(&timelines.restarts_that_lose_health());
         let maybe_removed = timelines.maybe_removed(&maybe_unhealthy.union(&unchecked_after_restart));
         let mut maybe_failing = maybe_unhealthy.union(&timelines.until_new_instance_passes(&maybe_removed));
         if model.excuses(KnownFailure::FailingUntilFirstCheck) && instance.check == CheckKind::Http {
@@ -86,6 +87,20 @@ impl InstanceTimelines<'_> {
     /// Returns the times at which the check runs and has results.
     fn getting_results(&self) -> TimeSet {
         self.checking().minus(&self.maybe_out(Outage::NoCheckResult))
+    }
+
+    /// Returns the restarts after which the agent has no current result. After a smooth restart it has one,
+    /// unless the check was in trouble, or its definition may have changed during the restart.
+    fn restarts_that_lose_health(&self) -> TimeSet {
+        let outages =
+            [Outage::Exit, Outage::Hang, Outage::NoCheckResult].map(|outage| self.maybe_out(outage));
+        let troubled: TimeSet =
+            outages.into_iter().chain([self.model.history.times(Editing(self.port))]).collect();
+        let is_carried_over = |restart: Span| {
+            self.owner.smooth_restarts.overlaps(restart)
+                && !troubled.overlaps(restart.extend_into_past(REPAIR_SECS))
+        };
+        self.owner.restarts().spans().filter(|&restart| !is_carried_over(restart)).collect()
     }
 
     fn certainly_out(&self) -> Vec<(Rule, TimeSet)> {

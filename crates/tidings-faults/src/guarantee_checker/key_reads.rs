@@ -2,8 +2,7 @@
 //! owns the key, and they reach every other node.
 
 use super::cluster_model::ClusterModel;
-use super::service_lookups::may_have_partial_state;
-use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation};
+use super::{AnswerSource, CheckResults, Rule, Violation};
 use crate::run_history::ClusterCondition::ReportedLoss;
 use crate::run_history::{HOSTS, History, Key, Node, Read, RequestOutcome, Value, Write};
 use crate::time_set::{DISTANT_PAST, ElapsedSecs};
@@ -22,23 +21,23 @@ pub(super) fn check_key_reads(model: &ClusterModel<'_>, results: &mut CheckResul
 fn check_owner_keys(model: &ClusterModel<'_>, read: &Read, owner: Node, results: &mut CheckResults) {
     let observer = read.observer;
     let knowledge = model.replica_knowledge(observer, owner, read.time);
-    let has_joined = model.nodes[&observer]
-        .incarnation_at(read.time.start)
-        .is_some_and(|run| run.ready_at <= read.time.start);
     let is_local = observer == owner;
     let cutoff = if is_local && !read.is_from_events {
         // The owner must return a write as soon as it is acknowledged.
         read.time.start
-    } else if !is_local && !has_joined && model.excuses(KnownFailure::KeyReadsBeforeJoining) {
-        DISTANT_PAST
     } else {
         knowledge.window.start
     };
-    let may_lack_keys = may_have_partial_state(model, observer, owner, &knowledge);
-    let error = find_stale_key(model.history, read, owner, cutoff, may_lack_keys);
+    let error = find_stale_key(model.history, read, owner, cutoff);
     // Without a cutoff, only a value that was never written is wrong, which proves too little to count.
     if cutoff > DISTANT_PAST || error.is_some() {
-        let rule = if is_local { Rule::AcknowledgedWritesSurvive } else { Rule::UpdatesPropagate };
+        let rule = if is_local {
+            Rule::AcknowledgedWritesSurvive
+        } else if model.nodes[&owner].restarts().overlaps(knowledge.window) {
+            Rule::RestartKeepsKeys
+        } else {
+            Rule::UpdatesPropagate
+        };
         results.record_check(rule, error.is_none(), || Violation {
             time: read.time.end,
             observer,
@@ -50,13 +49,7 @@ fn check_owner_keys(model: &ClusterModel<'_>, read: &Read, owner: Node, results:
 
 /// Describes the first key of `owner` for which `read` returned a stale value, if any. A value is stale if it
 /// is older than the last write that was acknowledged by `cutoff`.
-fn find_stale_key(
-    history: &History,
-    read: &Read,
-    owner: Node,
-    cutoff: ElapsedSecs,
-    may_lack_keys: bool,
-) -> Option<String> {
+fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSecs) -> Option<String> {
     // Once the owner has reported data loss, the writes before that loss are no longer guaranteed.
     let loss_times = history.spans_for(ReportedLoss(owner)).iter().map(|loss| loss.start);
     let last_loss_at = loss_times.filter(|&start| start < read.time.end).fold(0.0, ElapsedSecs::max);
@@ -72,7 +65,7 @@ fn find_stale_key(
         let value = position.ok().map(|position| read.values[position].1);
         let last_required_index = writes.iter().rposition(is_required);
         let mut candidate_writes = writes[last_required_index.unwrap_or(0)..].iter();
-        let is_explained = (value.is_none() && (last_required_index.is_none() || may_lack_keys))
+        let is_explained = (value.is_none() && last_required_index.is_none())
             || candidate_writes.any(|write| {
                 write.value == value
                     && write.outcome != RequestOutcome::Refused

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use super::bounds::{LOSSY_READY_SECS, ONE_WAY_SECS, PUSH_SECS, READY_SECS, REGROUPING_SECS, SILENCE_SECS};
 use super::cluster_model::{ClusterModel, Incarnation};
 use super::link_capacity::Bottleneck;
-use super::service_lookups::may_have_partial_state;
 use super::{AnswerSource, CheckResults, Rule, Violation};
 use crate::run_history::ClusterCondition::IncomingBlocked;
 use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
@@ -145,7 +144,6 @@ fn instance_that_forbids_empty_answer(
             let truth = &model.instances[port];
             let knowledge = model.knowledge(observer, truth.instance.node, time);
             !truth.maybe_unusable.overlaps(knowledge.window)
-                && !may_have_partial_state(model, observer, truth.instance.node, &knowledge)
         }),
         LookupInterface::ConsulHealth | LookupInterface::ConsulPassing | LookupInterface::ConsulDns => {
             let isolation =

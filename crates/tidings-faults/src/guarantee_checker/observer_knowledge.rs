@@ -5,11 +5,10 @@
 
 use std::rc::Rc;
 
+use super::Rule;
 use super::bounds::SCHEDULING_SECS;
-use super::cluster_model::{ClusterModel, Incarnation, NodeTimeline};
+use super::cluster_model::{ClusterModel, Incarnation};
 use super::gossip_path::{Deadlines, GossipPath};
-use super::{KnownFailure, Rule};
-use crate::run_history::ClusterCondition::Seedless;
 use crate::run_history::Node;
 use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span};
 
@@ -187,15 +186,6 @@ impl ClusterModel<'_> {
     }
 
     fn may_start_without_state(&self, observer: Node, startup: Span) -> bool {
-        if self.excuses(KnownFailure::SeedlessAgentReadyAtOnce) {
-            // Other agents take it for an established member, even if it started after them.
-            let is_seedless_start = |(&node, timeline): (&Node, &NodeTimeline)| {
-                !self.history.spans_for(Seedless(node)).is_empty() && timeline.restarts().overlaps(startup)
-            };
-            if self.nodes.iter().any(is_seedless_start) {
-                return true;
-            }
-        }
         let mut others = self.nodes.iter().filter(|&(&node, _)| node != observer);
         startup.secs() >= MIN_COLD_START_SECS
             && self.nodes[&observer].isolated.overlaps(startup)

@@ -27,12 +27,14 @@ pub(crate) enum Rule {
     AcknowledgedWritesSurvive,
     UpdatesPropagate,
     BoundedResources,
+    RestartKeepsKeys,
+    PlannedRestartKeepsInstancesLive,
     OrderedMessageDelivery,
     AgentKeepsRunning,
 }
 
 impl Rule {
-    pub(crate) const ALL: [Self; 25] = [
+    pub(crate) const ALL: [Self; 27] = [
         Self::CrashedNodeNotLive,
         Self::SilentNodeNotLive,
         Self::CutOffNodeNotLive,
@@ -56,6 +58,8 @@ impl Rule {
         Self::AcknowledgedWritesSurvive,
         Self::UpdatesPropagate,
         Self::BoundedResources,
+        Self::RestartKeepsKeys,
+        Self::PlannedRestartKeepsInstancesLive,
         Self::OrderedMessageDelivery,
         Self::AgentKeepsRunning,
     ];
@@ -87,6 +91,8 @@ impl fmt::Display for Rule {
             Self::AcknowledgedWritesSurvive => "5. A node has its acknowledged writes",
             Self::UpdatesPropagate => "6. Writes reach other nodes, and stay there",
             Self::BoundedResources => "7. Memory stays bounded",
+            Self::RestartKeepsKeys => "8. A restart hides no saved key or instance",
+            Self::PlannedRestartKeepsInstancesLive => "8. A planned restart keeps instances live",
             Self::OrderedMessageDelivery => "Messages arrive once and in order",
             Self::AgentKeepsRunning => "Agents start and stop when told",
         })

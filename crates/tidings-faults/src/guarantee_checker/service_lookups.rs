@@ -6,7 +6,7 @@ use super::bounds::MASS_FAILURE_SECS;
 use super::cluster_model::ClusterModel;
 use super::instance_truth::InstanceTruth;
 use super::observer_knowledge::Knowledge;
-use super::{AnswerSource, CheckResults, KnownFailure, Rule, Violation, lookup_availability};
+use super::{AnswerSource, CheckResults, Rule, Violation, lookup_availability};
 use crate::run_history::ClusterCondition::{MaybeRenewed, Registered, Replaced};
 use crate::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::service_layout::CheckKind;
@@ -35,18 +35,6 @@ pub(super) fn check_lookups(model: &ClusterModel<'_>, results: &mut CheckResults
             }
         });
     }
-}
-
-/// Returns whether a known failure explains why `observer` lacks some of the keys of `owner`.
-pub(super) fn may_have_partial_state(
-    model: &ClusterModel<'_>,
-    observer: Node,
-    owner: Node,
-    knowledge: &Knowledge,
-) -> bool {
-    model.excuses(KnownFailure::PartialStateAfterRestart)
-        && observer != owner
-        && model.nodes[&owner].restarts().overlaps(knowledge.window)
 }
 
 struct LookupChecker<'a> {
@@ -176,13 +164,17 @@ impl LookupChecker<'_> {
         if !lookup.interface.lists_unusable_instances()
             || truth.maybe_absent.overlaps(knowledge.window)
             || may_have_left
-            || (listing.health.is_none()
-                && may_have_partial_state(self.model, lookup.observer, owner, knowledge))
         {
             return;
         }
         let is_fetched = knowledge.is_inherited && owner != lookup.observer;
-        let rule = if is_fetched { Rule::ReadyAgentHasFullState } else { Rule::RegistrationsSurvive };
+        let rule = if is_fetched {
+            Rule::ReadyAgentHasFullState
+        } else if self.model.nodes[&owner].restarts().overlaps(knowledge.window) {
+            Rule::RestartKeepsKeys
+        } else {
+            Rule::RegistrationsSurvive
+        };
         listing.record(rule, listing.health.is_some(), "it is registered and may not be removed", results);
     }
 
@@ -208,7 +200,13 @@ impl LookupChecker<'_> {
         let is_live = listing.health == Some(ListedHealth::Live)
             || (listing.health == Some(ListedHealth::Doubtful) && may_share_mark);
         let was_live = self.seen_live.contains(&seen_key);
-        let rule = if was_live { Rule::HealthyInstanceStaysLive } else { Rule::RecoveredInstanceIsLive };
+        let rule = if self.model.nodes[&truth.instance.node].smooth_restarts.overlaps(knowledge.window) {
+            Rule::PlannedRestartKeepsInstancesLive
+        } else if was_live {
+            Rule::HealthyInstanceStaysLive
+        } else {
+            Rule::RecoveredInstanceIsLive
+        };
         listing.record(rule, is_live, "it is healthy and reachable", results);
         if is_live {
             self.seen_live.insert(seen_key);

@@ -105,10 +105,20 @@ fn a_stopping_agent_still_lists_its_own_instances() {
 fn a_restart_excuses_only_its_known_failures() {
     let restarted = |secs_ago: f64| Scenario::new().down(OWNER, ago(secs_ago + 1.0, secs_ago));
     assert_eq!(restarted(1.0).catalog_lists(DOUBTFUL), Accepted);
-    assert_eq!(restarted(1.0).catalog_lists(ABSENT), Known(KnownFailure::PartialStateAfterRestart));
+    assert_eq!(restarted(1.0).catalog_lists(ABSENT), Breaks(RestartKeepsKeys));
     assert_eq!(restarted(1.0).catalog_lists(FAILING), Known(KnownFailure::FailingUntilFirstCheck));
     assert_eq!(restarted(7.0).catalog_lists(ABSENT), Breaks(RegistrationsSurvive));
     assert_eq!(restarted(7.0).catalog_lists(FAILING), Breaks(RecoveredInstanceIsLive));
+}
+
+#[test]
+fn a_short_planned_restart_excuses_nothing() {
+    let restarted = |gap: Span| Scenario::new().down(OWNER, gap).with(PlannedRestart(OWNER), gap);
+    for listed in [DOUBTFUL, FAILING] {
+        assert_eq!(restarted(ago(1.5, 0.5)).catalog_lists(listed), Breaks(PlannedRestartKeepsInstancesLive));
+    }
+    assert_eq!(restarted(ago(3.5, 0.5)).catalog_lists(DOUBTFUL), Accepted);
+    assert_eq!(restarted(ago(1.5, 0.5)).with(PacketLoss, ago(4.0, 2.0)).catalog_lists(DOUBTFUL), Accepted);
 }
 
 #[test]
@@ -119,7 +129,7 @@ fn a_new_agent_answers_as_well_as_its_sources() {
     assert_eq!(restarted.clone().cut_off(BYSTANDER, ago(30.0, 1.5)).catalog_lists(DOUBTFUL), Accepted);
     assert_eq!(
         restarted.with(Seedless(OBSERVER), since(NOW)).catalog_lists(ABSENT),
-        Known(KnownFailure::SeedlessAgentReadyAtOnce)
+        Breaks(ReadyAgentHasFullState)
     );
 }
 

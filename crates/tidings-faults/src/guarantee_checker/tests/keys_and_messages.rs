@@ -57,15 +57,12 @@ fn a_saved_key_never_goes_missing_or_back() {
         |scenario: &Scenario, reader, returned| judge_read(scenario, (50.0, Acknowledged), reader, returned);
     assert_eq!(read(&Scenario::new().down(OWNER, since(30.0)), OBSERVER, None), Breaks(UpdatesPropagate));
     let restarted = Scenario::new().down(OWNER, ago(2.0, 1.0));
-    assert_eq!(read(&restarted, OBSERVER, None), Known(KnownFailure::PartialStateAfterRestart));
-    assert_eq!(read(&restarted, OBSERVER, Some(1)), Breaks(UpdatesPropagate));
+    assert_eq!(read(&restarted, OBSERVER, None), Breaks(RestartKeepsKeys));
+    assert_eq!(read(&restarted, OBSERVER, Some(1)), Breaks(RestartKeepsKeys));
     assert_eq!(read(&restarted, OWNER, None), Breaks(AcknowledgedWritesSurvive));
     let joined = Scenario::new().down(OBSERVER, ago(2.0, 1.0));
     assert_eq!(read(&joined, OBSERVER, None), Breaks(UpdatesPropagate));
-    assert_eq!(
-        read(&joined.never_ready(OBSERVER), OBSERVER, None),
-        Known(KnownFailure::KeyReadsBeforeJoining)
-    );
+    assert_eq!(read(&joined.never_ready(OBSERVER), OBSERVER, None), Breaks(UpdatesPropagate));
 }
 
 /// Returns whether [`OBSERVER`] may receive `deliveries` of four messages that were published 100 s ago.

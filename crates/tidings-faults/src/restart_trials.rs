@@ -1,0 +1,93 @@
+//! The subcommand `restarts`, which restarts agents while clients keep reading, and counts the wrong answers
+//! (guarantee 8).
+//!
+//! Unlike the random fault test, each trial repeats one kind of restart many times, with a large state or a
+//! slow health check.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use crate::{isolation, network_namespaces};
+
+mod agent;
+mod delay_proxy;
+mod large_owner;
+mod readers;
+mod slow_checks;
+
+#[derive(clap::Args)]
+pub(crate) struct RestartArgs {
+    /// The `tidings` executable to test
+    binary: PathBuf,
+    /// The trials to run, separated by commas [default: all]
+    #[arg(long, value_name = "TRIALS", value_delimiter = ',')]
+    only: Vec<Trial>,
+    /// How often the trial `repeated` restarts its agent
+    #[arg(long, default_value_t = 100)]
+    restarts: u32,
+    /// Add an observer that runs this executable, and check that it loses no keys
+    #[arg(long, value_name = "BINARY")]
+    previous: Option<PathBuf>,
+    /// Output directory. The agents' files go into its subdirectory `restarts`
+    #[arg(long, value_name = "DIR", default_value = "target/faults")]
+    out: PathBuf,
+    /// Run this trial in this process, which already has its own namespaces
+    #[arg(long, hide = true)]
+    isolated: Option<Trial>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Trial {
+    /// Planned restarts of an agent with 2,000 keys and 30 services, at a round trip of 40 ms
+    Repeated,
+    /// That agent is killed while its peers fetch its new state
+    Killed,
+    /// Five agents with a check of 1.2 s restart one after the other
+    Rolling,
+    /// Those five agents restart at once
+    Simultaneous,
+}
+
+pub(crate) fn run(args: &RestartArgs) -> Result<ExitCode> {
+    if let Some(trial) = args.isolated {
+        return run_isolated(args, trial);
+    }
+    isolation::check_prerequisites([&args.binary].into_iter().chain(&args.previous))?;
+    let trials = if args.only.is_empty() { Trial::value_variants() } else { &args.only };
+    let mut exit_code = ExitCode::SUCCESS;
+    for trial in trials {
+        if !isolation::reexec(&["--isolated", &trial.name()], Stdio::inherit())?.status.success() {
+            exit_code = ExitCode::FAILURE;
+        }
+    }
+    Ok(exit_code)
+}
+
+fn run_isolated(args: &RestartArgs, trial: Trial) -> Result<ExitCode> {
+    isolation::init_child()?;
+    network_namespaces::create_namespaces(slow_checks::AGENT_COUNT)?;
+    let dir = args.out.join("restarts").join(trial.name());
+    if dir.exists() {
+        fs::remove_dir_all(&dir)?;
+    }
+    fs::create_dir_all(&dir)?;
+    let tally = readers::Tally::new_static();
+    let details = match trial {
+        Trial::Repeated => large_owner::restart_repeatedly(args, &dir, tally)?,
+        Trial::Killed => large_owner::kill_during_transfer(args, &dir, tally)?,
+        Trial::Rolling => slow_checks::restart_one_by_one(args, &dir, tally)?,
+        Trial::Simultaneous => slow_checks::restart_at_once(args, &dir, tally)?,
+    };
+    println!("{}: {details}\n{}", trial.name(), tally.format_table());
+    Ok(if tally.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl Trial {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}

@@ -31,6 +31,7 @@ use crate::types::delta::{Delta, Introduction};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
+use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
 use crate::wire::envelope::{Envelope, NetworkAction};
@@ -38,6 +39,8 @@ use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, FetchPieces, M
 use crate::wire::size;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId};
 
+/// How long a message on a stream may take before the heartbeats that it relays are aged by that time.
+const SLOW_MESSAGE_TIME: Duration = Duration::from_secs(10);
 /// The maximum bytes of deltas in one stream frame, unless a single version is larger.
 const MAX_FRAME_BYTES: usize = 64 << 10;
 /// The minimum age reported for the heartbeat in a delta that is sent in datagram-sized pieces. It keeps a
@@ -120,19 +123,20 @@ impl Gossiper {
         sender: Sender,
         batch: &DeltaBatch,
     ) {
-        let delay =
-            self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.on_message(now.moment));
+        let outbound = self.streams.outbound.get_mut(&stream);
+        let delay = outbound.map(|outbound| outbound.on_message(now.moment)).unwrap_or_default();
+        let is_slow = delay > SLOW_MESSAGE_TIME;
         // After a long delay, an old heartbeat may be due to that delay, and not to a cluster that is larger
         // than known so far.
-        self.raise_expected_cluster_size(now, &batch.deltas, &[], delay.is_none());
+        self.raise_expected_cluster_size(now, &batch.deltas, &[], !is_slow);
         let previous_entries: Vec<DigestEntry> =
             batch.deltas.iter().map(|delta| self.cluster.digest_entry(delta.owner)).collect();
         let mut is_owner_too_large = false;
         for delta in &batch.deltas {
-            // The sender was running a moment ago, but any other owner may have crashed while its heartbeat
-            // was in transit.
-            let aged_delta =
-                delay.filter(|_| delta.owner != sender.id).map(|delay| with_older_heartbeat(delta, delay));
+            // An owner may have crashed while its heartbeat was in transit. So may the sender, whose kernel
+            // keeps sending. Without other signs of life of the sender, however, the stream has to count as one.
+            let is_stale = self.is_restart_of_monitored_node(delta) || is_slow && delta.owner != sender.id;
+            let aged_delta = is_stale.then(|| with_older_heartbeat(delta, delay));
             is_owner_too_large |=
                 !self.apply_fetched_delta(now, stream, sender.id, aged_delta.as_ref().unwrap_or(delta));
         }
@@ -160,6 +164,13 @@ impl Gossiper {
             self.transfer_handler().close_stream(stream);
             self.scheduler.on_end(fetch, FetchEnd::Interrupted, now.moment);
         }
+    }
+
+    /// Returns whether `delta` brings a later incarnation of a node that is live or unreachable. That
+    /// incarnation's datagrams have counted as signs of life during the transfer.
+    fn is_restart_of_monitored_node(&self, delta: &Delta) -> bool {
+        matches!(self.cluster.member_state(delta.owner), Some(MemberState::Live | MemberState::Unreachable))
+            && delta.generation > self.cluster.digest_entry(delta.owner).generation
     }
 
     /// Closes a stream on which an unacceptable message has arrived.

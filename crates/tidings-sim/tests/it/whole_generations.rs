@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Generation, MemberState, PlantedFault, plant};
 use tidings_sim::{
-    DiskAfterCrash, LinkFault, Links, NodeIndex, Rule, RuleId, Simulation, StreamFault, ballast,
+    DiskAfterCrash, LinkFault, Links, NodeIndex, PausedDelivery, Rule, RuleId, Simulation, StreamFault,
+    ballast,
 };
 
 use crate::{MINUTE, SECOND, durable_config, member_state, start_cluster, value_text};
@@ -144,6 +145,22 @@ fn owner_that_dies_during_the_transfer_leaves_the_old_keys() {
     sim.run(MINUTE);
     assert_eq!([PEER, OTHER_PEER].map(|viewer| shown(&sim, viewer, OWNER)), [old, old]);
     assert_eq!(sim.first_violation(), None);
+}
+
+/// The kernel keeps sending what a process has written to its streams, even if that process hangs or has died.
+#[test]
+fn state_that_arrives_after_its_owner_stopped_is_no_sign_of_life() {
+    for stop_after in (2..10).map(|step| step * SECOND / 2) {
+        let mut sim = start_with_keys(3, KEY_COUNT, &durable_config());
+        slow_down(&mut sim, Links::FromAny([OWNER].into()));
+        restart(&mut sim, DiskAfterCrash::Kept);
+        sim.run(stop_after);
+        sim.pause(OWNER, PausedDelivery::AreLost);
+        sim.run(6 * SECOND);
+        let is_live = |sim: &Simulation| member_state(sim, PEER, OWNER) == Some(MemberState::Live);
+        assert_eq!(sim.run_until(MINUTE, is_live), None, "stopped after {stop_after:?}");
+        assert_eq!(sim.first_violation(), None);
+    }
 }
 
 #[test]

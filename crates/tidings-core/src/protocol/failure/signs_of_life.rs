@@ -91,10 +91,15 @@ impl FailureDetection<'_> {
     /// Records that a later incarnation of the node `id`, whose state has not arrived, was alive at
     /// `alive_at`. That keeps a live node live during the transfer. Any other node has to wait for the state.
     fn on_later_incarnation_alive(&mut self, id: NodeId, alive_at: Moment) {
-        if self.cluster.member_state(id) == Some(MemberState::Live) {
-            let refuted_suspicion =
-                self.heartbeat_history_mut(id).and_then(|history| history.record_contact(alive_at));
-            self.record_liveness(id, alive_at, refuted_suspicion);
+        let member_state = self.cluster.member_state(id);
+        let Some(history) = self.heartbeat_history_mut(id) else { return };
+        match member_state {
+            Some(MemberState::Live) => {
+                let refuted_suspicion = history.record_contact(alive_at);
+                self.record_liveness(id, alive_at, refuted_suspicion);
+            }
+            Some(MemberState::Unreachable) => history.last_contact_at = history.last_contact_at.max(alive_at),
+            Some(MemberState::Departed) | None => {}
         }
     }
 
@@ -263,20 +268,31 @@ impl FailureDetection<'_> {
     /// Handles a new incarnation of the known node `id`. `is_unreachable` says whether the peer that reported
     /// the incarnation considers it unreachable.
     ///
-    /// The suspicion against the old incarnation ends. The estimates of how often and how late the node's
-    /// heartbeats arrive are kept, because they depend on the network path.
+    /// The suspicion against the node ends, unless it began after the new incarnation's last sign of life. The
+    /// estimates of how often and how late the node's heartbeats arrive are kept, because they depend on the
+    /// network path.
     pub(crate) fn evaluate_restarted_node(&mut self, id: NodeId, is_unreachable: bool) {
-        let is_live = self.cluster.member_state(id) == Some(MemberState::Live);
+        let member_state = self.cluster.member_state(id);
         let Some(endpoint) = self.cluster.endpoint_mut(id) else { return };
-        let authored_at = endpoint.heartbeat_authored_at;
-        // After a slow transfer, the heartbeat in the delta is older than the signs of life that overtook it.
-        let last_contact_at = endpoint.heartbeat_history.last_contact_at;
-        let contact_at = if is_live { authored_at.max(last_contact_at) } else { authored_at };
-        endpoint.heartbeat_history.begin_incarnation(contact_at);
+        let history = &mut endpoint.heartbeat_history;
+        let mut alive_at = endpoint.heartbeat_authored_at;
+        if member_state != Some(MemberState::Departed) {
+            // After a slow transfer, the delta's heartbeat is older than the signs of life that overtook it.
+            alive_at = alive_at.max(history.last_contact_at);
+        }
+        let has_failed_since =
+            history.suspicion.as_ref().is_some_and(|suspicion| suspicion.first_failure_at > alive_at);
+        if has_failed_since && member_state == Some(MemberState::Live) {
+            history.last_contact_at = alive_at;
+            self.detector.recent_contacts.clear_recovery(id);
+            self.schedule_silence_check(id);
+            return;
+        }
+        history.begin_incarnation(alive_at);
         // The new incarnation may have crashed too, so an unreachable node's unanswered probes still count.
         // The exception is a start after the crash watch saw the previous process end.
         let follows_crash = self.detector.crash_checks.verdicts.remove(&id).is_some()
-            && self.detector.recent_contacts.unanswered_since(id).is_some_and(|since| authored_at > since);
+            && self.detector.recent_contacts.unanswered_since(id).is_some_and(|since| alive_at > since);
         if follows_crash || self.cluster.member_state(id) != Some(MemberState::Unreachable) {
             self.detector.recent_contacts.forget_node(id);
         }
@@ -284,7 +300,7 @@ impl FailureDetection<'_> {
         match self.cluster.member_state(id) {
             Some(MemberState::Live) => self.schedule_silence_check(id),
             Some(MemberState::Unreachable) if is_unreachable => self.record_peer_verdict(id),
-            Some(MemberState::Unreachable) => self.try_mark_live(id, authored_at),
+            Some(MemberState::Unreachable) => self.try_mark_live(id, alive_at),
             Some(MemberState::Departed) | None => self.decide_initial_member_state(id, is_unreachable),
         }
         // A restart does not count as a recovery for flap damping.

@@ -131,14 +131,13 @@ impl OutboundStream {
         unreported_bytes
     }
 
-    /// Records that a complete message has arrived. If the message took longer than [`STALL_TIMEOUT`],
-    /// returns the time since the previous message. The heartbeats in such a slow message are older than
-    /// their stated age.
-    pub(crate) fn on_message(&mut self, now: Moment) -> Option<Duration> {
+    /// Records that a complete message has arrived, and returns the time since the previous message. The
+    /// heartbeats in the message may be that much older than their stated age.
+    pub(crate) fn on_message(&mut self, now: Moment) -> Duration {
         self.stall_deadline = now + STALL_TIMEOUT;
         let transfer_time = now.since(self.last_message_at);
         self.last_message_at = now;
-        (transfer_time > STALL_TIMEOUT).then_some(transfer_time)
+        transfer_time
     }
 
     /// Returns whether the stream has exceeded its byte limit or its time limit. The time limit does not

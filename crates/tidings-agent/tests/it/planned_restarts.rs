@@ -147,7 +147,7 @@ fn wait_for_own_instances_ends_only_once_peers_have_them() {
     agent.poll_json_until(OWN_WEB, |instances| instances[0]["live"] == true);
     agent.run_cli(&["wait", "--own-instances", "--timeout", "3s"]).assert_failed(4, "not confirmed");
     peer.signal("CONT");
-    agent.run_cli_ok(&["wait", "--own-instances"]);
+    agent.run_cli_ok(&["wait", "--ready", "--converged", "--own-instances"]);
     assert_eq!(peer.get_json("/v1/services/web")[0]["live"], true);
 }
 

@@ -25,6 +25,8 @@ pub(super) struct OwnInstancesCondition {
     /// When the agent collected the first views that it returned after all instances had passed. It may have
     /// served them from its cache, so only later views count.
     first_views_at: Option<String>,
+    /// Whether all nodes have confirmed. Each further query would be a write, and keep `--converged` false.
+    is_confirmed: bool,
 }
 
 impl OwnInstancesCondition {
@@ -34,8 +36,10 @@ impl OwnInstancesCondition {
                 self.first_views_at = None;
                 Some(obstacle)
             }
+            None if self.is_confirmed => None,
             None => self.find_unconfirmed_nodes(client)?,
         };
+        self.is_confirmed = obstacle.is_none();
         Ok(ConditionResult {
             asked: EXPECTED_STATE.to_owned(),
             holds: obstacle.is_none(),

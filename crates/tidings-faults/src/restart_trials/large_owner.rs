@@ -71,7 +71,10 @@ pub(super) fn kill_during_transfer(args: &RestartArgs, dir: &Path, tally: &'stat
         sleep_secs(1.0 + 0.4 * f64::from(index));
         cluster.owner.stop(Signal::KILL)?;
         let secs = secs_until_no_instance_is_live(&cluster.observers)?;
-        tally.record("NotLiveInTime", secs <= SILENCE_SECS, format_args!("live for {secs:.1} s"));
+        // An earlier release takes the end of a dead owner's stream for a sign of life, and tells its peers.
+        if cluster.old_observer.is_none() {
+            tally.record("NotLiveInTime", secs <= SILENCE_SECS, format_args!("live for {secs:.1} s"));
+        }
         slowest_secs = slowest_secs.max(secs);
         cluster.owner.machine.limit_bandwidth(None)?;
         cluster.owner.start()?;

@@ -125,10 +125,11 @@ impl Reader {
             }
             let pick = client.get_text(&format!("/v1/services/{service}/pick"));
             self.judge("Pick", &pick, Option::is_some);
-            let targets = client.get_json::<Vec<Value>>(HTTP_ADDRESS, "/v1/sd/prometheus");
+            let path = format!("/v1/sd/prometheus?service={service}");
+            let targets = client.get_json::<Vec<Value>>(HTTP_ADDRESS, &path);
             let is_live = |group: &&Value| group["labels"]["__meta_tidings_live"] == "true";
             let live_count = targets.map(|groups| groups.iter().filter(is_live).count());
-            self.judge("Prometheus", &live_count, |count| *count == total_count);
+            self.judge("Prometheus", &live_count, |live_count| live_count == count);
         });
     }
 

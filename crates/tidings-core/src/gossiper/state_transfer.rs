@@ -15,7 +15,7 @@ use crate::protocol::digest;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::delta_pieces::{PieceRequest, ReassemblyOutcome};
-use crate::protocol::transfer::held_deltas::{HeldDelta, refresh_heartbeat};
+use crate::protocol::transfer::held_deltas::{HeldDelta, presume_unreachable, refresh_heartbeat};
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::rejections::RejectionCause;
 use crate::protocol::transfer::over_limit_deltas::{AppendOutcome, OverLimitDeltas};
@@ -197,7 +197,8 @@ impl Gossiper {
         for request in self.streams.reassembler.poll_retries(now.moment, timeout) {
             self.transfer_handler().request_pieces(request);
         }
-        self.advance_held_deltas(now, timeout);
+        // Nothing is known about the path to the owner of a held delta, which may be much slower.
+        self.advance_held_deltas(now, timeout.max(self.config.interval / 4));
     }
 
     /// Records the failure of an outbound stream. If streams to that address now count as blocked, the peer
@@ -297,8 +298,11 @@ impl Gossiper {
             ReassemblyOutcome::Complete(mut delta) => {
                 self.on_direct_contact(now, sender);
                 if !refresh_heartbeat(&mut delta, sender) && self.should_probe_owner_first(&delta) {
-                    self.streams.held_deltas.hold(*delta, fetch, sender.id, now.moment);
-                    return Ok(());
+                    presume_unreachable(&mut delta);
+                    if self.streams.held_deltas.can_hold(delta.owner) {
+                        self.streams.held_deltas.hold(*delta, fetch, sender.id, now.moment);
+                        return Ok(());
+                    }
                 }
                 let owner = delta.owner;
                 let held_by_peer = DigestEntry { max: delta.max, ..delta.digest_entry() };
@@ -334,7 +338,6 @@ impl Gossiper {
             && delta.generation > self.cluster.digest_entry(delta.owner).generation
             && delta.owner != self.cluster.local_id()
             && !self.address_book.has_neighbours()
-            && self.streams.held_deltas.can_hold(delta.owner)
     }
 
     /// Probes the owners of the held deltas, and applies the deltas that need not wait any longer.

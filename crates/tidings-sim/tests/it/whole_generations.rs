@@ -321,8 +321,12 @@ fn owner_that_restarts_at_another_address_is_fetched_from_there() {
 
 #[test]
 fn pieces_from_a_relay_introduce_a_running_owner_as_live_and_a_dead_one_as_unreachable() {
-    for is_running in [true, false] {
-        let mut sim = start_with_keys(14, KEY_COUNT, &durable_config());
+    for (seed, is_running) in (14..22).flat_map(|seed| [(seed, true), (seed, false)]) {
+        let mut sim = start_with_keys(seed, KEY_COUNT, &durable_config());
+        // After a restart, the keys are part of the initial state, which needs pieces.
+        restart(&mut sim, DiskAfterCrash::Kept);
+        settle(&mut sim);
+        sim.run(5 * SECOND);
         sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Streams(StreamFault::Refused) });
         if !is_running {
             sim.lose_machine(OWNER);
@@ -331,7 +335,7 @@ fn pieces_from_a_relay_introduce_a_running_owner_as_live_and_a_dead_one_as_unrea
         let new_node = sim.start("new", durable_config(), &[PEER]);
         sim.run_until(MINUTE, |sim| sim.core(new_node).has_joined()).expect("the node joins");
         let kinds = event_kinds_since(&sim, new_node, Duration::ZERO);
-        assert_eq!(kinds.contains(&EventKind::Live), is_running);
+        assert_eq!(kinds.contains(&EventKind::Live), is_running, "seed {seed}");
         assert_eq!(kinds.iter().any(|kind| matches!(kind, EventKind::Unreachable { .. })), !is_running);
     }
 }

@@ -15,7 +15,7 @@ use crate::wire::message::Sender;
 
 /// The maximum number of deltas that are held at a time, which equals the number of concurrent fetches.
 const MAX_HELD_DELTAS: usize = 4;
-/// The number of unanswered probes after which a delta is released with its old heartbeat.
+/// The number of unanswered probes after which a delta is released without a sign of life.
 const PROBES_PER_OWNER: u32 = 3;
 
 /// The reassembled deltas that wait for a sign of life from their owners.
@@ -79,6 +79,14 @@ impl HeldDeltas {
     }
 }
 
+/// Makes `delta` introduce its owner as unreachable, unless its heartbeat is [refreshed](refresh_heartbeat).
+/// Pieces carry no verdict, and a node that is still discovering the cluster overlooks an old heartbeat.
+pub(crate) fn presume_unreachable(delta: &mut Delta) {
+    if let Some(introduction) = &mut delta.introduction {
+        introduction.is_unreachable = true;
+    }
+}
+
 /// Gives the introduction in `delta` the heartbeat of `sender`, whose message has just arrived. Returns `false`,
 /// and changes nothing, unless `sender` is the incarnation that the delta introduces.
 pub(crate) fn refresh_heartbeat(delta: &mut Delta, sender: Sender) -> bool {
@@ -86,5 +94,6 @@ pub(crate) fn refresh_heartbeat(delta: &mut Delta, sender: Sender) -> bool {
     let Some(introduction) = delta.introduction.as_mut().filter(|_| is_owner) else { return false };
     introduction.heartbeat = introduction.heartbeat.max(sender.head.heartbeat);
     introduction.age = Duration::ZERO;
+    introduction.is_unreachable = false;
     true
 }

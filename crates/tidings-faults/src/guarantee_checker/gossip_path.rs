@@ -64,6 +64,8 @@ pub(super) struct GossipPath {
     pub(super) silence: Deadlines,
     /// The observer has a reason to doubt the owner's instances.
     pub(super) out_of_contact: TimeSet,
+    /// The owner is away, other than for a planned restart.
+    pub(super) owner_away: TimeSet,
     /// The observer may have dropped the owner's state, after `forget_after`.
     pub(super) forgettable: TimeSet,
     /// The owner's process is certainly dead or suspended.
@@ -108,8 +110,9 @@ impl GossipPath {
             .or_behind(&links.backlog, flowing.minus(&links.bad), REPAIR_SECS)
             .or_behind(&links.backlog, flowing.clone(), LOSSY_REPAIR_SECS);
         let overtaking = flowing.minus(&links.without_notices);
+        let owner_away = owner_times.serving.complement().minus(&owner_times.smooth_restarts);
         let unreachable: TimeSet = [
-            owner_times.serving.complement().minus(&owner_times.smooth_restarts),
+            owner_away.clone(),
             owner_times.long_pauses.clone(),
             observer_times.long_pauses.clone(),
             separated,
@@ -128,6 +131,7 @@ impl GossipPath {
             withdrawals: Deadlines::default().or(flowing_if_connected.minus(&links.bad), ONE_WAY_SECS),
             silence: silence_deadlines(model, observer),
             out_of_contact: unreachable.union(&model.stalls).union(&maybe_rejected),
+            owner_away,
             // The time counts from the last contact, and a short contact may go unnoticed.
             forgettable: unreachable
                 .close_gaps(REPAIR_SECS)

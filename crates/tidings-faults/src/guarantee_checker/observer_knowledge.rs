@@ -84,7 +84,11 @@ impl Knowledge {
 impl ClusterModel<'_> {
     /// Returns what the lookups and routes of `observer` must reflect.
     pub(super) fn knowledge(&self, observer: Node, owner: Node, request: Span) -> Knowledge {
-        self.knowledge_by(|path| &path.health, observer, owner, request)
+        let mut knowledge = self.knowledge_by(|path| &path.health, observer, owner, request);
+        // A node that was away is not live again before its whole state has arrived (guarantee 8).
+        let replica_window = self.replica_knowledge(observer, owner, request).window;
+        knowledge.is_in_contact &= !knowledge.path.owner_away.overlaps(replica_window);
+        knowledge
     }
 
     /// Returns what the observer's replica must hold. Key reads, key events and joining nodes see the replica.

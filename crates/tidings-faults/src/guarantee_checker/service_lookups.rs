@@ -160,7 +160,9 @@ impl LookupChecker<'_> {
         let owner = truth.instance.node;
         // As in Consul, the catalogue has no nodes that have left.
         let may_have_left = lookup.interface == LookupInterface::ConsulHealth
-            && self.model.nodes[&owner].departed.overlaps(knowledge.window);
+            && self.model.nodes[&owner]
+                .departed
+                .overlaps(self.model.replica_knowledge(lookup.observer, owner, lookup.time).window);
         if !lookup.interface.lists_unusable_instances()
             || truth.maybe_absent.overlaps(knowledge.window)
             || may_have_left

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tidings_core::wire::{Reader, Writer};
 use tidings_core::{
-    Body, Config, Entry, Gossiper, Key, Message, Request, RequestError, RequestId, RequestOutcome,
-    RequestPolicy, Time, Transmit, UnansweredReason, Value, Version, WriteError,
+    Body, Config, Entry, Gossiper, Identity, Key, Message, NodeName, Request, RequestError, RequestId,
+    RequestOutcome, RequestPolicy, Time, Transmit, UnansweredReason, Value, Version, WriteError,
 };
 
 use crate::write_request_limits::{
@@ -138,7 +138,11 @@ fn owner_keeps_a_request_outcome_until_delivered() {
 /// it can tell whether the requesters still wait for them.
 #[test]
 fn restarted_owner_keeps_outcomes_until_synced_with_the_requester() {
-    let mut ann = start_requester_ann();
+    // Only a node that started without any state can be introduced by a part of its state.
+    let identity =
+        Identity { name: NodeName::new("ann").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
+    let mut ann = Gossiper::new(Config::new("test"), identity, 7, time_at_second(0)).unwrap();
+    ann.handle_timeout(time_at_second(0));
     let mut previous_owner = start_owner(Vec::new());
     replicate(&previous_owner, &mut ann, time_at_second(1));
     ann.set(time_at_second(1), [(key("other"), Value::from("x"))]).unwrap();
@@ -146,8 +150,6 @@ fn restarted_owner_keeps_outcomes_until_synced_with_the_requester() {
     let id = ann.request(time_at_second(1), previous_owner.name(), large_request, HOUR).unwrap();
     replicate(&ann, &mut previous_owner, time_at_second(1));
     let mut owner = start_owner(own_entries(&previous_owner));
-    // Only writes that follow a node's initial state can arrive in parts.
-    replicate(&start_requester_ann(), &mut owner, time_at_second(2));
     replicate_with_byte_limit(&ann, &mut owner, time_at_second(2), 600);
     let known_version = owner.replica(ann.name().id()).unwrap().max_version();
     assert!(known_version < ann.own_version(), "the request has not come yet");

@@ -335,12 +335,12 @@ fn cluster_nearly_reaches_the_rate_limit_without_overshooting() {
                                      busiest    used   busiest   used steady  told
         equal                            101      99       101     99     99   0.1
         skewed                            38      34       100     96     96   0.1
-        one is busy                       23      19       100     94     97   0.2
-        random each second               101      81        98     85    NaN   1.9
-        random each 4 s                  101      82       101     94     97   0.7
-        random each 4 s, cut             101      84       100     95     98   0.6
-        skewed, a crash                   38      44        99     96     96   0.1
-        random each 4 s, a crash          92      83       101     94     97   0.7
+        one is busy                       23      19       100     95     97   0.2
+        random each second               101      81        99     85    NaN   1.9
+        random each 4 s                  101      82       101     94     96   0.7
+        random each 4 s, cut             101      84       101     95     97   0.6
+        skewed, a crash                   38      44       100     96     96   0.1
+        random each 4 s, a crash          92      83       101     94     96   0.7
     "#]]
     .assert_eq(&table);
 }

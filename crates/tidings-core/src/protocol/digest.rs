@@ -23,10 +23,11 @@ use crate::wire::message::{
     Ack, Cookie, DeltaBatch, DigestWindow, Evidence, Push, ShortHeartbeats, Syn, WriteQuota,
 };
 use crate::wire::size;
-use compare::{DigestComparison, PeerDigest, compare_syn, guess_unlisted_peer_entries};
+use compare::{DigestComparison, PeerDigest, SamplingLimits, compare_syn, guess_unlisted_peer_entries};
 pub(crate) use compare::{find_outdated_peer_entries, infer_unlisted_differences};
 use delta_packer::{
-    DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_entries_that_fit,
+    DeltaPacker, MIN_DELTA_LEN, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS,
+    append_entries_that_fit,
 };
 pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints};
 
@@ -236,6 +237,17 @@ pub(crate) struct AckSizeLimits {
     pub max_datagrams_before_ack: usize,
 }
 
+impl AckSizeLimits {
+    fn sampling_limits(&self) -> SamplingLimits {
+        let response_bytes = self.max_ack_bytes + self.max_datagrams_before_ack * self.datagram_size;
+        let far_behind_bytes = response_bytes + STREAM_THRESHOLD_DATAGRAMS * self.datagram_size;
+        SamplingLimits {
+            max_unknown_owners: far_behind_bytes / MIN_DELTA_LEN,
+            sample_len: response_bytes / MIN_DELTA_LEN,
+        }
+    }
+}
+
 /// The messages that respond to a SYN, and what comparing the two digests revealed.
 pub(crate) struct SynResponse {
     /// Batches of deltas to send as ACK2s before the ACK. They go first so that the ACK correctly describes
@@ -270,22 +282,15 @@ pub(crate) fn build_ack(
     if summary == syn.summary {
         return build_ack_for_equal_summaries(summary, piggyback, max_ack_bytes);
     }
-    let quota_len = size::quota_len(piggyback.write_quota.as_ref());
-    let capacity = max_ack_bytes.saturating_sub(
-        size::MESSAGE_OVERHEAD
-            + 4 * size::LIST_OVERHEAD
-            + size::MAX_VARINT_LEN
-            + size::SECTION_OVERHEAD
-            + size::COOKIE_SECTION_LEN
-            + quota_len,
-    );
+    let capacity = ack_capacity(max_ack_bytes, piggyback.write_quota.as_ref());
     let DigestComparison {
         outdated_local_entries: mut local_lacks,
         outdated_peer_entries: peer_lacks,
         is_peer_certainly_behind,
+        is_sampled,
         peer_digest,
         mut missing_fingerprints,
-    } = compare_syn(cluster, sender_entry, syn, rng);
+    } = compare_syn(cluster, sender_entry, syn, limits.sampling_limits(), rng);
     let is_responder_behind = !local_lacks.is_empty() || !missing_fingerprints.is_empty();
     if syn.is_pull {
         local_lacks.clear();
@@ -324,11 +329,11 @@ pub(crate) fn build_ack(
     append_entries_that_fit(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
     let write_quota = piggyback.write_quota.take();
     let LivenessPiggyback { heartbeats, evidence, .. } = trim_piggyback(piggyback, &mut remaining_bytes);
-    let is_truncated = remainder.remaining_bytes > 0
+    let is_truncated = is_sampled
+        || remainder.remaining_bytes > 0
         || digest_entries.len() < local_lacks.len()
         || oversized_owners.len() < remainder.oversized_owners.len();
     append_entries_that_fit(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
-    let is_stream_advised = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
     let is_initiator_lagging =
         remainder.is_receiver_lagging(|id| peer_digest.contains_key(&id), datagram_size);
     let ack = Ack {
@@ -338,7 +343,7 @@ pub(crate) fn build_ack(
         missing: missing_fingerprints,
         deltas,
         large: oversized_owners,
-        has_much: is_stream_advised,
+        has_much: is_sampled || remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size,
         share: write_quota,
         ..empty_ack(summary)
     };
@@ -415,6 +420,17 @@ fn pack_batches_before_ack(
         batches.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
     batches
+}
+
+fn ack_capacity(max_ack_bytes: usize, write_quota: Option<&WriteQuota>) -> usize {
+    max_ack_bytes.saturating_sub(
+        size::MESSAGE_OVERHEAD
+            + 4 * size::LIST_OVERHEAD
+            + size::MAX_VARINT_LEN
+            + size::SECTION_OVERHEAD
+            + size::COOKIE_SECTION_LEN
+            + size::quota_len(write_quota),
+    )
 }
 
 fn ack2_capacity(datagram_size: usize) -> usize {
@@ -610,6 +626,34 @@ mod tests {
                     "{visited} among {node_count}, {difference_count} of whom differ"
                 );
             }
+        }
+    }
+
+    /// A seed that is busy with new nodes must answer each of them before that node gives the exchange up.
+    #[test]
+    fn answering_a_new_node_costs_no_more_than_the_response_holds() {
+        let newcomer = cluster_with_nodes("bob", 0, 0);
+        let options =
+            SynOptions { is_pull: false, cookie: None, digest_scope: DigestScope::Window(NodeId(0)) };
+        let syn = build_syn(&newcomer, LivenessPiggyback::default(), options, 1_200);
+        let sender_entry = newcomer.digest_entry(newcomer.local_id());
+        let limits =
+            AckSizeLimits { max_ack_bytes: 1_200, datagram_size: 1_200, max_datagrams_before_ack: 0 };
+        for node_count in [1_000, 10_000] {
+            let seed = cluster_with_nodes("ann", node_count, 0);
+            let rng = &mut Rng::new(9);
+            let mut respond = || {
+                let piggyback = LivenessPiggyback::default();
+                build_ack(&seed, &sender_entry, &syn, piggyback, rng, Moment::default(), limits)
+            };
+            take_access_count();
+            let response = respond();
+            let visited = take_access_count();
+            assert!(visited <= 400, "{visited} among {node_count}");
+            assert!(response.ack.has_much && response.is_truncated);
+            assert!(response.ack.deltas.len() >= 10, "the response is full");
+            assert_eq!(response.ack.lines, [DigestEntry::unknown(newcomer.local_id())]);
+            assert_ne!(response.ack.deltas, respond().ack.deltas, "new nodes must learn of different peers");
         }
     }
 }

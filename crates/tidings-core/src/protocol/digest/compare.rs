@@ -39,7 +39,9 @@ pub(crate) fn find_outdated_peer_entries(
         }
     }
     if let Some(window) = window {
-        compare_window(cluster, window, &mut peer_digest, &mut local_lacks, &mut older_peer_lacks);
+        let omitted_ids =
+            compare_window(cluster, window, &mut peer_digest, &mut local_lacks, &mut older_peer_lacks);
+        older_peer_lacks.extend(omitted_ids.into_iter().map(DigestEntry::unknown));
     }
     rng.shuffle(&mut older_peer_lacks);
     peer_lacks.append(&mut older_peer_lacks);
@@ -157,16 +159,29 @@ pub(super) struct DigestComparison {
     /// Whether every entry in `outdated_peer_entries` is certainly out of date. If `false`, some entries are
     /// guesses: the peer may have those recent changes, but had no space to list them in its SYN.
     pub is_peer_certainly_behind: bool,
+    /// Whether the peer lacks so many owners that only a sample of them was compared.
+    pub is_sampled: bool,
     /// The peer's digest entries that the SYN stated, or implied by omitting an owner.
     pub peer_digest: PeerDigest,
     /// The fingerprints (two-byte hashes of digest entries) in the SYN that match no local digest entry.
     pub missing_fingerprints: Vec<u16>,
 }
 
+/// Bounds the work for a SYN from a peer that knows few of the owners. Without it, each small SYN from a new
+/// node would cost a pass over the whole cluster, and many new nodes would overwhelm their seed.
+#[derive(Clone, Copy)]
+pub(super) struct SamplingLimits {
+    /// The number of unknown owners above which the peer is far behind, however small their states are.
+    pub max_unknown_owners: usize,
+    /// The number of unknown owners that are compared for such a peer.
+    pub sample_len: usize,
+}
+
 pub(super) fn compare_syn(
     cluster: &Cluster,
     sender_entry: &DigestEntry,
     syn: &Syn,
+    limits: SamplingLimits,
     rng: &mut Rng,
 ) -> DigestComparison {
     let mut local_lacks = Vec::new();
@@ -187,8 +202,20 @@ pub(super) fn compare_syn(
             &mut older_peer_lacks,
         );
     }
-    if let Some(window) = &syn.window {
-        compare_window(cluster, window, &mut peer_digest, &mut local_lacks, &mut older_peer_lacks);
+    let mut omitted_ids = match &syn.window {
+        Some(window) => {
+            compare_window(cluster, window, &mut peer_digest, &mut local_lacks, &mut older_peer_lacks)
+        }
+        None => Vec::new(),
+    };
+    let is_sampled = omitted_ids.len() > limits.max_unknown_owners;
+    if is_sampled {
+        rng.shuffle(&mut omitted_ids);
+        omitted_ids.truncate(limits.sample_len);
+    }
+    for id in omitted_ids {
+        peer_digest.insert(id, DigestEntry::unknown(id));
+        older_peer_lacks.push(DigestEntry::unknown(id));
     }
     let peer_fingerprints = syn.marks.as_ref();
     let missing_fingerprints = match peer_fingerprints {
@@ -197,9 +224,12 @@ pub(super) fn compare_syn(
         }
         None => Vec::new(),
     };
-    let mut possible_lacks = guess_unlisted_peer_entries(cluster, &peer_digest);
+    // A sample fills the response, so no guesses are needed.
+    let mut possible_lacks =
+        if is_sampled { Vec::new() } else { guess_unlisted_peer_entries(cluster, &peer_digest) };
     let explaining_run = match peer_fingerprints {
         Some(_) => None,
+        None if is_sampled => Some(Vec::new()),
         None => {
             let unexplained = unexplained_summary_difference(cluster, syn.summary, &peer_digest);
             find_entries_explaining_difference(cluster, unexplained, possible_lacks.iter().copied())
@@ -215,30 +245,30 @@ pub(super) fn compare_syn(
         outdated_local_entries: local_lacks,
         outdated_peer_entries: peer_lacks,
         is_peer_certainly_behind: is_peer_lack_certain,
+        is_sampled,
         peer_digest,
         missing_fingerprints,
     }
 }
 
-/// Compares the owners in the range of `window` that are not yet in `peer_digest`, and adds them to
-/// `local_lacks` or `peer_lacks`. An owner that the window omits is unknown to the peer.
+/// Compares the entries of `window` that are not yet in `peer_digest`, and adds them to `local_lacks` or
+/// `peer_lacks`. Returns the other owners in the window's range, which the peer does not know.
 fn compare_window(
     cluster: &Cluster,
     window: &DigestWindow,
     peer_digest: &mut PeerDigest,
     local_lacks: &mut Vec<DigestEntry>,
     peer_lacks: &mut Vec<DigestEntry>,
-) {
+) -> Vec<NodeId> {
     for peer_entry in &window.lines {
         if insert_if_absent(peer_digest, *peer_entry) {
             classify_digest_entry(cluster, peer_entry, local_lacks, peer_lacks);
         }
     }
-    for id in cluster.digest_ids_in_range(window.first..=window.last) {
-        if insert_if_absent(peer_digest, DigestEntry::unknown(id)) {
-            peer_lacks.push(DigestEntry::unknown(id));
-        }
-    }
+    cluster
+        .digest_ids_in_range(window.first..=window.last)
+        .filter(|id| !peer_digest.contains_key(id))
+        .collect()
 }
 
 /// Compares the owners on which the local and the peer's sketch (invertible Bloom lookup table) differ,

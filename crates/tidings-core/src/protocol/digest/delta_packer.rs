@@ -15,7 +15,7 @@ use crate::types::time::Moment;
 use crate::wire::size;
 
 /// The practical minimum size of a delta, in bytes. Packing stops when less space than this remains.
-const MIN_DELTA_LEN: usize = 32;
+pub(super) const MIN_DELTA_LEN: usize = 32;
 /// The number of deltas that may fail to fit before the packer stops searching for one that does.
 const MAX_SKIPPED_DELTAS: usize = 16;
 /// The size in bytes up to which a delta counts as small, and is packed before larger ones.

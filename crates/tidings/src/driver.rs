@@ -289,6 +289,10 @@ pub(crate) struct Driver {
 const MAX_DATAGRAM_BYTES: usize = 65_535;
 /// The maximum number of datagrams to receive in a row before the event loop handles other work.
 const MAX_RECEIVE_BATCH: usize = 64;
+/// The shortest time limit for one batch of datagrams. The limit is one gossip interval if that is longer.
+const MIN_RECEIVE_BATCH_TIME: Duration = Duration::from_secs(1);
+/// The maximum number of datagrams to discard in a row, so that a flood cannot keep the node discarding.
+const MAX_DISCARD_BATCH: usize = 4_096;
 /// How long the driver stops reading datagrams after a socket error. All other work continues meanwhile.
 const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// The longest interval between two checks whether the addresses and names of other nodes must be saved
@@ -823,10 +827,14 @@ impl Driver {
         buffer: &mut [u8],
     ) {
         self.receive_paused_until = None;
+        let deadline = Instant::now() + self.core.config().interval.max(MIN_RECEIVE_BATCH_TIME);
         let mut result = readable;
         for _ in 0..MAX_RECEIVE_BATCH {
             if result.is_err() {
                 break;
+            }
+            if !is_seed_socket && Instant::now() > deadline {
+                return self.discard_waiting_datagrams(buffer);
             }
             // The socket is looked up each time, because handling the previous datagram may have rebound it.
             let seed_socket = if is_seed_socket { self.seed_socket.socket() } else { None };
@@ -845,6 +853,17 @@ impl Driver {
             tracing::warn!(%error, "the gossip socket reported an error");
             self.stats.record_dropped_message("socket");
             self.receive_paused_until = Some(Instant::now() + SOCKET_ERROR_BACKOFF);
+        }
+    }
+
+    /// Empties the gossip socket, because this node is too slow for its backlog (rule D9 in PROTOCOL.md). It
+    /// would otherwise spend all its time on requests whose senders have given up, and never catch up.
+    fn discard_waiting_datagrams(&mut self, buffer: &mut [u8]) {
+        for _ in 0..MAX_DISCARD_BATCH {
+            if self.socket.try_recv_from(buffer).is_err() {
+                return;
+            }
+            self.stats.record_dropped_message("stale");
         }
     }
 

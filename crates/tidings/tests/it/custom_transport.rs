@@ -348,3 +348,39 @@ async fn status_names_the_peer_of_a_stalled_stream() {
         |warning: &String| warning.starts_with("a TCP transfer to 10.0.0.1:1 (ann) stalled: ");
     assert!(status.warnings.iter().any(is_stall_warning), "{status:?}");
 }
+
+/// A transport that takes 90 ms for each datagram that it sends, like a node that is starved of CPU time.
+struct SlowTransport(LossyNetworkTransport);
+
+impl Transport for SlowTransport {
+    fn address(&self) -> SocketAddr {
+        self.0.address()
+    }
+
+    async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        tokio::time::sleep(Duration::from_millis(90)).await;
+        self.0.send(datagram, to).await
+    }
+
+    async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
+        self.0.receive().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overloaded_seed_drops_its_backlog_and_answers_a_new_node() {
+    let hub = Arc::default();
+    let transport = |last_octet| LossyNetworkTransport::new(&hub, last_octet, false);
+    let eavesdropper = transport(9);
+    let _bob = Node::builder("bob").transport(transport(2)).seeds(["10.0.0.9:1"]).start().await.unwrap();
+    let (request, _) = eavesdropper.receive().await.unwrap();
+
+    let seed = Node::builder("ann").transport(SlowTransport(transport(1))).start().await.unwrap();
+    // Answering all of these would take 27 seconds.
+    for port in 1_000..1_300 {
+        hub.lock().unwrap().deliver(request.clone(), ([10, 0, 0, 2], port).into(), seed.address());
+    }
+    let cyd = Node::builder("cyd").transport(transport(3)).seeds(["10.0.0.1:1"]).start().await.unwrap();
+    tokio::time::timeout(Duration::from_secs(10), cyd.joined()).await.expect("cyd joins").unwrap();
+    assert!(seed.status().await.unwrap().dropped["stale"] > 200);
+}

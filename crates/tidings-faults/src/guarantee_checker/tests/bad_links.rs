@@ -99,6 +99,14 @@ fn a_recovery_overtakes_a_backlog() {
 }
 
 #[test]
+fn a_node_that_was_away_is_live_once_its_whole_state_had_to_arrive() {
+    assert_deadline(15.0 + 20.0, RecoveredInstanceIsLive, |secs_ago| {
+        let scenario = slow(&[OBSERVER]).with(Ballast(OWNER), since(140.0));
+        scenario.down(OWNER, ago(50.0, secs_ago)).catalog_lists(DOUBTFUL)
+    });
+}
+
+#[test]
 fn health_waits_only_if_every_node_that_knows_runs_the_previous_release() {
     let downgrade = |scenario: Scenario, &node| scenario.with(PreviousRelease(node), since(NOW));
     assert_withdrawal_deadline(10.0, &downgrade(slow(&[OBSERVER]), &OWNER));

@@ -191,9 +191,13 @@ fn instance_is_only_a_fallback_once_the_gap_exceeds_the_patience() {
     assert_eq!([&fallback["live"], &fallback["doubtful"]], [false, true]);
     let consul_address = peer.consul_address.unwrap();
     let host = format!("Host: {consul_address}");
-    while http_request(consul_address, "GET /v1/health/service/web?passing HTTP/1.1", &[&host], b"").json()
-        != json!([])
-    {
+    loop {
+        let response =
+            http_request(consul_address, "GET /v1/health/service/web?passing HTTP/1.1", &[&host], b"");
+        // On a busy machine, the bystander can be silent for so long that the agent counts as cut off.
+        if !response.body.starts_with("No cluster leader") && response.json() == json!([]) {
+            break;
+        }
         sleep_between_polls();
     }
 }

@@ -11,6 +11,7 @@ mod crash_watch_faults;
 mod scenario_generator;
 mod shrink;
 mod state_transfer_faults;
+mod stress_scenarios;
 mod uneven_link_faults;
 
 pub use campaign::{Campaign, FailingSeed, Report, Shard};

@@ -29,21 +29,21 @@
 //! | L4 | no starvation | while one owner writes heavily, the writes of a light writer reach all nodes within R, or within 2 R in push-only or pull-only mode |
 //! | L5 | no garbage | evidence, the list of recent changes, requests and streams are gone at the end of the convergence phase |
 //! | L6 | overload ends | ten intervals after the cause of a host's overload is gone, its nodes use at most twice their idle CPU time, and consider each other live |
-//! | F1 | completeness (D1) | in the convergence phase, all nodes mark a node that is down as unreachable, at the latest three heartbeat spacings after its silence alone suffices; if all nodes probe each other over working links, that takes at most thirty intervals, or fifteen if no more than two nodes are down |
-//! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages, nor by a node that has run as long if the links of both have no faults; the crash watch convicts only an incarnation that has ended, whatever the faults; no node forgets a node that it considers live |
+//! | F1 | completeness (D1) | if all nodes probe each other, a node with working links drops a dead or hung peer from lookups and marks it as unreachable within thirty intervals, even during short stalls and other nodes' faults; that takes fifteen intervals without faults if no more than two nodes are down, and sixty on a busy host; in other clusters, the deadline follows from their size and shape |
+//! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages; it is neither marked nor dropped from lookups by a node that has run as long, if the links of both have no worse faults; the crash watch convicts only an incarnation that has ended, whatever the faults; no node forgets a node that it considers live |
 //! | F3 | a local pause (D3) | a node that was paused for two intervals or more marks no node as unreachable during the next two |
-//! | F4 | no flapping (D7) | no node marks the same incarnation of another node as unreachable twice within forty-five intervals |
-//! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer heartbeat, a direct message, or its reply to some node, and only if it has run since the failed probes; no relayed heartbeat is ahead of its owner's; a new node never considers a node live that all others have marked as unreachable |
+//! | F4 | no flapping (D7) | no node marks the same incarnation of another node as unreachable twice within forty-five intervals, unless the crash watch has seen it end |
+//! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer heartbeat, a direct message, or its reply to some node, and only if it has run since the verdict; the same holds for a node that was dropped from lookups; no relayed heartbeat is ahead of its owner's; a new node never considers a node live that all others have marked as unreachable |
 //! | F6 | departures (D4) | when a node's departure is confirmed, some running node knows of that departure and of all departures that the leaving node knew of; at the end of the convergence phase, all nodes do; if a reachable node remains, it has confirmed the departure |
 //! | B1 | memory | a node knows no more nodes than configured, and keeps no more death certificates than that; it holds no more bytes per owner than P8 allows; its list of recent changes is no longer than its known nodes and death certificates together |
 //! | B2 | size | no datagram is larger than configured, and no message on a stream exceeds its limit |
 //! | B3 | rate | a node starts no more exchanges per interval than two rounds allow; after convergence, it starts only those of its rounds; it reports at most eight crashes at a time; rumors stay within their budgets, and rumors that carry only publications use the budget for topics (C4) |
 //! | B5 | queues | each queue is within its limit, exchanges end within ten intervals, a node watches at most five peers, and no output remains after the driver has polled everything |
 //!
-//! For F1, the checker uses the node's own mean heartbeat spacing, lag and phi threshold. PROTOCOL.md says
-//! when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R grows with the
-//! diameter of the cluster.
+//! PROTOCOL.md says when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R
+//! grows with the diameter of the cluster.
 
+mod allowances;
 mod available_sources;
 mod change_requests;
 mod convergence;
@@ -56,8 +56,10 @@ mod health_changes;
 mod heartbeat_and_generation;
 mod join_completion;
 mod link_fault_history;
+mod lookup_accuracy;
 mod membership_events;
 mod name_conflicts;
+mod node_fault_history;
 mod replicas;
 mod replication_progress;
 mod resource_bounds;
@@ -70,9 +72,11 @@ use std::time::Duration;
 use tidings_core::{HeartbeatState, Key, Lifetime, Moment, NodeId, NodeName, Value, Version};
 
 use crate::sim_node::{NodeIndex, SimNode};
+pub use allowances::ALLOWANCE_PREFIX;
 pub(crate) use available_sources::MAX_PLAUSIBLE_SKEW_MS;
 pub(crate) use convergence::{StarvationCheck, max_convergence_rounds};
 use ground_truth::OwnerHistory;
+pub(crate) use link_fault_history::LinkEffect;
 use replicas::ObservedMember;
 
 /// A safety or liveness property of the protocol. The table in the [module documentation](self) describes
@@ -144,8 +148,9 @@ pub(crate) struct Checker {
     longest_death_certificate_ttl: Duration,
     /// When any node last emitted a membership event, or `None` if no node has done so yet.
     last_membership_change_at: Option<Moment>,
-    /// When the scenario's fault phase ended, or `None` if it has not ended yet.
-    faults_ended_at: Option<Moment>,
+    node_faults: node_fault_history::NodeFaultHistory,
+    /// When lookups and member states were last compared with the truth.
+    detection_judged_at: Moment,
     topic_oracle: topic_delivery::TopicOracle,
     /// Maps the exchange number of a SYN to its sender, for SYNs from nodes that had not joined yet.
     joining_nodes_by_exchange: BTreeMap<u32, NodeIndex>,
@@ -177,6 +182,10 @@ struct NodeObservations {
     /// as unreachable (promise F3).
     pause_grace_until: Option<Moment>,
     paused_at: Option<Moment>,
+    /// Whether the node loses the datagrams that arrive during its current pause.
+    is_pause_lossy: bool,
+    /// When the node was last slowed down, or paused for so long that it could not be expected to probe.
+    last_hindered_at: Moment,
     /// When the node was last paused or slowed down, or `None` if it never was.
     last_stalled_at: Option<Moment>,
     send_rates: resource_bounds::SendRateCounters,

@@ -180,7 +180,7 @@ impl Simulation {
         if wait_time > Duration::from_millis(10)
             && let Some(checker) = &mut self.checker
         {
-            checker.on_node_paused_or_slowed(self.now, node_index);
+            checker.on_node_delayed(self.now, node_index);
         }
         if std::mem::take(&mut self.nodes[node_index.0].cpu_scheduling.is_timer_due) {
             self.on_timer(node_index);

@@ -158,7 +158,7 @@ impl Simulation {
         self.trace.record_event_as_text(self.now, node_index, format_args!("pause"));
         self.nodes[node_index.0].pause.get_or_insert(PauseState { delivery, queued_datagrams: Vec::new() });
         if let Some(checker) = &mut self.checker {
-            checker.on_pause(self.now, node_index);
+            checker.on_pause(self.now, node_index, delivery);
         }
     }
 

@@ -202,6 +202,18 @@ impl Simulation {
         self.streams.by_endpoint.retain(|endpoint, _| endpoint.node_index != node_index);
     }
 
+    /// Drops everything that is sent on a node's open streams from now on, as a NAT does that has forgotten
+    /// them. Neither end notices, even if the other one closes.
+    pub fn forget_connections(&mut self, node_index: NodeIndex) {
+        self.streams.has_silent_failures = true;
+        for endpoint in self.open_endpoints(node_index) {
+            let peer = self.streams.by_endpoint.get_mut(&endpoint).and_then(|stream| stream.peer.take());
+            if let Some(stream) = peer.and_then(|peer| self.streams.by_endpoint.get_mut(&peer)) {
+                stream.peer = None;
+            }
+        }
+    }
+
     /// Resets all open streams of a node at both ends, as a proxy or firewall may. The node keeps running.
     pub fn reset_connections(&mut self, node_index: NodeIndex) {
         self.trace.record_event_as_text(self.now, node_index, format_args!("reset connections"));

@@ -424,7 +424,7 @@ impl Simulation {
             node.busy_until = self.now + node.processing_delay;
         }
         if let Some(checker) = &mut self.checker {
-            checker.on_node_paused_or_slowed(self.now, node_index);
+            checker.on_node_slowed(self.now, node_index);
         }
         None
     }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::format_count;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
+use tidings_sim::checker::ALLOWANCE_PREFIX;
 use tidings_sim::swarm::{Campaign, FailingSeed, Report, Shard};
 
 use super::{ALL_PROMISES_KEPT, event_label, format_trace_hash, violation_json};
@@ -101,9 +102,15 @@ fn report_json(report: &Report) -> Value {
 
 fn format_report(report: &Report) -> Result<String, CliError> {
     let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("EVENT")];
-    let rows =
-        report.coverage.iter().map(|(name, count)| vec![count.to_string(), event_label(name).to_owned()]);
+    let events = report.coverage.iter().filter(|(name, _)| !name.starts_with(ALLOWANCE_PREFIX));
+    let rows = events.map(|(name, count)| vec![count.to_string(), event_label(name).to_owned()]);
     let mut text = output::format_table(&columns, rows);
+    if report.allowances().next().is_some() {
+        let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("ALLOWANCE")];
+        let rows = report.allowances().map(|(reason, count)| vec![count.to_string(), reason.to_owned()]);
+        text += "\n\n";
+        text += &output::format_table(&columns, rows);
+    }
     let seconds = report.processor.as_secs_f64();
     #[allow(clippy::cast_precision_loss)] // The number of seeds is small enough to be exact in an `f64`.
     let seconds_per_seed = seconds / (report.seeds.max(1)) as f64;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{generate_scenario_file, shrink};
-use tidings_world::checker::Violation;
+use tidings_world::checker::{ALLOWANCE_PREFIX, Violation};
 use tidings_world::scenario::{Action, Outcome, Scenario, ScenarioFile};
 
 /// A fuzzing run over a range of random seeds. Each seed generates one fault scenario, which is simulated and
@@ -237,6 +237,12 @@ impl Report {
         }
     }
 
+    /// Returns how often the checker excused what would otherwise have been a violation, for each reason that it
+    /// used. These counts are also in [`coverage`](Self::coverage).
+    pub fn allowances(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.coverage.iter().filter_map(|(name, &count)| Some((name.strip_prefix(ALLOWANCE_PREFIX)?, count)))
+    }
+
     /// Returns the kinds of event that never occurred. Returns an empty list for fewer than 200 seeds,
     /// because such a small campaign is not expected to cover everything.
     #[must_use]
@@ -332,8 +338,12 @@ mod tests {
             .chain(REQUIRED_COVERAGE_COUNTERS)
             .chain(["false convictions", "writes that made room"]);
         let known_counters: std::collections::BTreeSet<_> = known_counters.collect();
-        let unknown_counters: Vec<_> =
-            report.coverage.keys().filter(|name| !known_counters.contains(*name)).collect();
+        let unknown_counters: Vec<_> = report
+            .coverage
+            .keys()
+            .filter(|name| !known_counters.contains(*name) && !name.starts_with(ALLOWANCE_PREFIX))
+            .collect();
         assert_eq!(unknown_counters, [&""; 0]);
+        assert!(report.allowances().any(|(reason, _)| reason == "running node dropped near a fault"));
     }
 }

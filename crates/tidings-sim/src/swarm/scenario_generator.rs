@@ -11,16 +11,20 @@ use std::time::Duration;
 use tidings_core::{Mode, Rng, RumorSpread, RumorStopRule};
 
 use super::cluster_faults::ClusterFault;
-use super::{crash_watch_faults, uneven_link_faults};
+use super::{crash_watch_faults, stress_scenarios, uneven_link_faults};
 use tidings_world::DiskAfterCrash;
 use tidings_world::scenario::{
     Action, Scenario, ScenarioFile, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
 };
 
 /// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy drivers,
-/// service registrations, or a final transfer over uneven links.
+/// service registrations, or a final transfer over uneven links. One seed in 25 instead gives a scenario in
+/// which nodes fail while the others are under stress.
 #[must_use]
 pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
+    if let Some(scenario) = stress_scenarios::generate(seed) {
+        return scenario.into();
+    }
     let mut file = ScenarioFile::from(generate_scenario(seed));
     let mut rng = Rng::new(!seed.rotate_left(47));
     if rng.random_ratio(1, 5) {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use tidings_core::{Entry, Generation, MemberState, Mode, Moment, NodeId, SeedRule, Value, Version};
 
+use super::allowances::Allowance;
+use super::crash_detection::max_intervals_without_probes;
 use super::resource_bounds::ExchangeLimits;
 use super::{Checker, Promise};
 use crate::host_cpu_scheduler::HostId;
@@ -65,11 +67,6 @@ const MAX_INTERVALS_TO_REFUTE_SUSPICION: u32 = 12;
 /// The number of running peers that a node may wrongly suspect at any moment, if the network delays some
 /// replies for a very long time.
 const MAX_TRANSIENT_SUSPECTS: usize = 2;
-/// The number of gossip intervals within which a node re-evaluates every peer that it considers live.
-const LIVENESS_RECHECK_INTERVALS: u32 = 12;
-/// The maximum number of gossip intervals until a node marks a crashed peer as unreachable because of missing
-/// heartbeats alone, without any failed probe.
-const MAX_INTERVALS_TO_DETECT_WITHOUT_PROBES: u32 = 1_500;
 /// The extra gossip intervals allowed for convergence if a node is still starting when the fault phase ends.
 /// A starting node first checks whether another process uses its name.
 const EXTRA_INTERVALS_FOR_STARTUP: u32 = 12;
@@ -167,6 +164,7 @@ impl Simulation {
         let Some(&first_running) = running.first() else { return };
         let config = &self.nodes[first_running.0].config;
         let interval = config.interval;
+        let detection_limit = max_intervals_without_probes(config, self.nodes.len(), slowdown_factor);
         self.check_events_match_snapshots_on_all_nodes();
         let stream_allowance = whole_intervals(EXTRA_TIME_FOR_STREAMS, interval);
         let refutation_allowance = whole_intervals(EXTRA_TIME_FOR_REFUTATIONS, interval);
@@ -199,9 +197,12 @@ impl Simulation {
             self.run_fault_free_interval(interval);
             elapsed_intervals += 1;
         }
-        self.run_until_crashes_detected(down_nodes, interval);
+        if let Some(checker) = self.checker.as_mut().filter(|_| elapsed_intervals > base_limit) {
+            checker.use_allowance(Allowance::SlowConvergence);
+        }
+        self.run_until_crashes_detected(down_nodes, interval, detection_limit);
         self.run_until_abandoned_streams_closed(interval);
-        let mut stable_intervals = self.run_until_membership_stable(down_nodes, interval);
+        let mut stable_intervals = self.run_until_membership_stable(interval);
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
         // a while.
         for _ in 0..2 * MAX_INTERVALS_TO_REFUTE_SUSPICION {
@@ -286,10 +287,10 @@ impl Simulation {
         }
     }
 
-    /// Runs the simulation until no node considers any of `down_nodes` live. This can take long in push-only
-    /// gossip, where no probe can fail and only missing heartbeats reveal a crash.
-    fn run_until_crashes_detected(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
-        for _ in 0..MAX_INTERVALS_TO_DETECT_WITHOUT_PROBES {
+    /// Runs the simulation until no node considers any of `down_nodes` live, for at most `limit` intervals. This
+    /// can take long in push-only gossip, where no probe can fail and only missing heartbeats reveal a crash.
+    fn run_until_crashes_detected(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration, limit: u32) {
+        for _ in 0..limit {
             if !self
                 .running_nodes()
                 .iter()
@@ -298,7 +299,6 @@ impl Simulation {
                 return;
             }
             self.run_fault_free_interval(interval);
-            self.check_crashed_nodes_marked_unreachable(down_nodes, interval);
         }
         self.record_violation(
             Promise::F1,
@@ -312,7 +312,7 @@ impl Simulation {
     ///
     /// Nodes may still mark peers as unreachable whose heartbeats stopped long ago, and forget peers that
     /// have been gone for long. Each such change restarts the count.
-    fn run_until_membership_stable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) -> u32 {
+    fn run_until_membership_stable(&mut self, interval: Duration) -> u32 {
         let required_intervals =
             STABLE_MEMBERSHIP_INTERVALS.max(whole_intervals(EXTRA_TIME_FOR_STREAMS, interval) + 1);
         let mut stable_intervals = 0;
@@ -325,7 +325,6 @@ impl Simulation {
                 checker.reset_exchange_counts();
             }
             self.run_fault_free_interval(interval);
-            self.check_crashed_nodes_marked_unreachable(down_nodes, interval);
             stable_intervals =
                 if self.has_membership_changed_within(interval) { 0 } else { stable_intervals + 1 };
             if stable_intervals == required_intervals {
@@ -350,7 +349,7 @@ impl Simulation {
     fn run_fault_free_interval(&mut self, interval: Duration) {
         self.run(interval);
         self.stop_exited_nodes();
-        self.check_crash_detection_time();
+        self.check_failure_detection(interval);
         self.with_observer(|observer, sim| observer.traffic_meter.on_fault_free_interval(sim));
     }
 
@@ -472,35 +471,6 @@ impl Simulation {
     ) -> Option<(Generation, Version)> {
         let replica = self.core(node_index).replica(self.id(owner))?;
         Some((replica.generation(), replica.max_version()))
-    }
-
-    /// Checks that no node still considers one of `down_nodes` live long after its missing heartbeats should
-    /// have revealed the crash (promise F1).
-    ///
-    /// The check is skipped until membership has been stable for a while. With fewer live members, a node
-    /// expects each peer's heartbeats more often, so its heartbeat timeouts shrink. But it acts on a shorter
-    /// timeout only when it next evaluates that peer's liveness.
-    fn check_crashed_nodes_marked_unreachable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
-        if self.has_membership_changed_within(LIVENESS_RECHECK_INTERVALS * interval) {
-            return;
-        }
-        for node_index in self.running_nodes() {
-            let node = &self.nodes[node_index.0];
-            let Some(core) = &node.core else { continue };
-            let now = node.local_monotonic_time(self.now);
-            let is_overdue = |id: &&NodeId| {
-                core.member_state(**id) == Some(MemberState::Live)
-                    && core.silence_deadline(**id).is_some_and(|deadline| deadline + 3 * interval < now)
-            };
-            if let Some(&id) = down_nodes.iter().find(is_overdue) {
-                let name = self.checker.as_ref().map(|checker| checker.display_name(id)).unwrap_or_default();
-                self.record_violation(
-                    Promise::F1,
-                    node_index,
-                    format_args!("the node considers {name} live, but {name} is down"),
-                );
-            }
-        }
     }
 
     /// Returns whether any node emitted a membership event within the last `duration`.

@@ -1,39 +1,116 @@
-//! Checks that crashed nodes are not reported as live.
+//! Checks that dead and hung nodes are not reported as live.
 //!
-//! Every running node must detect a crash within a bounded number of intervals (promise F1). Once all other
-//! nodes have marked a crashed node as unreachable, a node that joins later must not report it as live
-//! (promise F5).
+//! Every running node must detect a failure within a bounded number of intervals (promise F1), also while other
+//! faults last. Once all other nodes have marked a crashed node as unreachable, a node that joins later must not
+//! report it as live (promise F5).
 
-use tidings_core::{Generation, MemberState, Moment, NodeId};
+use tidings_core::{Config, Generation, MemberState, Mode, Moment, NodeId};
 
+use super::allowances::Allowance;
+use super::link_fault_history::LinkEffect::{Delays, Harmless, Loses};
 use super::{Checker, NodeObservations, Promise};
 use crate::sim_node::NodeIndex;
-use crate::simulation::Simulation;
 
 /// The largest number of crashed nodes for which [`DETECTION_INTERVALS_FEW_CRASHES`] applies.
 const FAST_DETECTION_MAX_CRASHES: usize = 2;
 /// The number of gossip intervals within which every node must detect a crash, if at most
-/// [`FAST_DETECTION_MAX_CRASHES`] nodes are down.
+/// [`FAST_DETECTION_MAX_CRASHES`] nodes are down and there is no other fault.
 const DETECTION_INTERVALS_FEW_CRASHES: u32 = 15;
-/// The number of gossip intervals within which every node must detect a crash, if more than
-/// [`FAST_DETECTION_MAX_CRASHES`] nodes are down.
+/// The same if more nodes are down, or during other faults.
 const DETECTION_INTERVALS_MANY_CRASHES: u32 = 30;
+/// The same on a host that is busy, but not starved.
+const DETECTION_INTERVALS_BUSY_HOST: u32 = 60;
+/// The number of gossip intervals for which flap damping follows a recovery, and by which it delays a verdict.
+const FLAP_DAMPING_INTERVALS: u32 = 60;
+/// The number of gossip intervals after a fault within which a message that it held back may still arrive.
+const LATE_MESSAGE_INTERVALS: u32 = 30;
+
+/// Returns the number of gossip intervals within which missing heartbeats alone must reveal a crash among
+/// `node_count` nodes. `slowdown_factor` is how many times longer updates take than in a full mesh.
+pub(super) fn max_intervals_without_probes(config: &Config, node_count: usize, slowdown_factor: u32) -> u32 {
+    let spacing = u32::try_from(node_count.div_ceil(config.heads * config.fanout)).unwrap_or(u32::MAX);
+    let longest_spacing = spacing * if config.mode == Mode::Push { 16 } else { 4 };
+    // A phi of 8 takes 18.4 spacings. The rest is for the age of heartbeats and the time between evaluations.
+    (FLAP_DAMPING_INTERVALS + 25 * longest_spacing.max(slowdown_factor)).min(1_500)
+}
+
+/// What may slow down the failure detection of one node at one time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ObserverConditions {
+    now: Moment,
+    node_index: NodeIndex,
+    /// The number of gossip intervals that detection may take once all faults have ended.
+    fault_free_limit: u32,
+    faults_until: Moment,
+    own_link_faults_until: Moment,
+}
 
 impl Checker {
-    /// Records that the scenario's faults are over.
-    pub(crate) fn on_faults_ended(&mut self, now: Moment) {
-        self.faults_ended_at = Some(now);
+    pub(super) fn observer_conditions(&self, now: Moment, node_index: NodeIndex) -> ObserverConditions {
+        let down_nodes = self.owner_histories.values().filter(|history| history.running_processes.is_empty());
+        let fault_free_limit = if down_nodes.count() <= FAST_DETECTION_MAX_CRASHES {
+            DETECTION_INTERVALS_FEW_CRASHES
+        } else {
+            DETECTION_INTERVALS_MANY_CRASHES
+        };
+        ObserverConditions {
+            now,
+            node_index,
+            fault_free_limit,
+            faults_until: self.link_faults_until(&[Loses, Delays]).max(self.node_faults_until(now)),
+            own_link_faults_until: self.own_link_faults_until(node_index),
+        }
     }
 
-    /// Returns the time since which no fault has hindered failure detection, or `None` if one still does.
-    fn fault_free_since(&self) -> Option<Moment> {
-        if !self.assumptions.is_close {
-            None
-        } else if self.assumptions.no_false_conviction {
-            Some(Moment::default())
-        } else {
-            self.faults_ended_at
+    /// Checks that `observer` is not overdue in detecting that node `id`, which it considers live, has been down
+    /// or paused since `silent_since` (promise F1).
+    pub(super) fn check_detection_time(
+        &mut self,
+        observer: ObserverConditions,
+        id: NodeId,
+        silent_since: Moment,
+        is_in_lookups: bool,
+    ) {
+        let ObserverConditions { now, node_index, fault_free_limit, faults_until, own_link_faults_until } =
+            observer;
+        let record = &self.node_observations[node_index.0];
+        let Some(observed) = record.observed_members.get(&id) else { return };
+        let interval = record.gossip_interval;
+        let is_within = |start: Moment, intervals: u32| now.since(start) <= intervals * interval;
+        let since = silent_since.max(observed.live_since.unwrap_or_default());
+        if is_within(since, fault_free_limit) {
+            return;
         }
+        let limit = if self.node_faults.busy_until > since {
+            DETECTION_INTERVALS_BUSY_HOST
+        } else {
+            DETECTION_INTERVALS_MANY_CRASHES
+        };
+        let allowances = [
+            (Allowance::HelpersHindered, is_within(since, DETECTION_INTERVALS_MANY_CRASHES)),
+            (Allowance::BusyHost, is_within(since, limit)),
+            (Allowance::Starvation, is_within(self.node_faults.starved_until, limit)),
+            (Allowance::ObserverHindered, is_within(record.hindered_until(now), limit)),
+            (Allowance::ObserverLinksFaulty, is_within(own_link_faults_until, limit)),
+        ];
+        // A fault can cause a further recovery without an event, and a silence that follows renews the damping.
+        let is_damped = observed.recovered_at.is_some_and(|recovered_at| {
+            since.since(recovered_at.max(faults_until)) <= (FLAP_DAMPING_INTERVALS + limit) * interval
+                && is_within(since.max(faults_until), FLAP_DAMPING_INTERVALS + limit)
+        });
+        let allowance = allowances
+            .into_iter()
+            .find(|(_, applies)| *applies && is_within(faults_until, fault_free_limit))
+            .map(|(allowance, _)| allowance)
+            .or((is_damped && !is_in_lookups).then_some(Allowance::FlapDamping));
+        if let Some(allowance) = allowance {
+            self.use_allowance(allowance);
+            return;
+        }
+        let name = self.display_name(id);
+        let symptom = if is_in_lookups { "lookups still return" } else { "the node has no verdict on" };
+        let description = format_args!("{symptom} {name}, which failed {:?} ago", now.since(silent_since));
+        self.record_violation(Promise::F1, now, node_index, description);
     }
 
     /// Checks that the node at `node_index`, on first learning of node `id`, does not report a dead node as
@@ -46,13 +123,16 @@ impl Checker {
         id: NodeId,
         generation: Generation,
     ) {
-        // Without these assumptions, the introduction may have been sent long before it arrived.
-        let is_introduction_fresh = self.assumptions.is_prompt && self.assumptions.is_heard;
+        let interval = self.node_observations_mut(node_index).gossip_interval;
+        // After any fault, the introduction may have been sent long before it arrived.
+        let faults_until =
+            self.link_faults_until(&[Harmless, Loses, Delays]).max(self.node_faults_until(now));
+        let is_introduction_fresh = self.assumptions.is_prompt && self.assumptions.is_heard
+            || self.assumptions.is_close && now.since(faults_until) > LATE_MESSAGE_INTERVALS * interval;
         let is_down = self.owner_history(id).is_some_and(|history| history.running_processes.is_empty());
         if !is_introduction_fresh || !is_down {
             return;
         }
-        let interval = self.node_observations_mut(node_index).gossip_interval;
         let ran_recently = |record: &NodeObservations| {
             let history = record.node_id.and_then(|own_id| self.owner_history(own_id));
             history.is_some_and(|history| {
@@ -72,11 +152,9 @@ impl Checker {
         let is_unanimous = observations.peek().is_some()
             && observations.all(|observed| {
                 observed.state_from_events.member_state == Some(MemberState::Unreachable)
-                    && observed.last_marked_unreachable.is_some_and(
-                        |(convicted_at, convicted_generation, _)| {
-                            convicted_generation == generation && now.since(convicted_at) >= interval
-                        },
-                    )
+                    && observed.last_marked_unreachable.is_some_and(|(convicted_at, convicted_generation)| {
+                        convicted_generation == generation && now.since(convicted_at) >= interval
+                    })
             });
         if is_unanimous {
             let name = self.display_name(id);
@@ -85,54 +163,5 @@ impl Checker {
             );
             self.record_violation(Promise::F5, now, node_index, description);
         }
-    }
-}
-
-impl Simulation {
-    /// Checks that every running node has detected each crash within the documented detection time (promise
-    /// F1).
-    pub(crate) fn check_crash_detection_time(&mut self) {
-        let Some((node_index, id)) = self.find_overdue_crash_detection() else { return };
-        let now = self.now;
-        if let Some(checker) = &mut self.checker {
-            let name = checker.display_name(id);
-            let description = format_args!("the node still considers {name} live long after {name} crashed");
-            checker.record_violation(Promise::F1, now, node_index, description);
-        }
-    }
-
-    /// Finds a running node, and a crashed node that it should have marked as unreachable by now.
-    fn find_overdue_crash_detection(&self) -> Option<(NodeIndex, NodeId)> {
-        let checker = self.checker.as_ref()?;
-        let undisturbed_since = checker.fault_free_since()?;
-        let down_nodes =
-            checker.owner_histories.iter().filter(|(_, history)| history.running_processes.is_empty());
-        let down_nodes: Vec<_> =
-            down_nodes.filter_map(|(&id, history)| Some((id, history.last_unavailable_at?))).collect();
-        let max_intervals = if down_nodes.len() <= FAST_DETECTION_MAX_CRASHES {
-            DETECTION_INTERVALS_FEW_CRASHES
-        } else {
-            DETECTION_INTERVALS_MANY_CRASHES
-        };
-        for node_index in self.node_indices().into_iter().filter(|&node_index| self.is_up(node_index)) {
-            let core = self.core(node_index);
-            let record = checker.node_observations.get(node_index.0)?;
-            for &(id, crashed_at) in &down_nodes {
-                let Some(observed) = record.observed_members.get(&id) else { continue };
-                // A node that recovered recently is protected from another conviction for sixty intervals
-                // (D7).
-                if observed.state_from_events.member_state != Some(MemberState::Live)
-                    || core.has_recovered_recently(id)
-                {
-                    continue;
-                }
-                let detectable_since =
-                    crashed_at.max(undisturbed_since).max(observed.live_since.unwrap_or_default());
-                if self.now.since(detectable_since) > max_intervals * record.gossip_interval {
-                    return Some((node_index, id));
-                }
-            }
-        }
-        None
     }
 }

@@ -484,37 +484,6 @@ impl Checker {
         self.node_observations_mut(node_index).has_lost_disk = true;
     }
 
-    pub(crate) fn on_pause(&mut self, now: Moment, node_index: NodeIndex) {
-        self.node_observations_mut(node_index).paused_at.get_or_insert(now);
-        self.on_node_paused_or_slowed(now, node_index);
-    }
-
-    pub(crate) fn on_resume(&mut self, now: Moment, node_index: NodeIndex) {
-        let record = self.node_observations_mut(node_index);
-        let pause_duration = record.paused_at.take().map_or(Duration::ZERO, |paused_at| now.since(paused_at));
-        self.longest_pause = self.longest_pause.max(pause_duration);
-        let record = self.node_observations_mut(node_index);
-        // A node need not notice a pause of less than two intervals, or one that ends within 100 ms after its
-        // next round was due.
-        if pause_duration
-            >= (2 * record.gossip_interval).max(record.gossip_interval + Duration::from_millis(100))
-        {
-            // The margin allows for a clock that is 1% fast.
-            record.pause_grace_until = Some(now + 2 * record.gossip_interval * 98 / 100);
-        }
-        self.on_node_paused_or_slowed(now, node_index);
-    }
-
-    /// Records that a node is paused or slowed down, so that peers may legitimately mark it as unreachable.
-    pub(crate) fn on_node_paused_or_slowed(&mut self, now: Moment, node_index: NodeIndex) {
-        let record = self.node_observations_mut(node_index);
-        record.last_stalled_at = Some(now);
-        let own_id = record.node_id;
-        if let Some(history) = own_id.and_then(|own_id| self.owner_histories.get_mut(&own_id)) {
-            history.last_unavailable_at = Some(now);
-        }
-    }
-
     /// Records that a node has accepted `write` as `version`. No peer can have seen the write yet.
     /// `is_announced` means that the write becomes visible without waiting for the disk, even if it is
     /// durable.

@@ -11,6 +11,7 @@ use tidings_core::{
     Message, Moment, NodeId,
 };
 
+use super::allowances::Allowance;
 use super::{Checker, NodeObservations, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
 
@@ -21,7 +22,7 @@ const MIN_INTERVALS_BETWEEN_UNREACHABLE_EVENTS: u32 = 45;
 const MAX_DUPLICATE_NAME_CHECK_TIME: Duration = Duration::from_secs(2);
 /// The number of gossip intervals after a node's start, pause or slowdown during which peers may legitimately
 /// mark that node as unreachable.
-const STARTUP_GRACE_INTERVALS: u32 = 12;
+pub(super) const STARTUP_GRACE_INTERVALS: u32 = 12;
 
 impl Checker {
     /// Records and checks an `event` that the node at `node_index` has emitted to its application.
@@ -62,8 +63,9 @@ impl Checker {
             EventKind::Joined => self.check_no_resurrection(now, node_index, core, id),
             EventKind::Restarted => {
                 self.increment_coverage_counter("restarts seen");
-                self.node_observations_mut(node_index).observed_members.entry(id).or_default().live_since =
-                    Some(now);
+                let observed = self.node_observations_mut(node_index).observed_members.entry(id).or_default();
+                observed.live_since = Some(now);
+                observed.recovered_at = None;
             }
             EventKind::Live => self.on_member_live(now, node_index, core, id, event),
             EventKind::Unreachable { .. } => {
@@ -76,6 +78,7 @@ impl Checker {
                 let previous_state = observed.state_from_events.member_state.replace(MemberState::Departed);
                 let is_duplicate = previous_state == Some(MemberState::Departed)
                     && observed.departed_generation >= Some(event.generation);
+                observed.dropped_at = None;
                 observed.departed_generation = observed.departed_generation.max(Some(event.generation));
                 if is_duplicate {
                     let description =
@@ -209,8 +212,9 @@ impl Checker {
             .departed_generation
             .is_some_and(|departed_generation| departed_generation >= event.generation);
         let heartbeat_at_conviction = observed.heartbeat_when_marked_unreachable.take();
-        let unanswered_since =
-            observed.last_marked_unreachable.and_then(|(_, _, unanswered_since)| unanswered_since);
+        if observed.last_marked_unreachable.is_some_and(|(_, generation)| generation == event.generation) {
+            observed.recovered_at = Some(now);
+        }
         let is_unfounded = !observed.had_contact_since_marked_unreachable
             && heartbeat_at_conviction
                 .is_some_and(|heartbeat_at_conviction| heartbeat <= heartbeat_at_conviction);
@@ -242,26 +246,8 @@ impl Checker {
                  as unreachable"
             );
             self.record_violation(Promise::F5, now, node_index, description);
-        } else if previous_state == Some(MemberState::Unreachable)
-            && unanswered_since
-                .is_some_and(|unanswered_since| self.went_down_before(node_index, id, unanswered_since))
-        {
-            let description = format_args!(
-                "the node marked {name} as live again, but {name} has been down since before the failed \
-                 probes"
-            );
-            self.record_violation(Promise::F5, now, node_index, description);
         }
-    }
-
-    /// Returns whether node `id` is down, and went down clearly before `moment`.
-    fn went_down_before(&mut self, node_index: NodeIndex, id: NodeId, moment: Moment) -> bool {
-        let slack = self.node_observations_mut(node_index).gossip_interval / 4;
-        let history = self.owner_history(id).filter(|history| history.running_processes.is_empty());
-        self.assumptions.is_prompt
-            && history
-                .and_then(|history| history.last_unavailable_at)
-                .is_some_and(|unavailable_at| unavailable_at + slack < moment)
+        self.check_return(now, node_index, id);
     }
 
     fn on_member_unreachable(
@@ -285,10 +271,13 @@ impl Checker {
         let previous_state = observed.state_from_events.member_state.replace(MemberState::Unreachable);
         observed.heartbeat_when_marked_unreachable = Some(heartbeat);
         observed.had_contact_since_marked_unreachable = false;
-        let previous_conviction =
-            observed.last_marked_unreachable.replace((now, event.generation, core.unanswered_since(id)));
+        observed.dropped_at = Some(now);
+        let previous_conviction = observed.last_marked_unreachable.replace((now, event.generation));
+        // A closed port is no guess, so a verdict of the crash watch cannot be flapping.
         let time_since_conviction = previous_conviction
-            .filter(|(_, generation, _)| *generation == event.generation)
+            .filter(|(_, generation)| {
+                *generation == event.generation && core.crash_evidence(&event.node).is_none()
+            })
             .map(|(convicted_at, ..)| now.since(convicted_at));
         let was_live = previous_state == Some(MemberState::Live);
         // A later incarnation of a departed node may already be unreachable when this node learns of it.
@@ -343,6 +332,9 @@ impl Checker {
         if was_live && self.owner_history(id).is_some_and(|history| !history.running_processes.is_empty()) {
             self.increment_coverage_counter("false convictions");
         }
+        if was_live && self.silent_since(id).is_none() {
+            self.use_allowance(Allowance::DroppedNearFault);
+        }
     }
 
     /// Checks that the crash watch convicts only an incarnation that has ended (promise F2). No fault excuses
@@ -369,7 +361,7 @@ impl Checker {
     /// Returns whether node `id` has been running for `duration` without being paused or slowed down.
     pub(super) fn has_run_undisturbed_for(&self, now: Moment, id: NodeId, duration: Duration) -> bool {
         let is_paused = |node_index: &NodeIndex| {
-            self.node_observations.get(node_index.0).is_some_and(|record| record.paused_at.is_some())
+            self.node_observations.get(node_index.0).is_some_and(|record| record.is_in_noticeable_pause(now))
         };
         let history = self.owner_history(id).filter(|history| !history.running_processes.is_empty());
         let history = history.filter(|history| !history.running_processes.iter().any(is_paused));
@@ -383,7 +375,7 @@ impl Checker {
 
     /// Returns whether node `id` is currently running in `generation`. Its peers may not know of a newer
     /// incarnation yet, for example if the only seed is down.
-    fn is_running_generation(&self, id: NodeId, generation: Generation) -> bool {
+    pub(super) fn is_running_generation(&self, id: NodeId, generation: Generation) -> bool {
         let own_heartbeat = |node_index: &NodeIndex| {
             self.node_observations.get(node_index.0).and_then(|record| record.last_checked_heartbeat)
         };

@@ -34,9 +34,12 @@ pub(super) struct ObservedMember {
     /// Whether the node has heard from the member since marking it as unreachable, either directly or through
     /// a peer's report that the member replied.
     pub had_contact_since_marked_unreachable: bool,
-    /// The last time that the node marked the member as unreachable, as a tuple: when that happened, the
-    /// member's generation, and since when probes had gone unanswered.
-    pub last_marked_unreachable: Option<(Moment, Generation, Option<Moment>)>,
+    /// When the node last marked the member as unreachable, and the member's generation at that time.
+    pub last_marked_unreachable: Option<(Moment, Generation)>,
+    /// When the node dropped the member from its lookups. `None` while lookups return the member.
+    pub dropped_at: Option<Moment>,
+    /// When the node last reported the member as live again without a restart.
+    pub recovered_at: Option<Moment>,
     /// When the node last reported the member as live or restarted.
     pub live_since: Option<Moment>,
     /// The latest generation in which the node reported the member as departed.

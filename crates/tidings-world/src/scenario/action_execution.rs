@@ -22,7 +22,11 @@ impl ScenarioRunner<'_> {
             let links = rule.links.clone();
             let rule_id = self.sim.network.add_rule(rule);
             if let Some(checker) = &mut self.sim.checker {
-                checker.on_link_fault_started(rule_id, links);
+                checker.on_link_fault_started(
+                    rule_id,
+                    links,
+                    step.action.link_effect(self.scenario.interval / 5),
+                );
             }
             self.schedule_after(step.lasts, ScheduledTask::RemoveNetworkRule(rule_id));
         }
@@ -106,7 +110,7 @@ impl ScenarioRunner<'_> {
 
     /// Limits the nodes to the fraction `cpu_share` of the CPU capacity that their host normally gives them.
     fn overload_host(&mut self, cpu_share: f64, duration: Option<Duration>) -> Option<()> {
-        self.sim.set_cpu_share(self.shared_host?, cpu_share * self.provisioned_cpu_share());
+        self.set_cpu_share(cpu_share);
         self.schedule_after(duration, ScheduledTask::EndOverload)
     }
 

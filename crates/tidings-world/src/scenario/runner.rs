@@ -95,7 +95,7 @@ pub(super) struct ScenarioRunner<'a> {
     /// The pending tasks, keyed by due time and by a sequence number that orders tasks with equal times.
     schedule: BTreeMap<(Duration, usize), ScheduledTask>,
     /// The host that all nodes share, or `None` if the scenario has no overload step.
-    pub(super) shared_host: Option<HostId>,
+    shared_host: Option<HostId>,
     /// The nodes that are not restarted at the end of the fault phase.
     pub(super) permanently_down_nodes: BTreeSet<NodeIndex>,
     /// The nodes of other clusters, each mapped to the node whose address it has taken.
@@ -251,25 +251,27 @@ impl<'a> ScenarioRunner<'a> {
 
     /// Returns the CPU capacity that the nodes' shared host normally provides, as a share of one processor.
     /// It is four times what all nodes need when idle.
-    pub(super) fn provisioned_cpu_share(&self) -> f64 {
+    fn provisioned_cpu_share(&self) -> f64 {
         let idle_cpu_per_node =
             Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() / self.scenario.interval.as_secs_f64();
         4.0 * idle_cpu_per_node
             * f64::from(u32::try_from(self.scenario.nodes * self.scenario.fanout).unwrap_or(u32::MAX))
     }
 
-    /// Ends a CPU overload by restoring the normal CPU capacity of the host that the nodes share. Does
-    /// nothing if the nodes do not share a host.
-    fn end_overload(&mut self) {
-        if let Some(host) = self.shared_host {
-            self.sim.set_cpu_share(host, self.provisioned_cpu_share());
+    /// Gives the nodes the fraction `share` of their host's usual CPU capacity. Does nothing if the nodes do not
+    /// share a host.
+    pub(super) fn set_cpu_share(&mut self, share: f64) {
+        let Some(host) = self.shared_host else { return };
+        self.sim.set_cpu_share(host, share * self.provisioned_cpu_share());
+        if let Some(checker) = &mut self.sim.checker {
+            checker.on_cpu_share_changed(self.sim.now, share);
         }
     }
 
     fn start_initial_nodes(&mut self) {
         if self.scenario.steps.iter().any(|step| matches!(step.action, Action::Overload { .. })) {
             self.shared_host = Some(self.sim.add_host(Host { processors: 1, ..Host::default() }));
-            self.end_overload();
+            self.set_cpu_share(1.0);
         }
         let seeds = self.seed_nodes();
         for index in 0..self.scenario.nodes {
@@ -311,7 +313,7 @@ impl<'a> ScenarioRunner<'a> {
                 next_due_at.saturating_sub(self.sim.now()).clamp(Duration::from_micros(1), interval);
             self.sim.run(advance_by);
             self.sim.stop_exited_nodes();
-            self.sim.check_crash_detection_time();
+            self.sim.check_failure_detection(interval);
             self.sim.check_replication_progress(interval);
             while let Some(entry) =
                 self.schedule.first_entry().filter(|entry| entry.key().0 <= self.sim.now())
@@ -393,7 +395,7 @@ impl<'a> ScenarioRunner<'a> {
             ScheduledTask::EndSlowdown(node_index) => {
                 self.sim.set_processing_delay(node_index, Duration::ZERO);
             }
-            ScheduledTask::EndOverload => self.end_overload(),
+            ScheduledTask::EndOverload => self.set_cpu_share(1.0),
             ScheduledTask::EndBandwidthLimit => self.sim.network.bandwidth = None,
             ScheduledTask::RepairDisk(node_index) => {
                 self.sim.break_disk(node_index, false);
@@ -418,7 +420,7 @@ impl<'a> ScenarioRunner<'a> {
     fn end_all_faults(&mut self) {
         let mut ends_fault =
             self.has_fault_without_duration || self.schedule.values().any(ScheduledTask::ends_fault);
-        self.end_overload();
+        self.set_cpu_share(1.0);
         self.sim.network.heal();
         self.record_link_fault_ended(None);
         self.sim.network.tail = Duration::ZERO;
@@ -468,10 +470,6 @@ impl<'a> ScenarioRunner<'a> {
         }
         if ends_fault {
             self.sim.restart_convergence_timer(Disturbance::FaultEnd);
-        }
-        let now = self.sim.now;
-        if let Some(checker) = &mut self.sim.checker {
-            checker.on_faults_ended(now);
         }
     }
 

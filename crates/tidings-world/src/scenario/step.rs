@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::serde_duration;
+use crate::checker::LinkEffect;
 use crate::{DiskAfterCrash, NodeIndex};
 use crate::{LinkFault, Links, PerMille, Rule, StreamFault};
 
@@ -567,6 +568,17 @@ impl Action {
             || self.is_stream_fault()
             || loss_share <= 0.1
             || max_delay <= max_harmless_delay
+    }
+
+    /// Returns how the action's [link rules](Self::link_rules) affect failure detection.
+    pub(super) fn link_effect(&self, max_harmless_delay: Duration) -> LinkEffect {
+        if self.is_harmless_to_failure_detection(max_harmless_delay) {
+            LinkEffect::Harmless
+        } else if self.adds_no_delay() {
+            LinkEffect::Loses
+        } else {
+            LinkEffect::Delays
+        }
     }
 
     /// Returns whether the action delays neither messages nor nodes.

@@ -106,7 +106,7 @@ pub use programs::topic::{
 pub use programs::write_request::{
     IncomingRequest, Request, RequestError, RequestId, RequestOutcome, UnansweredReason,
 };
-pub use protocol::failure::crash_check::{CrashEvidence, PortCheck};
+pub use protocol::failure::crash_check::PortCheck;
 pub use protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 pub use protocol::peers::name_claims::ContestedName;
 pub use protocol::peers::name_conflict::NameConflict;
@@ -116,6 +116,7 @@ pub use state::cluster::simulation_support::{Interner, PreloadedMembers};
 pub use state::event::{Event, EventKind, UnreachableCause};
 pub use state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest, SavedChanges, SavedState};
 pub use state::replica::{ApplyOutcome, Replica};
+pub use state::trouble::CrashEvidence;
 pub use types::change_request_policy::RequestPolicy;
 pub use types::config::extended::ExtendedConfig;
 pub use types::config::rumor_spread::{RumorSpread, RumorSpreadError, RumorStopRule};

@@ -169,6 +169,11 @@ mod enabled {
         KeepsRefutedEvidence,
         /// Does not reduce probes and rumors when the local node is overloaded. Violates L6 (overload ends).
         IgnoresLocalHealth,
+        /// Sends fewer probes whenever a round starts late, as it does under a CPU quota. Violates F1 (every crash
+        /// is detected).
+        ThrottlesOnLateTimers,
+        /// Suspends verdicts for two intervals after a short stall too. Violates F1 (every crash is detected).
+        SuspendsVerdictsAfterEveryStall,
         /// Never marks a node as unreachable if its id is a multiple of three. Violates F1 (every crash is
         /// detected).
         NeverConvictsSomeNodes,

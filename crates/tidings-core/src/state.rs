@@ -11,3 +11,4 @@ pub(crate) mod owner;
 pub(crate) mod phi_accrual;
 pub(crate) mod replica;
 pub(crate) mod suspicion;
+pub(crate) mod trouble;

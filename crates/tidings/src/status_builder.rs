@@ -262,6 +262,7 @@ impl DriverStateView<'_> {
             warnings.extend(self.stats.accept_errors.accept_error_warnings());
         }
         warnings.extend(self.late_rounds_warning());
+        warnings.extend(self.starvation_warning());
         warnings.extend(self.network_link_warnings(unresponsive));
         warnings.extend(self.missing_nodes_warning());
         warnings.extend(self.core.contested_names(self.now.moment).iter().map(describe_contested_name));
@@ -323,6 +324,14 @@ impl DriverStateView<'_> {
             "this node's last {rounds} gossip rounds started late: check whether this machine is \
              overloaded, throttled or short of memory"
         ))
+    }
+
+    fn starvation_warning(&self) -> Option<String> {
+        self.core.is_starved().then(|| {
+            "this node cannot get CPU time, or its peers answer late, so it sends few probes and may take minutes \
+             to detect a failed node: give this machine or its peers more CPU time"
+                .to_owned()
+        })
     }
 
     /// Returns a warning that lists the live nodes that do not respond, if there are any.

@@ -39,6 +39,7 @@ impl Gossiper {
         for id in std::mem::take(&mut self.outbox.probe_targets) {
             self.send_probe(now, id, self.config.datagram);
         }
+        self.send_queued_probes(now);
         self.rumor_handler().send_pending_pushes(now);
         self.broadcast_failure_evidence(now);
         self.gossip_with_nodes_awaiting_writes(now);

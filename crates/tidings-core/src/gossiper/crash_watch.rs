@@ -4,9 +4,10 @@
 //! `protocol::failure::crash_check` decides whether it has.
 
 use super::Gossiper;
-use crate::protocol::failure::crash_check::{CrashEvidence, CrashHint, PortCheck};
+use crate::protocol::failure::crash_check::{CrashHint, PortCheck};
 use crate::protocol::failure::watch_connections::{Incarnation, WatchHandler};
 use crate::protocol::rumor::RumorClass;
+use crate::state::trouble::CrashEvidence;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
@@ -45,7 +46,7 @@ impl Gossiper {
     /// unreachable and the crash watch was the reason.
     #[must_use]
     pub fn crash_evidence(&self, name: &NodeName) -> Option<&CrashEvidence> {
-        self.detector.crash_checks.verdicts.get(&name.id())
+        self.detection_rules(self.schedule.now).outage(name.id())?.crash.as_ref()
     }
 
     /// Returns the live nodes to which this node has an established watch connection, sorted by name.

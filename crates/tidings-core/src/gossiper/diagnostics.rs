@@ -96,7 +96,7 @@ impl Gossiper {
     /// node may be `name` itself. Returns `None` if `name` has not recovered recently.
     #[must_use]
     pub fn recovery_reporter(&self, name: &NodeName) -> Option<NodeName> {
-        let reporter_id = self.detector.recent_contacts.recovery_reporter(name.id())?;
+        let reporter_id = self.detection_rules(self.schedule.now).recent_recovery(name.id())?.reporter;
         Some(self.cluster.endpoint(reporter_id)?.name().clone())
     }
 
@@ -137,6 +137,13 @@ impl Gossiper {
     #[must_use]
     pub fn late_rounds(&self) -> u32 {
         self.detector.local_health.consecutive_late_rounds()
+    }
+
+    /// Returns whether an overload has lasted so long that this node sends hardly any probes beyond its regular
+    /// rounds. It then detects failures slowly. Either this node cannot get CPU time, or its peers answer late.
+    #[must_use]
+    pub fn is_starved(&self) -> bool {
+        self.detector.local_health.is_starved()
     }
 
     /// Returns how many repairs this node has made. A repair is a pull outside the regular rounds. It is sent

@@ -225,15 +225,10 @@ impl Gossiper {
         if self.is_active() {
             self.expire_transfers(now);
             self.program_kernel(now).expire_requests();
-            // This comes first, so that the failed probe of a crashed node starts no indirect probes.
-            self.detection_handler(now).convict_crashed_nodes();
-            self.fail_overdue_exchanges(now);
-            self.detection_handler(now).evaluate_due_nodes();
+            self.judge_peers(now);
             if now.moment >= self.schedule.next_exchange_at {
                 self.start_scheduled_exchange(now);
             }
-            // This comes after the round, because a new round refills the retry budget.
-            self.reprobe_suspects(now);
             self.rumor_handler().spread_rumors(now);
             self.advance_health_notices(now);
             self.program_kernel(now).advance_queries();
@@ -277,10 +272,9 @@ impl Gossiper {
             return save_retry_at.unwrap_or(Moment::NEVER).min(self.programs.queries.next_expiry());
         }
         let optional_deadlines = [
-            self.pending_exchanges.next_timeout(),
-            self.detection_rules(self.schedule.now).next_retry_at(),
+            self.next_judgement_at(),
+            self.detector.probe_queue.next_due_at(),
             self.detector.broadcast_due_at(),
-            self.detector.crash_checks.next_deadline(),
             save_retry_at,
             self.health.next_deadline(self.needs.has_health_polls(), self.schedule.now),
             self.next_leave_deadline(),

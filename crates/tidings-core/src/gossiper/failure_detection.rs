@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::Gossiper;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS};
+use crate::protocol::failure::local_health::max_timer_delay;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::rumor::RumorClass;
 use crate::types::digest_entry::HeartbeatEntry;
@@ -19,6 +20,9 @@ use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, HeartbeatState};
 use crate::wire::message::{Evidence, Rumor, Sender};
 use crate::wire::transport::DatagramMetadata;
+
+#[cfg(test)]
+mod tests;
 
 impl Gossiper {
     /// Returns a read-only view of the failure detector at `now`.
@@ -41,22 +45,59 @@ impl Gossiper {
         }
     }
 
-    /// Advances the clock, and detects a pause of this process: a call that comes long after the next
-    /// exchange was due.
+    /// Advances the clock, and detects that this process did not run. A call that comes well after a timer was due
+    /// shows a stall, and one that comes long after the next exchange was due shows a pause.
     pub(super) fn detect_local_pause(&mut self, now: Time) {
-        let last_call_at = self.schedule.now;
+        let time_since_last_call = now.moment.since(self.schedule.now);
         self.advance_clock(now);
-        if now.moment <= self.schedule.next_exchange_at {
+        if planted!(IgnoresLocalPause) {
             return;
         }
-        let pause = now.moment.since(self.schedule.next_exchange_at);
-        if planted!(IgnoresLocalPause) || pause <= self.config.pause_detection_threshold() {
-            return;
+        let next_exchange_at = self.schedule.next_exchange_at;
+        let max_delay = max_timer_delay(self.config.interval);
+        if time_since_last_call > max_delay && self.is_active() {
+            let due_at =
+                self.pending_exchanges.next_timeout().map_or(next_exchange_at, |at| at.min(next_exchange_at));
+            if now.moment.since(due_at) > max_delay {
+                self.detector.local_stalls.on_stall(now.moment);
+            }
         }
-        self.schedule.next_exchange_at = self.schedule.next_exchange_at.max(now.moment);
-        self.leave_handler().extend_leave_deadline(pause);
-        self.socket_backlog.on_resume(now.moment, now.moment.since(last_call_at), &self.config);
-        self.detection_handler(now).on_resume_after_pause(pause);
+        let pause = now.moment.since(next_exchange_at);
+        if pause > self.config.pause_detection_threshold() {
+            self.schedule.next_exchange_at = now.moment;
+            self.leave_handler().extend_leave_deadline(pause);
+            self.socket_backlog.on_resume(now.moment, time_since_last_call, &self.config);
+            self.detection_handler(now).on_resume_after_pause(pause, time_since_last_call);
+        }
+    }
+
+    /// Counts the probes that have timed out, and reaches the verdicts that are due. After a stall, does nothing
+    /// until the driver has had time to read the responses that are waiting in the socket.
+    pub(super) fn judge_peers(&mut self, now: Time) {
+        if let Some(drained_at) = self.detector.local_stalls.draining_until() {
+            if now.moment < drained_at {
+                return;
+            }
+            self.detector.local_stalls.finish_drain();
+            self.detector.local_health.record_delay_after_stall(now.moment.since(drained_at));
+        }
+        // This comes first, so that the failed probe of a crashed node starts no indirect probes.
+        self.detection_handler(now).convict_crashed_nodes();
+        let timed_out = self.pending_exchanges.mark_timed_out(now.moment);
+        self.detector.local_health.record_missed_answers(timed_out.len());
+        for exchange in timed_out {
+            self.record_failed_probe(now, &exchange);
+        }
+        self.detection_handler(now).evaluate_due_nodes();
+    }
+
+    /// Returns when [`judge_peers`](Self::judge_peers) next has something to do, apart from its work in each round.
+    pub(super) fn next_judgement_at(&self) -> Option<Moment> {
+        self.detector.local_stalls.draining_until().or_else(|| {
+            let deadlines =
+                [self.pending_exchanges.next_timeout(), self.detector.crash_checks.next_deadline()];
+            deadlines.into_iter().flatten().min()
+        })
     }
 
     /// Handles a heartbeat that node `id` produced at `authored_at`. Returns whether it is a newer heartbeat
@@ -80,11 +121,11 @@ impl Gossiper {
         self.detection_handler(now).on_leave(id);
     }
 
-    /// Returns whether node `id` is unreachable, and `generation` is a later incarnation of it. Only that
+    /// Returns whether node `id` is unreachable, and `generation` is another incarnation of it. Only that
     /// incarnation's state may make the node live again, or it would be listed without its new keys.
     fn awaits_state_to_recover(&self, id: NodeId, generation: Generation) -> bool {
         self.cluster.member_state(id) == Some(MemberState::Unreachable)
-            && self.cluster.digest_entry(id).generation < generation
+            && self.cluster.digest_entry(id).generation != generation
     }
 
     /// Handles a peer's report that the node in `head` responded to a probe `contact_age` ago.
@@ -114,15 +155,6 @@ impl Gossiper {
         }
     }
 
-    /// Counts each timed-out exchange as a failed probe of the node that should have responded.
-    pub(super) fn fail_overdue_exchanges(&mut self, now: Time) {
-        let timed_out = self.pending_exchanges.mark_timed_out(now.moment);
-        self.detector.local_health.record_missed_answers(timed_out.len());
-        for exchange in timed_out {
-            self.record_failed_probe(now, &exchange);
-        }
-    }
-
     /// Counts `exchange` as a failed probe of the node that should have answered it, if one was expected.
     pub(super) fn record_failed_probe(&mut self, now: Time, exchange: &PendingExchange) {
         if let Some(id) = exchange.expected_peer {
@@ -131,12 +163,10 @@ impl Gossiper {
         }
     }
 
-    /// Sends an extra probe, outside the regular rounds, to each suspected node whose retry is due.
-    pub(super) fn reprobe_suspects(&mut self, now: Time) {
-        for id in self.detector.suspected().clone() {
-            if self.detection_handler(now).try_start_due_probe_retry(id) {
-                self.send_probe(now, id, self.config.datagram);
-            }
+    /// Sends the queued probes that are due, as far as the round's budget allows.
+    pub(super) fn send_queued_probes(&mut self, now: Time) {
+        while let Some(id) = self.detector.probe_queue.pop_due(now.moment) {
+            self.send_probe(now, id, self.config.datagram);
         }
     }
 
@@ -144,17 +174,6 @@ impl Gossiper {
     pub(super) fn probe_quiet_nodes(&mut self, now: Time) {
         for id in self.detection_handler(now).select_quiet_nodes_to_probe() {
             self.send_probe(now, id, self.config.datagram);
-        }
-    }
-
-    /// Drops expired reports of failed probes, and expired refutations of such reports. Probes each suspected
-    /// node that peers have stopped reporting on.
-    pub(super) fn expire_failure_evidence(&mut self, now: Time) {
-        self.detection_handler(now).expire_refutations();
-        for id in self.detector.suspected().clone() {
-            if self.detection_handler(now).expire_evidence(id) {
-                self.send_probe(now, id, self.config.datagram);
-            }
         }
     }
 
@@ -220,10 +239,7 @@ impl Gossiper {
             self.on_alive_report(now, heartbeat_entry, *contact_age);
         }
         for report in reports {
-            // A heartbeat that comes with evidence against its node must not bring that node back.
-            if self.cluster.member_state(report.head.id) != Some(MemberState::Unreachable) {
-                self.merge_heartbeats(now, std::slice::from_ref(&report.head));
-            }
+            self.merge_heartbeats(now, std::slice::from_ref(&report.head));
             self.detection_handler(now).merge_evidence(report);
         }
     }

@@ -62,7 +62,7 @@ impl Gossiper {
             self.needs.doubted_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
         let probe_targets: Vec<_> = overdue_owners.take(MAX_PROBES_PER_ROUND).collect();
         for id in probe_targets {
-            self.detection_handler(now).queue_extra_probe(id);
+            self.detection_handler(now).owe_probe(id, now.moment);
         }
     }
 

@@ -120,12 +120,11 @@ impl Gossiper {
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
-        self.detector.begin_round(self.detection_rules(now.moment).retry_budget());
-        self.expire_failure_evidence(now);
+        self.detector.begin_round(self.cluster.endpoints().len());
+        self.detection_handler(now).expire_evidence();
         self.collect_tombstones_if_due(now);
         self.pending_exchanges.expire(now.moment, self.config.exchange_lifetime());
         self.program_kernel(now).answer_deferred_requests();
-        self.detection_handler(now).mark_all_unreachable_if_isolated();
         self.probe_quiet_nodes(now);
         self.detection_handler(now).probe_unreachable_after_recovery();
         let (partner_ids, addresses) = self.partner_chooser().choose_partners();
@@ -393,7 +392,7 @@ impl HeartbeatRelay<'_> {
     /// needed while any node is unreachable or suspected, or if gossip is restricted to neighbours.
     fn can_use_short_heartbeats(&self) -> bool {
         let is_unquestioned = self.cluster.members_in(MemberState::Unreachable).is_empty()
-            && self.detector.suspected().is_empty();
+            && self.detector.troubled.suspected().is_empty();
         is_unquestioned && !self.address_book.has_neighbours()
     }
 
@@ -451,11 +450,11 @@ impl HeartbeatRelay<'_> {
         let live_ids = self.cluster.live_members();
         let heartbeat_entry_of = |id: NodeId| Some(self.cluster.endpoint(id)?.heartbeat_entry(id, now));
         let live_to_send = max_live.min(live_ids.len());
-        let refutations = self.detector.refutations();
+        let refutations = self.detector.troubled.refuted();
         let refuted_to_send = refutations.len().min(self.config.heads);
         let mut heartbeats = Vec::with_capacity(live_to_send + refuted_to_send);
         let refuted_offset = *self.heartbeat_cursor % refutations.len().max(1);
-        let refuted_ids = refutations.keys().cycle().skip(refuted_offset).take(refuted_to_send).copied();
+        let refuted_ids = refutations.iter().cycle().skip(refuted_offset).take(refuted_to_send).copied();
         heartbeats.extend(
             refuted_ids
                 .filter(|&id| requester.is_none_or(|requester| requester.id != id))
@@ -555,7 +554,7 @@ impl PartnerChooser<'_> {
     ///
     /// Suspected nodes are probed outside the regular rounds. If they took up rounds as well, the survivors
     /// of a mass crash would hardly ever gossip with each other.
-    fn replace_partner_if_suspected(&mut self, drawn: NodeId) -> NodeId {
+    pub(super) fn replace_partner_if_suspected(&mut self, drawn: NodeId) -> NodeId {
         let rules = self.detection_rules;
         if rules.is_unsuspected(drawn) {
             return drawn;

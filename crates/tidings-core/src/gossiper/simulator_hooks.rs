@@ -114,7 +114,8 @@ impl Gossiper {
     /// ran after this time.
     #[must_use]
     pub fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
-        self.detector.recent_contacts.unanswered_since(id)
+        let outage = self.detection_rules(self.schedule.now).outage(id)?;
+        (self.member_state(id) == Some(MemberState::Unreachable)).then_some(outage.unanswered_since)
     }
 
     /// Returns the sizes of this node's internal tables and queues at `now`.
@@ -126,8 +127,8 @@ impl Gossiper {
                 .pending_exchanges
                 .oldest_sent_at()
                 .map_or(Duration::ZERO, |sent_at| now.since(sent_at)),
-            accused: self.detector.suspected().len(),
-            acquitted: self.detector.refutations().len(),
+            accused: self.detector.troubled.suspected().len(),
+            acquitted: self.detector.troubled.refuted().len(),
             recent: self.cluster.recent_changes().len(),
             certificates: self.cluster.death_certificates().len(),
             fetching: self.streams.outbound.len(),
@@ -160,7 +161,7 @@ impl Gossiper {
     /// Returns whether the node `id` has recovered so recently that flap damping may apply to it.
     #[must_use]
     pub fn has_recovered_recently(&self, id: NodeId) -> bool {
-        self.detector.recent_contacts.recovered_at(id).is_some()
+        self.detection_rules(self.schedule.now).recent_recovery(id).is_some()
     }
 
     /// Adds all `members` as live nodes, as if this node had known them for a long time. This produces no

@@ -3,7 +3,8 @@
 //! It combines a phi accrual detector on heartbeats with SWIM's direct and indirect probes. Unlike in SWIM, a
 //! suspicion does not time out. Instead, the failed probes that several nodes report (the *evidence*) are
 //! converted to a second phi value. The same threshold applies to both phi values. A *verdict* is the
-//! decision to mark a node as unreachable.
+//! decision to mark a node as unreachable. Lookups and introductions follow the same state, the peer's *outage*,
+//! which only fresh proof ends.
 //!
 //! A process that dies on a running machine is detected much sooner, by [`watch_connections`] and
 //! [`crash_check`].
@@ -22,8 +23,12 @@ mod direct_probes;
 mod evidence_broadcast;
 pub(crate) mod indirect_probes;
 pub(crate) mod local_health;
+pub(crate) mod local_stalls;
+mod outages;
+mod probe_queue;
 mod recent_contacts;
 mod signs_of_life;
+mod troubled_peers;
 pub(crate) mod unresponsive_nodes;
 pub(crate) mod verdict;
 pub(crate) mod watch_connections;

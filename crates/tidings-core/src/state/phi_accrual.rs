@@ -17,6 +17,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::state::suspicion::Suspicion;
+use crate::state::trouble::{Outage, Trouble};
 use crate::types::time::Moment;
 
 /// log10(e): the amount by which phi rises for each mean heartbeat interval that passes without a heartbeat.
@@ -43,11 +44,10 @@ const UNKNOWN_NANOS: Nanos = Nanos::MAX;
 /// The minimum time between two probes for them to count as separate failures.
 pub(crate) const MIN_PROBE_SPACING: Duration = Duration::from_millis(50);
 
-/// The failure detector's state for one node: statistics on its heartbeats, and any current suspicion.
+/// The failure detector's state for one node: statistics on its heartbeats, and any current trouble.
 #[derive(Debug, Clone)]
 pub(crate) struct HeartbeatHistory {
-    /// The time since which nothing has been heard from the node. This is when its newest heartbeat was
-    /// produced, moved later by any time for which the local process was paused.
+    /// The latest time at which the node is known to have been running.
     pub last_contact_at: Moment,
     /// When to check the node's liveness next. Missing heartbeats alone cannot make the node unreachable
     /// before then. [`Moment::NEVER`] if no check is scheduled.
@@ -61,8 +61,8 @@ pub(crate) struct HeartbeatHistory {
     /// The mean deviation of heartbeat ages from `mean_arrival_age`, or [`UNKNOWN_NANOS`] until the first
     /// sample.
     arrival_age_deviation: Nanos,
-    /// The failed probes since the last contact with the node. `None` if the node is not suspected.
-    pub suspicion: Option<Box<Suspicion>>,
+    /// Only `FailureDetection::update_trouble` changes this, because it keeps the detector's indexes in step.
+    pub trouble: Option<Box<Trouble>>,
 }
 
 impl HeartbeatHistory {
@@ -77,7 +77,7 @@ impl HeartbeatHistory {
             mean_interval,
             mean_arrival_age: UNKNOWN_NANOS,
             arrival_age_deviation: UNKNOWN_NANOS,
-            suspicion: None,
+            trouble: None,
         }
     }
 
@@ -88,11 +88,14 @@ impl HeartbeatHistory {
         self.mean_arrival_age = saturating_nanos(age);
     }
 
-    /// Starts over for a new incarnation, which was last known to be alive at `contact_at`. Drops any
-    /// suspicion.
-    pub(crate) fn begin_incarnation(&mut self, contact_at: Moment) {
-        self.last_contact_at = contact_at;
-        self.suspicion = None;
+    /// Returns the failed probes since the last contact with the node, or `None` if it is not suspected.
+    pub(crate) fn suspicion(&self) -> Option<&Suspicion> {
+        self.trouble.as_ref()?.suspicion.as_deref()
+    }
+
+    /// Returns the node's current outage, or `None` if it is not considered down.
+    pub(crate) fn outage(&self) -> Option<&Outage> {
+        self.trouble.as_ref()?.outage.as_ref()
     }
 
     /// Updates the averages with a new heartbeat, which was produced `interval` after the previous one and
@@ -115,15 +118,8 @@ impl HeartbeatHistory {
         }
     }
 
-    /// Records that the node was alive at `contact_at`. If that refutes the current suspicion, removes the
-    /// suspicion and returns it.
-    pub(crate) fn record_contact(&mut self, contact_at: Moment) -> Option<Box<Suspicion>> {
-        self.last_contact_at = self.last_contact_at.max(contact_at);
-        self.suspicion.take_if(|suspicion| suspicion.first_failure_at <= contact_at)
-    }
-
     /// Returns the mean time between the node's heartbeats, but at least `min_interval`.
-    pub(crate) fn mean_interval(&self, min_interval: Duration) -> Duration {
+    fn mean_interval(&self, min_interval: Duration) -> Duration {
         Duration::from_nanos(self.mean_interval).max(min_interval)
     }
 

@@ -27,8 +27,6 @@ pub(crate) struct Suspicion {
     pub own_failed_probes: u32,
     /// When the last probe counted in `own_failed_probes` was sent.
     pub last_own_failure_at: Moment,
-    /// When to probe the suspected node again. `None` if no probe is scheduled.
-    pub next_probe_at: Option<Moment>,
     /// The delay between the next probe and the one after it. The delay grows with each probe.
     pub retry_delay: Duration,
     /// The number of failed probes that each other node has reported.
@@ -44,12 +42,6 @@ pub(crate) struct Suspicion {
     pub ring_helpers: OnceLock<Vec<NodeId>>,
     /// When this node will probe, or has probed, the suspected node to confirm other nodes' reports.
     pub confirmation_probe_at: Option<Moment>,
-    /// Whether enough probes have failed to mark the node as unreachable, but that is delayed because the
-    /// node recently came back from being unreachable.
-    pub is_verdict_flap_damped: bool,
-    /// Whether probes have kept failing for three gossip intervals longer than the `patience` setting, and
-    /// the node has still not been marked as unreachable.
-    pub is_verdict_overdue: bool,
     /// What all nodes have been told about the suspected node: nothing, that many probes have failed, or that
     /// enough have failed to mark it as unreachable.
     pub broadcast_stage: BroadcastStage,
@@ -91,7 +83,6 @@ impl Suspicion {
             updated_at: first_failure_at,
             own_failed_probes: 0,
             last_own_failure_at: first_failure_at,
-            next_probe_at: None,
             retry_delay,
             failures_by_reporter: BTreeMap::new(),
             asked_helpers: BTreeSet::new(),
@@ -99,8 +90,6 @@ impl Suspicion {
             indirect_probe_requesters: BTreeSet::new(),
             ring_helpers: OnceLock::new(),
             confirmation_probe_at: None,
-            is_verdict_flap_damped: false,
-            is_verdict_overdue: false,
             broadcast_stage: BroadcastStage::NotBroadcast,
         }
     }

@@ -8,7 +8,7 @@ use crate::{SECOND, are_mutually_live, config, member_state};
 
 /// Puts `nodes` on one new simulated host. The host's CPU capacity is `cpu_factor` times what these nodes
 /// need when idle.
-fn place_on_shared_host(sim: &mut Simulation, nodes: &[NodeIndex], cpu_factor: f64) -> HostId {
+pub(crate) fn place_on_shared_host(sim: &mut Simulation, nodes: &[NodeIndex], cpu_factor: f64) -> HostId {
     let host = sim.add_host(Host { processors: 1, ..Host::default() });
     let idle_cpu = Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * f64::from(u32::try_from(nodes.len()).unwrap());
     sim.set_cpu_share(host, cpu_factor * idle_cpu);
@@ -112,9 +112,12 @@ fn node_reports_late_rounds_only_while_overloaded() {
     sim.set_cpu_share(host, 0.000_5);
     sim.run(20 * SECOND);
     assert!(overloaded_count(&sim) > 10, "{}", overloaded_count(&sim));
+    sim.run(20 * SECOND);
+    let starved_count = |sim: &Simulation| nodes.iter().filter(|&&node| sim.core(node).is_starved()).count();
+    assert!(starved_count(&sim) > 10, "{}", starved_count(&sim));
     sim.set_cpu_share(host, 1.0);
     sim.run(5 * SECOND);
-    assert_eq!(overloaded_count(&sim), 0);
+    assert_eq!((overloaded_count(&sim), starved_count(&sim)), (0, 0));
 }
 
 /// A third of the cluster crashes at once. The survivors detect that quickly, mark no running node as

@@ -322,3 +322,44 @@ fn idle_traffic_grows_by_less_than_a_tenth() {
         assert!(10 * with_watch < 11 * without_watch, "{with_watch} bytes instead of {without_watch}");
     }
 }
+
+/// Crashes `subject`, and asserts that the crash watch of every other node notices within [`DETECTION_TIME`].
+fn assert_crash_is_seen_at_once(sim: &mut Simulation, subject: NodeIndex) {
+    sim.crash(subject);
+    sim.run(DETECTION_TIME);
+    assert_eq!(crash_verdict_count(sim, subject), running_nodes(sim).len());
+}
+
+#[test]
+fn closed_ports_count_soon_after_a_recovery() {
+    let (mut sim, nodes) = watching_cluster(checked_simulation(1), 3);
+    sim.network.partition(&nodes[..2], &nodes[2..]);
+    sim.run(15 * SECOND);
+    assert_eq!(member_state(&sim, nodes[0], nodes[2]), Some(MemberState::Unreachable));
+    sim.network.heal();
+    sim.run(8 * SECOND);
+    assert_crash_is_seen_at_once(&mut sim, nodes[2]);
+}
+
+#[test]
+fn recent_stall_does_not_delay_the_verdict() {
+    for node_count in [2, 5, 30] {
+        let (mut sim, nodes) = watching_cluster(checked_simulation(2), node_count);
+        sim.pause(nodes[1], PausedDelivery::Wait);
+        sim.run(SECOND * 3 / 2);
+        sim.resume(nodes[1]);
+        sim.run(4 * SECOND);
+        assert_crash_is_seen_at_once(&mut sim, nodes[1]);
+    }
+}
+
+#[test]
+fn silently_dropped_watch_connections_are_replaced_and_working_ones_are_kept() {
+    let (mut sim, nodes) = watching_cluster(checked_simulation(3), 3);
+    let opened_count = sim.counts().streams;
+    sim.run(2 * MINUTE);
+    assert_eq!(sim.counts().streams, opened_count);
+    sim.forget_connections(nodes[2]);
+    sim.run(75 * SECOND);
+    assert_crash_is_seen_at_once(&mut sim, nodes[2]);
+}

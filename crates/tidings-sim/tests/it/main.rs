@@ -9,6 +9,7 @@ mod churn;
 mod cpu_overload;
 mod crash_watch;
 mod deletion_and_expiry;
+mod detection_under_stress;
 mod disk_bypassing_writes;
 mod encryption;
 mod failure_detection;

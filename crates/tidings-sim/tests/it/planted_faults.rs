@@ -75,7 +75,7 @@ fault_detection_tests! {
     s6_detects_node_that_bumps_heartbeat_twice: BumpsHeartbeatTwice violates S6 with seed 0;
     s6_detects_node_that_decreases_heartbeat: DecreasesHeartbeat violates S6 with seed 0;
     s6_detects_node_that_bumps_generation_without_claim: BumpsGenerationWithoutClaim violates S6 with seed 0;
-    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 30;
+    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 16;
     s6_detects_node_that_writes_outcome_before_change: WritesOutcomeBeforeChange violates S6 with seed 5;
     s7_detects_incarnation_that_begins_without_reset: BeginsWithoutReset violates S7 with seed 7;
     s7_detects_node_that_applies_delta_across_gap: AppliesDeltaAcrossGap violates S7 with seed 0;
@@ -143,6 +143,27 @@ fn l1_detects_join_that_stays_with_a_slow_seed() {
 #[test]
 fn l1_detects_withdrawal_that_waits_behind_a_backlog() {
     assert_fault_misses_deadline(PlantedFault::HealthWaitsBehindBacklog, "lookups still return", 6_800_020);
+}
+
+/// Asserts that some random scenario with stalls is clean, but that a failure is detected too late once `fault` is
+/// planted.
+fn assert_fault_delays_detection(fault: PlantedFault, known_seed: u64) {
+    let files = std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT).map(generate_scenario_file);
+    let file = files.filter(|file| file.scenario.name.starts_with("stress")).find(|file| {
+        let _guard = PlantedFaultGuard::new(fault);
+        file.run_unmeasured().broken.is_some_and(|violation| violation.promise == Promise::F1)
+    });
+    assert_eq!(file.expect("the fault is found").run_unmeasured().broken, None);
+}
+
+#[test]
+fn f1_detects_node_that_stops_probing_under_a_cpu_quota() {
+    assert_fault_delays_detection(PlantedFault::ThrottlesOnLateTimers, 111);
+}
+
+#[test]
+fn f1_detects_node_whose_stalls_block_every_verdict() {
+    assert_fault_delays_detection(PlantedFault::SuspendsVerdictsAfterEveryStall, 36);
 }
 
 /// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.

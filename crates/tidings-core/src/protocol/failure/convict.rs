@@ -1,15 +1,13 @@
-//! Evaluates live nodes with the rule in `verdict`, and marks them as unreachable.
+//! Evaluates live nodes with the rule in `verdict`, and drops them from lookups or marks them as unreachable.
 //!
 //! A node that has contact with other nodes decides quickly, because the fault cannot be its own. An isolated
 //! node marks no individual node as unreachable. If the isolation lasts, it marks all of them together.
 
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
 use crate::state::suspicion::MAX_REPORTED_FAILURES;
 use crate::types::node_name::NodeId;
-use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
 /// The number of gossip intervals without any message after which an isolated node marks all other nodes as
@@ -24,45 +22,50 @@ impl FailureDetection<'_> {
         while let Some(id) = self.cluster.pop_due_liveness_check(now) {
             if self.convict_if_justified(id) {
                 self.schedule_silence_check(id);
+                self.expire_recovery(id);
             }
         }
-        for id in self.detector.suspected.iter().copied().collect::<Vec<_>>() {
+        for id in self.detector.troubled.suspected().iter().copied().collect::<Vec<_>>() {
             self.convict_if_justified(id);
+        }
+        for (id, unanswered_since) in self.rules().nodes_to_drop() {
+            self.begin_outage(id, unanswered_since, false);
+        }
+        self.mark_all_unreachable_if_isolated();
+    }
+
+    /// Forgets the recovery of the node `id` once it no longer matters for flap damping.
+    fn expire_recovery(&mut self, id: NodeId) {
+        if self.rules().trouble(id).is_some() && self.rules().recent_recovery(id).is_none() {
+            self.update_trouble(id, |trouble| trouble.recovery = None);
         }
     }
 
-    /// Marks the live node `id` as unreachable if its failed probes or missing heartbeats justify that.
-    /// Returns whether the node is still live.
+    /// Marks the live node `id` as unreachable if its failed probes or missing heartbeats justify that. If only
+    /// flap damping or this node's isolation holds the verdict back, drops the node from lookups. Returns whether
+    /// the node is still live.
     pub(super) fn convict_if_justified(&mut self, id: NodeId) -> bool {
         let Some(input) = self.rules().verdict_input(id) else { return false };
         if planted!(NeverConvictsSomeNodes) && id.0.is_multiple_of(3) {
             return true;
         }
-        let verdict = input.verdict();
-        if verdict == Verdict::RecentlyRecovered {
-            self.record_flap_damped_verdict(id);
-        }
-        let Verdict::Unreachable { displayed_phi: phi, cause, evidence_since } = verdict else {
-            let persistence_threshold =
-                self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval;
-            if let Some(suspicion) =
-                self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
-            {
-                suspicion.is_verdict_overdue = suspicion.has_failures_spanning(persistence_threshold);
+        match input.verdict() {
+            Verdict::Unreachable { displayed_phi, cause, evidence_since } => {
+                self.mark_unreachable(id, evidence_since, displayed_phi, cause);
+                return false;
             }
-            return true;
-        };
-        self.mark_unreachable(id, evidence_since, phi, cause);
-        false
-    }
-
-    /// Records that only flap damping (extra time for a node that recovered recently) keeps the node `id`
-    /// from being marked as unreachable. If the node responds after this, that counts as another recovery.
-    fn record_flap_damped_verdict(&mut self, id: NodeId) {
-        if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
-        {
-            suspicion.is_verdict_flap_damped = true;
+            verdict @ (Verdict::RecentlyRecovered | Verdict::LocalNodePossiblyIsolated) => {
+                let since =
+                    input.failed_probes.map_or(input.last_contact_at, |probes| probes.first_failure_at);
+                self.begin_outage(id, since, verdict == Verdict::RecentlyRecovered);
+            }
+            Verdict::BelowPhiThreshold
+            | Verdict::ProbeFailuresTooRecent
+            | Verdict::OwnProbePending
+            | Verdict::UnconfirmedReports
+            | Verdict::VerdictsSuspended => {}
         }
+        true
     }
 
     pub(super) fn mark_unreachable(
@@ -72,8 +75,7 @@ impl FailureDetection<'_> {
         phi: f64,
         cause: UnreachableCause,
     ) {
-        self.stop_monitoring(id, MemberState::Unreachable);
-        self.detector.recent_contacts.record_unreachable(id, unanswered_since);
+        self.set_unreachable(id, unanswered_since);
         self.report_failures_to_requesters(id, MAX_REPORTED_FAILURES);
         if !planted!(OmitsUnreachableEvent) {
             self.emit_event(id, EventKind::Unreachable { phi, cause });
@@ -81,12 +83,14 @@ impl FailureDetection<'_> {
     }
 
     /// Marks all other nodes as unreachable if this node has been isolated for
-    /// [`ISOLATION_TIMEOUT_INTERVALS`]. Nodes that recovered recently are exempt (flap damping).
-    pub(crate) fn mark_all_unreachable_if_isolated(&mut self) {
+    /// [`ISOLATION_TIMEOUT_INTERVALS`]. Nodes that recovered recently are exempt (flap damping). An overloaded
+    /// node waits, because it has not searched for peers that are still running.
+    fn mark_all_unreachable_if_isolated(&mut self) {
         let interval = self.config.interval;
         let time_without_messages = self.now.moment.since(self.detector.recent_contacts.last_message_at());
         if time_without_messages < ISOLATION_TIMEOUT_INTERVALS * interval
             || self.detector.are_verdicts_suspended(self.now.moment)
+            || self.detector.local_health.backoff_level() > 0
         {
             return;
         }
@@ -97,12 +101,8 @@ impl FailureDetection<'_> {
         }
         let last_message_at = self.detector.recent_contacts.last_message_at();
         for id in self.cluster.live_members().to_vec() {
-            let last_contact_at = self
-                .cluster
-                .endpoint(id)
-                .map_or(last_message_at, |endpoint| endpoint.heartbeat_history.last_contact_at);
-            if self.rules().is_flap_damped(id, last_contact_at) {
-                self.record_flap_damped_verdict(id);
+            if self.rules().is_flap_damped(id, self.last_contact_at(id)) {
+                self.begin_outage(id, last_message_at, true);
                 continue;
             }
             let phi = self.rules().silence_phi(id).max(self.config.threshold);

@@ -20,7 +20,9 @@ use std::time::Duration;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::watch_connections::Incarnation;
 use crate::state::event::UnreachableCause;
-use crate::types::node_name::{NodeId, NodeName};
+use crate::state::phi_accrual::MIN_PROBE_SPACING;
+use crate::state::trouble::CrashEvidence;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 
 /// The maximum number of peers that are checked at a time. If more crash together, the phi detector finds the
@@ -39,20 +41,6 @@ pub struct PortCheck {
     started_at: Moment,
 }
 
-/// The reasons for concluding that an unreachable node's process has ended.
-///
-/// In addition to what the fields say, the node's machine refused both TCP and UDP on the gossip port, and a
-/// probe got no response.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct CrashEvidence {
-    /// Whether the local node saw its own watch connection to the crashed node close. Otherwise, another
-    /// node's report started the check.
-    pub was_watch_closed: bool,
-    /// The first other node that also found the ports closed. `None` if no other node was live.
-    pub confirmed_by: Option<NodeName>,
-}
-
 /// The reason for checking whether a peer has crashed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum CrashHint {
@@ -62,12 +50,10 @@ pub(crate) enum CrashHint {
     ReportedBy(NodeId),
 }
 
-/// The recent checks of peers that may have crashed, and the verdicts that such checks have reached.
+/// The recent checks of peers that may have crashed.
 #[derive(Debug, Default)]
 pub(crate) struct CrashChecks {
     recent: BTreeMap<NodeId, CrashCheck>,
-    /// The nodes that are unreachable because a check found that their process has ended.
-    pub verdicts: BTreeMap<NodeId, CrashEvidence>,
 }
 
 #[derive(Debug)]
@@ -121,6 +107,9 @@ impl CrashChecks {
             return None;
         }
         check.stage = CheckStage::PortsClosed;
+        // The test has just measured the round trip. The usual timeout is inflated if the peer stalled recently.
+        let timeout = (2 * now.since(check.started_at)).max(MIN_PROBE_SPACING);
+        check.probe_times_out_at = check.probe_times_out_at.min(check.started_at + timeout);
         Some(check.peer)
     }
 
@@ -182,19 +171,21 @@ impl FailureDetection<'_> {
             let CrashCheck { peer, started_at, .. } = *check;
             let evidence = check.evidence.clone();
             if self.allows_crash_verdict(peer) {
-                self.detector.crash_checks.verdicts.insert(peer.id, evidence);
                 self.mark_unreachable(peer.id, started_at, self.config.threshold, UnreachableCause::Attempts);
+                self.update_trouble(peer.id, |trouble| {
+                    if let Some(outage) = &mut trouble.outage {
+                        outage.crash = Some(evidence);
+                    }
+                });
             }
         }
     }
 
-    /// Returns whether `peer` could be marked as unreachable now. Flap damping and the suspension of verdicts
-    /// after a local pause apply to crash checks too.
+    /// Returns whether `peer` could be marked as unreachable now. Flap damping does not apply, because a process
+    /// that has ended cannot flap.
     fn allows_crash_verdict(&self, peer: Incarnation) -> bool {
-        let Some(endpoint) = self.cluster.endpoint(peer.id) else { return false };
         peer.is_live_in(self.cluster)
             && self.contacts.can_gossip_with(peer.id)
             && !self.detector.are_verdicts_suspended(self.now.moment)
-            && !self.rules().is_flap_damped(peer.id, endpoint.heartbeat_history.last_contact_at)
     }
 }

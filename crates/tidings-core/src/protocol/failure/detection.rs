@@ -58,12 +58,13 @@ impl FailureDetection<'_> {
         let min_heartbeat_interval = rules.min_heartbeat_interval();
         let earliest_check_at = self.now.moment + self.config.interval / 4;
         let latest_check_at = self.now.moment + 3 * min_heartbeat_interval;
+        let local_stalls = &self.detector.local_stalls;
         self.cluster.schedule_liveness_check(id, |history| {
-            history
-                .time_when_silence_reaches_phi(threshold, expected_interval)
-                .min(latest_check_at)
-                .max(suspended_until)
-                .max(earliest_check_at)
+            (history.time_when_silence_reaches_phi(threshold, expected_interval)
+                + local_stalls.paused_since(history.last_contact_at))
+            .min(latest_check_at)
+            .max(suspended_until)
+            .max(earliest_check_at)
         });
     }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::state::cluster::Cluster;
+use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::suspicion::{MIN_FAILURES_FOR_MAX_PHI, Suspicion};
+use crate::state::trouble::{Outage, Trouble};
 use crate::types::config::{Config, Mode};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -26,9 +28,8 @@ pub(crate) struct DetectionRules<'a> {
 
 /// The number of helpers that are asked at a time to probe a suspected node indirectly.
 pub(crate) const INDIRECT_PROBE_HELPERS: usize = 8;
-/// The number of failed probes of one suspected node after which retries slow down, and all its helpers are
-/// asked again to probe it indirectly.
-pub(super) const MAX_FAST_PROBES: u32 = 16;
+/// The number of failed probes of one suspected node after which retries slow down.
+const MAX_FAST_PROBES: u32 = 16;
 /// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
 /// all other nodes are probing too.
 const MASS_FAILURE_MIN_SUSPECTS: usize = 16;
@@ -38,9 +39,6 @@ pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
 /// The minimum and maximum number of extra probes per round with which a node searches for survivors after a
 /// mass failure. These probes go to live nodes without recent contact.
 pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
-/// The lower and upper bound of the per-round budget of probe retries. The upper bound is doubled while this
-/// node seems to be one of few survivors of a mass failure.
-const PROBE_RETRY_LIMITS: (usize, usize) = (8, 32);
 
 impl<'a> DetectionRules<'a> {
     /// Returns the live nodes that this node may gossip with.
@@ -51,10 +49,16 @@ impl<'a> DetectionRules<'a> {
     /// Returns the suspicion against the node `id`, which holds its failed probes, or `None` if the node is
     /// not suspected.
     pub(crate) fn suspicion(&self, id: NodeId) -> Option<&'a Suspicion> {
-        if self.detector.suspected.is_empty() {
-            return None; // This is the common case, and avoids a lookup.
-        }
-        self.cluster.endpoint(id)?.heartbeat_history.suspicion.as_deref()
+        self.trouble(id)?.suspicion.as_deref()
+    }
+
+    /// Returns the outage of the node `id`, or `None` if the node is not considered down.
+    pub(crate) fn outage(&self, id: NodeId) -> Option<&'a Outage> {
+        self.trouble(id)?.outage.as_ref()
+    }
+
+    pub(super) fn trouble(&self, id: NodeId) -> Option<&'a Trouble> {
+        self.cluster.endpoint(id)?.heartbeat_history.trouble.as_deref()
     }
 
     // Heartbeat timing.
@@ -63,8 +67,15 @@ impl<'a> DetectionRules<'a> {
     /// unknown node. PROTOCOL.md calls this value S.
     pub(crate) fn silence_phi(&self, id: NodeId) -> f64 {
         self.cluster.endpoint(id).map_or(0.0, |endpoint| {
-            endpoint.heartbeat_history.silence_phi(self.now, self.expected_heartbeat_interval())
+            let history = &endpoint.heartbeat_history;
+            history.silence_phi(self.now_without_pauses(history), self.expected_heartbeat_interval())
         })
+    }
+
+    /// Returns the current time, less the time for which this process was paused since the last contact in
+    /// `history`. A peer is not to blame for heartbeats that this node could not receive.
+    pub(super) fn now_without_pauses(&self, history: &HeartbeatHistory) -> Moment {
+        self.now - self.detector.local_stalls.paused_since(history.last_contact_at)
     }
 
     /// Returns the expected time between two heartbeats received for any one node. It is at least the gossip
@@ -110,9 +121,10 @@ impl<'a> DetectionRules<'a> {
         let lowest_rate = (self.detector.heartbeats_per_256_rounds / 2).max(min_heartbeat_rate(self.config));
         let longest_interval =
             self.heartbeat_interval_at_rate(self.cluster.live_members().len(), lowest_rate);
-        let threshold_reached_at = history
+        let threshold_reached_at = (history
             .time_when_silence_reaches_phi(self.config.threshold, longest_interval)
-            .max(self.detector.verdicts_suspended_until);
+            + self.detector.local_stalls.paused_since(history.last_contact_at))
+        .max(self.detector.verdicts_suspended_until);
         let verdict_at = self
             .flap_damped_until(id, history.last_contact_at)
             .map_or(threshold_reached_at, |damped_until| threshold_reached_at.max(damped_until));
@@ -120,31 +132,6 @@ impl<'a> DetectionRules<'a> {
     }
 
     // Probe retries and helpers.
-
-    /// Returns the time of the earliest scheduled probe retry, or `None` if there is none or this round's
-    /// budget is used up.
-    pub(crate) fn next_retry_at(&self) -> Option<Moment> {
-        self.detector.suspected.iter().filter_map(|&id| self.probe_retry_due_at(id)).min()
-    }
-
-    /// Returns when the suspected live node `id` should be probed again, or `None` if no retry is scheduled
-    /// or this round's retry budget is used up. Retries continue even when more failures would not raise the
-    /// phi, because a response would also refute the suspicion at other nodes.
-    pub(super) fn probe_retry_due_at(&self, id: NodeId) -> Option<Moment> {
-        if self.detector.probe_retries_left == 0 {
-            return None; // This is the common case in a mass failure, and avoids a lookup.
-        }
-        self.suspicion(id)?.next_probe_at.filter(|_| self.cluster.member_state(id) == Some(MemberState::Live))
-    }
-
-    /// Returns the number of probe retries allowed per round, which grows with the number of suspected nodes.
-    pub(crate) fn retry_budget(&self) -> u32 {
-        let (min_retries, normal_max_retries) = PROBE_RETRY_LIMITS;
-        let max_retries =
-            if self.few_nodes_survived_mass_failure() { 2 * normal_max_retries } else { normal_max_retries };
-        u32::try_from(self.detector.suspected.len().clamp(min_retries, max_retries))
-            .expect("the budget is at most 64")
-    }
 
     /// Returns the number of failed probes of the node `id` after which retries slow down. In a mass failure,
     /// most nodes slow down after one failure. Only the helpers (the nodes that probe `id` indirectly)
@@ -161,7 +148,7 @@ impl<'a> DetectionRules<'a> {
 
     /// Returns how many of this node's probes of the node `id` must fail to reach the maximum phi that one
     /// probing node may contribute.
-    pub(super) fn failed_probes_to_reach_phi_cap(&self, id: NodeId) -> u32 {
+    fn failed_probes_to_reach_phi_cap(&self, id: NodeId) -> u32 {
         let max_phi = self.max_phi_per_reporter(
             id,
             self.suspicion(id).map_or(self.now, |suspicion| suspicion.first_failure_at),
@@ -174,21 +161,13 @@ impl<'a> DetectionRules<'a> {
 
     /// Returns whether so many nodes are suspected that a shared cause is likely, such as the loss of a rack.
     pub(crate) fn is_mass_failure(&self) -> bool {
-        self.detector.suspected.len() >= MASS_FAILURE_MIN_SUSPECTS && !planted!(IgnoresLocalHealth)
-    }
-
-    /// Returns whether this node seems to be one of few survivors of a mass failure: its probes of nodes
-    /// without recent contact get hardly any responses, although it is not overloaded. The fewer nodes
-    /// survive, the more probing each has to do.
-    fn few_nodes_survived_mass_failure(&self) -> bool {
-        self.detector.quiet_node_probes_per_round >= QUIET_NODE_PROBE_LIMITS.1 / 2
-            && self.detector.local_health.backoff_level() == 0
+        self.detector.troubled.suspected().len() >= MASS_FAILURE_MIN_SUSPECTS && !planted!(IgnoresLocalHealth)
     }
 
     /// Returns the helpers for indirect probes of the node `id`: unsuspected live nodes linked to it on the
     /// ring of ids, or all other live nodes in a small cluster. Nodes with the same view of the cluster
     /// choose the same helpers.
-    pub(super) fn indirect_probe_helpers(&self, id: NodeId) -> Vec<NodeId> {
+    pub(crate) fn indirect_probe_helpers(&self, id: NodeId) -> Vec<NodeId> {
         let live_partners = self.live_gossip_partners();
         if live_partners.len() <= INDIRECT_PROBE_HELPERS {
             return live_partners.iter().copied().filter(|&candidate| candidate != id).collect();
@@ -219,7 +198,7 @@ impl<'a> DetectionRules<'a> {
     /// contact.
     pub(crate) fn is_unsuspected(&self, id: NodeId) -> bool {
         self.cluster.member_state(id) == Some(MemberState::Live)
-            && !self.detector.locally_suspected.contains(&id)
+            && !self.detector.troubled.locally_suspected().contains(&id)
     }
 
     // Isolation of the local node.
@@ -229,7 +208,7 @@ impl<'a> DetectionRules<'a> {
     /// only then does a lack of messages suggest isolation.
     pub(super) fn isolation_duration(&self) -> Duration {
         let is_probing_in_vain =
-            !self.detector.locally_suspected.is_empty() && self.live_gossip_partners().len() > 1;
+            !self.detector.troubled.locally_suspected().is_empty() && self.live_gossip_partners().len() > 1;
         if is_probing_in_vain {
             self.now.since(self.detector.recent_contacts.last_message_at())
         } else {

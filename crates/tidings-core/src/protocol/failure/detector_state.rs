@@ -1,14 +1,17 @@
-//! The failure detector's state that concerns the whole cluster: the suspected nodes, pending refutations and
-//! per-round budgets. The state for each individual node is in its
-//! [`HeartbeatHistory`](crate::state::phi::HeartbeatHistory).
+//! The failure detector's state that concerns the whole cluster: queues, estimates and per-round budgets. The
+//! state for each individual node is in its [`HeartbeatHistory`](crate::state::phi_accrual::HeartbeatHistory).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::protocol::failure::crash_check::CrashChecks;
 use crate::protocol::failure::detection_rules::{max_heartbeat_rate, min_heartbeat_rate};
 use crate::protocol::failure::local_health::LocalHealth;
+use crate::protocol::failure::local_stalls::LocalStalls;
+use crate::protocol::failure::probe_queue::ProbeQueue;
 use crate::protocol::failure::recent_contacts::RecentContacts;
+use crate::protocol::failure::troubled_peers::TroubledPeers;
 use crate::state::phi_accrual::ProbeLossEstimate;
+use crate::state::trouble::Trouble;
 use crate::types::config::Config;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
@@ -19,14 +22,9 @@ pub(crate) struct DetectorState {
     pub probe_loss: ProbeLossEstimate,
     pub local_health: LocalHealth,
     pub crash_checks: CrashChecks,
-    /// The nodes that have failed probes, either this node's own probes or those reported by other nodes.
-    pub(super) suspected: BTreeSet<NodeId>,
-    /// The suspected nodes that are still live and have failed this node's own probes.
-    pub(super) locally_suspected: BTreeSet<NodeId>,
-    /// The nodes that this node announces as alive, because they responded after being strongly suspected or
-    /// unreachable. Each value is the time of the last contact with the node, and the round in which the
-    /// entry was added.
-    pub(super) refutations: BTreeMap<NodeId, (Moment, u64)>,
+    pub local_stalls: LocalStalls,
+    pub troubled: TroubledPeers,
+    pub probe_queue: ProbeQueue,
     /// The nodes about which a cluster-wide broadcast is waiting to be sent: either a report of failed probes
     /// or a refutation.
     pub(super) pending_broadcasts: BTreeSet<NodeId>,
@@ -35,9 +33,8 @@ pub(crate) struct DetectorState {
     pub recent_contacts: RecentContacts,
     /// No node is marked as unreachable before this time.
     pub(super) verdicts_suspended_until: Moment,
-    /// The time at which this node last recovered from a pause or from isolation. A contact from before this
-    /// time cannot refute a suspicion, because a pause shifts the recorded contact times.
-    pub(super) resumed_at: Moment,
+    /// The time until which this node probes additional unreachable nodes, because one has recovered.
+    pub(super) expecting_recoveries_until: Moment,
     /// The time until which this node is assumed to be still discovering most of the cluster. Until then, a
     /// lack of heartbeats from a newly discovered node is no sign of failure.
     pub(super) discovering_members_until: Moment,
@@ -52,14 +49,13 @@ pub(crate) struct DetectorState {
     pub(super) heartbeats_this_round: u32,
     /// The smoothed rate of received heartbeats, per 256 rounds.
     pub(super) heartbeats_per_256_rounds: u32,
-    /// The remaining budget of additional probes, such as retries, for the current round.
-    pub(super) probe_retries_left: u32,
     /// The remaining budget of indirect probe requests for the current round.
     pub(super) indirect_probes_left: u32,
 }
 
-/// The budget of probe retries until the first round begins.
-const INITIAL_PROBE_RETRIES: u32 = 8;
+/// The lower and upper bound of the per-round budget of the probe queue, which is otherwise the number of known
+/// nodes.
+const QUEUED_PROBE_LIMITS: (u32, u32) = (8, 64);
 /// The maximum number of indirect probe requests that a node sends per round.
 const MAX_INDIRECT_PROBES_PER_ROUND: u32 = 128;
 
@@ -70,42 +66,31 @@ impl DetectorState {
             probe_loss: ProbeLossEstimate::new(),
             local_health: LocalHealth::default(),
             crash_checks: CrashChecks::default(),
-            suspected: BTreeSet::new(),
-            locally_suspected: BTreeSet::new(),
-            refutations: BTreeMap::new(),
+            local_stalls: LocalStalls::default(),
+            troubled: TroubledPeers::default(),
+            probe_queue: ProbeQueue::default(),
             pending_broadcasts: BTreeSet::new(),
             next_broadcast_at: Moment::default(),
             recent_contacts: RecentContacts::new(now),
             verdicts_suspended_until: now,
-            resumed_at: now,
+            expecting_recoveries_until: now,
             discovering_members_until: now,
             unknown_nodes_in_last_message: 0,
             probe_responses_this_round: 0,
             quiet_node_probes_per_round: 0,
             heartbeats_this_round: 0,
             heartbeats_per_256_rounds: max_heartbeat_rate(config),
-            probe_retries_left: INITIAL_PROBE_RETRIES,
             indirect_probes_left: MAX_INDIRECT_PROBES_PER_ROUND,
         }
     }
 
-    /// Resets the per-round budgets of probe retries and indirect probes. Both are scaled down while this
-    /// node is overloaded.
-    pub(crate) fn begin_round(&mut self, retry_budget: u32) {
-        self.probe_retries_left = self.local_health.scale_budget(retry_budget).max(2);
+    /// Resets the per-round budgets of queued and indirect probes for a cluster of `node_count` nodes. Both are
+    /// scaled down while this node is overloaded.
+    pub(crate) fn begin_round(&mut self, node_count: usize) {
+        let (min_probes, max_probes) = QUEUED_PROBE_LIMITS;
+        let probe_budget = u32::try_from(node_count).unwrap_or(u32::MAX).clamp(min_probes, max_probes);
+        self.probe_queue.set_budget(self.local_health.scale_budget(probe_budget).max(2));
         self.indirect_probes_left = self.local_health.scale_budget(MAX_INDIRECT_PROBES_PER_ROUND).max(2);
-    }
-
-    /// Returns the nodes that have failed probes, either this node's own probes or those reported by other
-    /// nodes.
-    pub(crate) fn suspected(&self) -> &BTreeSet<NodeId> {
-        &self.suspected
-    }
-
-    /// Returns the nodes that this node currently announces as alive, to refute suspicions against them. Each
-    /// value is the time of the last contact with the node, and the round in which the entry was added.
-    pub(crate) fn refutations(&self) -> &BTreeMap<NodeId, (Moment, u64)> {
-        &self.refutations
     }
 
     /// Returns whether marking nodes as unreachable is suspended at `now`, for example after a local pause.
@@ -138,10 +123,7 @@ impl DetectorState {
 
     /// Removes all detector state for the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
-        self.locally_suspected.remove(&id);
-        self.suspected.remove(&id);
-        self.refutations.remove(&id);
-        self.crash_checks.verdicts.remove(&id);
-        self.recent_contacts.forget_node(id);
+        self.troubled.index(id, &Trouble::default(), false);
+        self.probe_queue.cancel(id);
     }
 }

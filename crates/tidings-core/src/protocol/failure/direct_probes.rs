@@ -4,8 +4,6 @@
 //! Unlike in SWIM there is no separate ping message. Every gossip exchange that this node starts is a probe,
 //! which fails if the ACK does not arrive in time.
 
-use std::time::Duration;
-
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::QUIET_NODE_PROBE_LIMITS;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
@@ -28,63 +26,66 @@ impl FailureDetection<'_> {
     /// needed, requests indirect probes, and reports the failure to the nodes that asked for this probe.
     /// Probes sent in quick succession count once, because the same network glitch can fail them all.
     pub(crate) fn record_failed_probe(&mut self, id: NodeId, sent_at: Moment) {
-        if self.cluster.member_state(id) != Some(MemberState::Live) {
-            return; // Evidence only matters for live nodes.
+        let is_relevant = self.cluster.member_state(id) == Some(MemberState::Live)
+            && self.heartbeat_history_mut(id).is_some_and(|history| history.last_contact_at <= sent_at);
+        if !is_relevant {
+            return;
         }
         let now = self.now.moment;
         let min_spacing = self.smoothed_rtt.unwrap_or(MIN_PROBE_SPACING).max(MIN_PROBE_SPACING);
-        let interval = self.config.interval;
-        let failed_probes_before_backoff = if planted!(SkipsProbeBackoff) {
-            u32::MAX
-        } else {
-            self.rules().failed_probes_before_backoff(id)
-        };
-        let patience = self.config.patience_duration();
-        let Some(history) =
-            self.heartbeat_history_mut(id).filter(|history| history.last_contact_at <= sent_at)
-        else {
-            return;
-        };
-        let suspicion =
-            history.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(sent_at, interval / 10)));
-        if suspicion.own_failed_probes == 0 || sent_at.since(suspicion.last_own_failure_at) >= min_spacing {
-            suspicion.own_failed_probes += 1;
-            suspicion.last_own_failure_at = sent_at;
-            suspicion.updated_at = now;
-            suspicion.first_failure_at = suspicion.first_failure_at.min(sent_at);
-            suspicion.latest_failure_at = suspicion.latest_failure_at.max(sent_at);
-        }
-        // The next probe must be spaced from this one, and the time spent waiting for the response counts
-        // towards that.
-        let remaining_spacing = min_spacing.saturating_sub(now.since(sent_at));
-        let retry_delay = if planted!(SkipsProbeBackoff) {
-            Duration::ZERO
-        } else {
-            suspicion.retry_delay.max(remaining_spacing)
-        };
-        let remaining_patience = (suspicion.first_failure_at + patience).since(now);
-        let next_probe_delay = if suspicion.own_failed_probes < failed_probes_before_backoff {
-            retry_delay
-        } else if failed_probes_before_backoff > 1 && !remaining_patience.is_zero() {
-            // The evidence only counts once a probe has also failed after the patience.
-            retry_delay.max(remaining_patience)
-        } else {
-            retry_delay.max(SLOW_PROBE_INTERVALS * interval)
-        };
-        suspicion.next_probe_at = Some(now + next_probe_delay);
-        let failed_probes = suspicion.own_failed_probes;
-        if !planted!(SkipsProbeBackoff) {
-            suspicion.retry_delay = (suspicion.retry_delay * 3 / 2).min(interval * 3 / 10);
-        }
-        self.detector.locally_suspected.insert(id);
-        self.detector.suspected.insert(id);
-        self.report_failures_to_requesters(id, failed_probes);
+        let retry_delay = self.config.interval / 10;
+        let failed_probes = self.update_trouble(id, |trouble| {
+            let suspicion =
+                trouble.suspicion.get_or_insert_with(|| Box::new(Suspicion::new(sent_at, retry_delay)));
+            if suspicion.own_failed_probes == 0 || sent_at.since(suspicion.last_own_failure_at) >= min_spacing
+            {
+                suspicion.own_failed_probes += 1;
+                suspicion.last_own_failure_at = sent_at;
+                suspicion.updated_at = now;
+                suspicion.first_failure_at = suspicion.first_failure_at.min(sent_at);
+                suspicion.latest_failure_at = suspicion.latest_failure_at.max(sent_at);
+            }
+            suspicion.own_failed_probes
+        });
+        self.schedule_retry(id, sent_at + min_spacing);
+        self.report_failures_to_requesters(id, failed_probes.unwrap_or_default());
         self.request_indirect_probes(id);
         self.broadcast_if_evidence_escalated(id);
     }
 
+    /// Schedules the next probe of the suspected node `id`, at `earliest_at` or later. Retries continue even when
+    /// more failures would not raise the phi, because a response would also refute the suspicion at other nodes.
+    fn schedule_retry(&mut self, id: NodeId, earliest_at: Moment) {
+        let now = self.now.moment;
+        let interval = self.config.interval;
+        let patience = self.config.patience_duration();
+        let failed_probes_before_backoff = self.rules().failed_probes_before_backoff(id);
+        let Some(suspicion) = self.suspicion_mut(id) else { return };
+        let retry_at = (now + suspicion.retry_delay).max(earliest_at);
+        let patience_ends_at = suspicion.first_failure_at + patience;
+        let due_at = if planted!(SkipsProbeBackoff) {
+            now
+        } else if suspicion.own_failed_probes < failed_probes_before_backoff {
+            retry_at
+        } else if failed_probes_before_backoff > 1 && suspicion.latest_failure_at < patience_ends_at {
+            // The evidence only counts once a probe has also failed after the patience.
+            retry_at.max(patience_ends_at)
+        } else {
+            retry_at.max(now + SLOW_PROBE_INTERVALS * interval)
+        };
+        suspicion.retry_delay = (suspicion.retry_delay * 3 / 2).min(interval * 3 / 10);
+        self.owe_probe(id, due_at);
+    }
+
+    /// Queues a probe of the node `id` for `due_at` or sooner, if this node may gossip with it.
+    pub(crate) fn owe_probe(&mut self, id: NodeId, due_at: Moment) {
+        if self.contacts.can_gossip_with(id) {
+            self.detector.probe_queue.schedule(id, due_at);
+        }
+    }
+
     /// Handles the response of the node `id` to `exchange`: updates the overload and packet loss estimates,
-    /// and ends any suspicion against that node.
+    /// and ends any suspicion against that node and any outage that began before the exchange.
     pub(crate) fn on_probe_answered(&mut self, id: NodeId, exchange: &PendingExchange) {
         let is_late = exchange.times_out_at.is_none();
         self.detector.probe_responses_this_round += 1;
@@ -93,50 +94,17 @@ impl FailureDetection<'_> {
             self.detector.probe_loss.record_answer();
         }
         self.detector.crash_checks.on_probe_answered(id, exchange.sent_at);
-        self.report_answer_to_requesters(id);
-    }
-
-    /// Returns whether the caller should retry probing the suspected node `id` now. A due retry is charged to
-    /// this round's budget.
-    pub(crate) fn try_start_due_probe_retry(&mut self, id: NodeId) -> bool {
-        let is_due = self.rules().probe_retry_due_at(id).is_some_and(|retry_at| retry_at <= self.now.moment);
-        if !is_due {
-            return false;
-        }
-        if !planted!(SkipsProbeBackoff) {
-            self.detector.probe_retries_left -= 1;
-        }
-        self.clear_scheduled_probe(id)
-    }
-
-    /// Clears the scheduled probe of the suspected node `id`, because that probe is about to be sent. Returns
-    /// whether this node may gossip with that node.
-    pub(super) fn clear_scheduled_probe(&mut self, id: NodeId) -> bool {
-        if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
-        {
-            suspicion.next_probe_at = None;
-        }
-        self.contacts.can_gossip_with(id)
+        self.detector.recent_contacts.set_current_sender(id);
+        self.on_answer(id, exchange.sent_at);
     }
 
     /// Probes a random unreachable node if another node has recovered recently, because both may have been
     /// affected by the same fault.
     pub(crate) fn probe_unreachable_after_recovery(&mut self) {
-        let unreachable_ids = self.cluster.members_in(MemberState::Unreachable);
-        let cutoff = self.now.moment - SLOW_PROBE_INTERVALS * self.config.interval;
-        if unreachable_ids.is_empty() || !self.detector.recent_contacts.has_recovery_since(cutoff) {
-            return;
-        }
-        if let Some(&id) = self.rng.pick(unreachable_ids) {
-            self.queue_extra_probe(id);
-        }
-    }
-
-    /// Queues an additional probe of the node `id`, unless this round's retry budget is used up.
-    pub(crate) fn queue_extra_probe(&mut self, id: NodeId) {
-        if self.detector.probe_retries_left > 0 {
-            self.detector.probe_retries_left -= 1;
-            self.outbox.probe_targets.push(id);
+        if self.now.moment < self.detector.expecting_recoveries_until
+            && let Some(&id) = self.rng.pick(self.cluster.members_in(MemberState::Unreachable))
+        {
+            self.owe_probe(id, self.now.moment);
         }
     }
 
@@ -144,12 +112,12 @@ impl FailureDetection<'_> {
     /// live nodes without recent contact. After a mass failure, this lets the surviving nodes find each
     /// other.
     pub(crate) fn select_quiet_nodes_to_probe(&mut self) -> Vec<NodeId> {
-        let suspect_count = self.detector.locally_suspected.len();
+        let suspect_count = self.detector.troubled.locally_suspected().len();
         let answer_count = std::mem::take(&mut self.detector.probe_responses_this_round);
         let is_small_cluster = self.rules().has_frequent_heartbeats();
         let min_suspects =
             if is_small_cluster { QUIET_PROBING_MIN_SUSPECTS - 1 } else { QUIET_PROBING_MIN_SUSPECTS };
-        if suspect_count < min_suspects || 3 * suspect_count < answer_count as usize {
+        if suspect_count < min_suspects {
             return Vec::new();
         }
         let now = self.now.moment;
@@ -157,7 +125,7 @@ impl FailureDetection<'_> {
         let lacks_contact = |id: &NodeId| {
             let last_contact_at =
                 self.cluster.endpoint(*id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
-            !self.detector.suspected.contains(id)
+            !self.detector.troubled.suspected().contains(id)
                 && last_contact_at.is_some_and(|contact_at| contact_at + interval < now)
         };
         let mut quiet_nodes: Vec<_> =

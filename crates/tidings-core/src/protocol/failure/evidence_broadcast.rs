@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::state::suspicion::BroadcastStage;
+use crate::state::trouble::Refutation;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::Evidence;
@@ -24,24 +25,18 @@ impl FailureDetection<'_> {
     /// stages are half the threshold ("strong"), and enough to mark the node as unreachable.
     pub(super) fn broadcast_if_evidence_escalated(&mut self, id: NodeId) {
         let due_stage = self.rules().due_broadcast_stage(id);
-        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
-        else {
-            return;
-        };
+        let Some(suspicion) = self.suspicion_mut(id) else { return };
         if due_stage > suspicion.broadcast_stage {
             suspicion.broadcast_stage = due_stage;
             self.queue_broadcast(id);
         }
     }
 
-    /// Queues a broadcast that the node `id` is live again, because other nodes may still consider it
-    /// unreachable.
-    pub(super) fn broadcast_recovery(&mut self, id: NodeId) {
-        let last_alive_at = self
-            .cluster
-            .endpoint(id)
-            .map_or(self.now.moment, |endpoint| endpoint.heartbeat_history.last_contact_at);
-        self.detector.refutations.insert(id, (last_alive_at, self.cluster.round()));
+    /// Queues a broadcast that the node `id` was running at `alive_at`, because other nodes may suspect it or
+    /// consider it unreachable. Gossip messages repeat this for a few rounds.
+    pub(super) fn broadcast_refutation(&mut self, id: NodeId, alive_at: Moment) {
+        let refutation = Refutation { alive_at, round: self.cluster.round() };
+        self.update_trouble(id, |trouble| trouble.refutation = Some(refutation));
         self.queue_broadcast(id);
     }
 
@@ -63,23 +58,16 @@ impl FailureDetection<'_> {
         first_failure_at: Moment,
         latest_failure_at: Moment,
     ) -> Option<Moment> {
-        let endpoint = self.cluster.endpoint(id)?;
-        // A pause shifts the time of the last contact, so only the heartbeat says when the node really ran.
-        let is_shifted = endpoint.heartbeat_history.last_contact_at <= self.detector.resumed_at;
-        let last_alive_at = if is_shifted {
-            endpoint.heartbeat_authored_at
-        } else {
-            endpoint.heartbeat_history.last_contact_at
-        };
+        let last_alive_at = self.last_contact_at(id);
         if last_alive_at < first_failure_at {
             return Some(first_failure_at);
         }
         if latest_failure_at.since(first_failure_at) >= self.config.patience_duration() {
             return (last_alive_at < latest_failure_at).then(|| last_alive_at + Duration::from_micros(1));
         }
-        if self.detector.refutations.get(&id).is_none_or(|(alive_at, _)| *alive_at < first_failure_at) {
-            self.detector.refutations.insert(id, (last_alive_at, self.cluster.round()));
-            self.queue_broadcast(id);
+        let refutation = self.rules().trouble(id).and_then(|trouble| trouble.refutation);
+        if refutation.is_none_or(|refutation| refutation.alive_at < first_failure_at) {
+            self.broadcast_refutation(id, last_alive_at);
         }
         None
     }
@@ -149,9 +137,9 @@ impl DetectionRules<'_> {
 
     /// Returns the refutation to broadcast for the node `id`, or `None` if none is recorded. This node can
     /// always vouch for itself.
-    fn refutation(&self, id: NodeId) -> Option<Evidence> {
+    pub(super) fn refutation(&self, id: NodeId) -> Option<Evidence> {
         let is_local_node = id == self.cluster.local_id();
-        let alive_at = if is_local_node { self.now } else { self.detector.refutations.get(&id)?.0 };
+        let alive_at = if is_local_node { self.now } else { self.trouble(id)?.refutation?.alive_at };
         self.build_refutation(id, alive_at)
     }
 }

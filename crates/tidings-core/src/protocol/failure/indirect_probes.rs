@@ -12,12 +12,9 @@ use std::time::Duration;
 use crate::protocol::digest::unreachable_xor_sums;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::{
-    DetectionRules, INDIRECT_PROBE_HELPERS, MAX_FAST_PROBES, SILENCE_THRESHOLD_INTERVALS,
+    DetectionRules, INDIRECT_PROBE_HELPERS, SILENCE_THRESHOLD_INTERVALS,
 };
-use crate::protocol::failure::detector_state::DetectorState;
-use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
-use crate::state::outbox::AliveReport;
 use crate::state::suspicion::{MAX_REPORTED_FAILURES, MAX_REPORTERS, Suspicion};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -57,32 +54,16 @@ impl FailureDetection<'_> {
         let should_add_helpers =
             suspicion.asked_helpers.is_empty() || suspicion.own_failed_probes.is_multiple_of(2);
         let can_add_helpers = suspicion.asked_helpers.len() < MAX_HELPERS_ASKED;
-        // A helper whose reports already have their full weight need not be asked again. The higher the
-        // packet loss, the more failed probes that takes.
-        let full_weight_failures = rules.failed_probes_to_reach_phi_cap(id);
-        let mut full_weight_reports = suspicion.failure_reports(self.cluster.local_id());
-        full_weight_reports.retain(|(_, failed_probes)| *failed_probes >= full_weight_failures);
-        let has_full_weight =
-            |helper: &NodeId| full_weight_reports.iter().any(|(reporter, _)| reporter == helper);
         let mut new_helpers =
             if should_add_helpers && can_add_helpers { rules.indirect_probe_helpers(id) } else { Vec::new() };
         new_helpers.retain(|helper| !suspicion.asked_helpers.contains(helper));
-        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
-        else {
+        let Some(suspicion) = self.suspicion_mut(id) else {
             return;
         };
         suspicion.asked_helpers.extend(new_helpers.iter().copied());
-        // After this many failures, a report has probably been lost, so ask all helpers again.
-        let helpers_to_ask = if suspicion.own_failed_probes >= MAX_FAST_PROBES {
-            suspicion.asked_helpers.iter().copied().collect()
-        } else {
-            new_helpers
-        };
-        suspicion
-            .pending_helpers
-            .extend(helpers_to_ask.into_iter().filter(|helper| !has_full_weight(helper)));
+        suspicion.pending_helpers.extend(new_helpers);
         let mut helpers = suspicion.pending_helpers.clone();
-        helpers.retain(|helper| !self.detector.locally_suspected.contains(helper));
+        helpers.retain(|helper| !self.detector.troubled.locally_suspected().contains(helper));
         let Some(evidence) = self.rules().evidence_against(id) else { return };
         let request_count =
             self.detector.indirect_probes_left.min(u32::try_from(helpers.len()).unwrap_or(u32::MAX));
@@ -97,7 +78,6 @@ impl FailureDetection<'_> {
     /// request needs no probe, which is also the case for an unknown suspect.
     pub(crate) fn try_answer_without_probing(&mut self, requester: NodeId, evidence: &Evidence) -> bool {
         let now = self.now.moment;
-        let resumed_at = self.detector.resumed_at;
         let id = evidence.head.id;
         if self.cluster.member_state(id) == Some(MemberState::Unreachable) {
             // This node has already reached a verdict and has had no contact since, so it reports that
@@ -116,7 +96,7 @@ impl FailureDetection<'_> {
         }
         let Some(history) = self.heartbeat_history_mut(id) else { return true };
         let first_failure_at = now - evidence.since;
-        let has_later_contact = history.last_contact_at >= first_failure_at && resumed_at < first_failure_at;
+        let has_later_contact = history.last_contact_at >= first_failure_at;
         if has_later_contact {
             let contact_age = now.since(history.last_contact_at);
             self.send_probe_report(requester, id, Vec::new(), contact_age);
@@ -133,49 +113,46 @@ impl FailureDetection<'_> {
         id: NodeId,
         suspicion_age: Duration,
     ) -> bool {
-        if self.cluster.member_state(id) != Some(MemberState::Live) || self.detector.probe_retries_left == 0 {
+        if self.cluster.member_state(id) != Some(MemberState::Live) {
             return false;
         }
         let now = self.now.moment;
-        let retry_delay = self.config.interval / 10;
-        let Some(history) = self.heartbeat_history_mut(id) else { return false };
-        let suspicion = history
-            .suspicion
-            .get_or_insert_with(|| Box::new(Suspicion::new(now - suspicion_age, retry_delay)));
-        let is_new_requester = suspicion.indirect_probe_requesters.len() < INDIRECT_PROBE_HELPERS
-            && suspicion.indirect_probe_requesters.insert(requester);
+        let new_suspicion = Suspicion::new(now - suspicion_age, self.config.interval / 10);
+        self.update_trouble(id, |trouble| {
+            trouble.suspicion.get_or_insert_with(|| Box::new(new_suspicion));
+        });
+        let Some(suspicion) = self.suspicion_mut(id) else { return false };
+        let is_first_request = suspicion.indirect_probe_requesters.is_empty();
+        if suspicion.indirect_probe_requesters.len() < INDIRECT_PROBE_HELPERS {
+            suspicion.indirect_probe_requesters.insert(requester);
+        }
         let failed_probes = suspicion.own_failed_probes;
-        let is_probe_scheduled = suspicion.next_probe_at.is_some();
-        self.detector.suspected.insert(id);
+        if is_first_request {
+            suspicion.confirmation_probe_at = Some(now);
+        }
         if failed_probes > 0 {
             let reports = vec![(self.cluster.local_id(), failed_probes)];
             self.send_probe_report(requester, id, reports, suspicion_age);
         }
-        if !is_new_requester || is_probe_scheduled {
+        if !is_first_request || !self.contacts.can_gossip_with(id) {
             return false;
         }
-        self.detector.probe_retries_left -= 1;
-        self.clear_scheduled_probe(id)
+        if failed_probes == 0 && self.detector.probe_queue.try_charge() {
+            self.detector.probe_queue.cancel(id);
+            return true;
+        }
+        self.owe_probe(id, now);
+        false
     }
 
     /// Records that the node `reporter` has sent the result of probing the node `id`. Returns whether the
     /// result counts. It counts only if this node asked `reporter` to probe `id`, or if `reporter` asked this
     /// node to.
     pub(crate) fn record_probe_reporter(&mut self, reporter: NodeId, id: NodeId) -> bool {
-        let suspicion = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut());
+        let suspicion = self.suspicion_mut(id);
         let Some(suspicion) = suspicion else { return false };
         suspicion.pending_helpers.remove(&reporter);
         suspicion.asked_helpers.contains(&reporter) || suspicion.indirect_probe_requesters.contains(&reporter)
-    }
-
-    /// Tells each helper that was asked to probe the node `id` that the node was alive at `alive_at`. The
-    /// helpers' earlier failed probes then no longer count.
-    pub(super) fn send_refutation_to_helpers(&mut self, id: NodeId, alive_at: Moment, suspicion: &Suspicion) {
-        self.outbox.alive_reports.extend(suspicion.asked_helpers.iter().map(|&helper| AliveReport {
-            recipient: helper,
-            subject: id,
-            alive_at,
-        }));
     }
 
     /// Handles another node's report that the node `id` responded at `answered_at`.
@@ -184,26 +161,12 @@ impl FailureDetection<'_> {
     /// forever. A running node produces a new heartbeat every gossip interval, so the time is capped at one
     /// and a half intervals after the newest known heartbeat.
     pub(crate) fn on_alive_report(&mut self, id: NodeId, answered_at: Moment) {
-        if let Some(endpoint) = self.cluster.endpoint(id) {
+        let Some(endpoint) = self.cluster.endpoint(id) else { return };
+        let history = &endpoint.heartbeat_history;
+        if (history.suspicion().is_some() || history.outage().is_some()) && !planted!(ConvictsOnSingleReport)
+        {
             let latest_plausible_at = endpoint.heartbeat_authored_at + self.config.interval * 3 / 2;
-            self.refute_suspicion(id, answered_at.min(latest_plausible_at));
-        }
-    }
-
-    /// Ends the suspicion against the node `id` if its response at `answered_at` came after the first failed
-    /// probe. Such failures were due to packet loss or to a fault at the probing nodes.
-    fn refute_suspicion(&mut self, id: NodeId, answered_at: Moment) {
-        if self.rules().suspicion(id).is_none() {
-            return;
-        }
-        if planted!(ConvictsOnSingleReport) {
-            return;
-        }
-        // Recording the contact also voids evidence that arrives later but is based on earlier probes.
-        let refuted_suspicion =
-            self.heartbeat_history_mut(id).and_then(|history| history.record_contact(answered_at));
-        if refuted_suspicion.is_some() {
-            self.record_liveness(id, answered_at, refuted_suspicion);
+            self.on_sign_of_life(id, answered_at.min(latest_plausible_at));
         }
     }
 
@@ -218,11 +181,9 @@ impl FailureDetection<'_> {
             self.refute_suspicion_of_self();
             return;
         }
-        let is_credible = |reporter: &NodeId| {
-            let is_known =
-                self.cluster.member_state(*reporter).is_some() || *reporter == self.cluster.local_id();
-            *reporter != id && is_known
-        };
+        // This node has no member state of its own, so an echo of its own report does not count a second time.
+        let is_credible =
+            |reporter: &NodeId| *reporter != id && self.cluster.member_state(*reporter).is_some();
         let reports: Vec<_> = reports
             .iter()
             .filter(|(reporter, _)| is_credible(reporter))
@@ -243,13 +204,18 @@ impl FailureDetection<'_> {
         let Some(first_failure_at) =
             self.first_unrefuted_failure_time(id, first_failure_at, latest_failure_at)
         else {
-            self.probe_if_silent(id);
+            // An overloaded node reads datagrams long after they were sent, so an old contact that contradicts the
+            // report may really predate a crash.
+            if now.since(self.last_contact_at(id)) > SILENCE_THRESHOLD_INTERVALS * self.config.interval
+                && self.rules().suspicion(id).is_none()
+            {
+                self.owe_probe(id, now);
+            }
             return;
         };
-        let Some(history) = self.heartbeat_history_mut(id) else { return };
-        let mut suspicion = history
-            .suspicion
-            .take()
+        let mut suspicion = self
+            .heartbeat_history_mut(id)
+            .and_then(|history| history.trouble.as_mut()?.suspicion.take())
             .unwrap_or_else(|| Box::new(Suspicion::new(first_failure_at, retry_delay)));
         // Undo the correction here, so that known evidence does not become older each time it is received
         // again.
@@ -265,27 +231,10 @@ impl FailureDetection<'_> {
                 now,
             );
         }
-        if let Some(history) = self.heartbeat_history_mut(id) {
-            history.suspicion = Some(suspicion);
-        }
-        self.detector.suspected.insert(id);
+        self.update_trouble(id, |trouble| trouble.suspicion = Some(suspicion));
         self.schedule_confirmation_probe(id);
         self.broadcast_if_evidence_escalated(id);
         self.convict_if_justified(id);
-    }
-
-    /// Probes the node `id` if the contact that contradicts a peer's report is itself no longer recent. An
-    /// overloaded node reads datagrams long after they were sent, so that contact may really predate a crash.
-    fn probe_if_silent(&mut self, id: NodeId) {
-        let Some(endpoint) = self.cluster.endpoint(id) else { return };
-        let history = &endpoint.heartbeat_history;
-        let silence = self.now.moment.since(history.last_contact_at);
-        if silence > SILENCE_THRESHOLD_INTERVALS * self.config.interval
-            && history.suspicion.is_none()
-            && self.contacts.can_gossip_with(id)
-        {
-            self.queue_extra_probe(id);
-        }
     }
 
     /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it. The
@@ -307,8 +256,7 @@ impl FailureDetection<'_> {
         let can_probe = self.contacts.can_gossip_with(id);
         // In a mass failure, it would take too many probes if every node confirmed every suspect.
         let is_mass_failure = rules.is_mass_failure();
-        let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
-        else {
+        let Some(suspicion) = self.suspicion_mut(id) else {
             return;
         };
         if is_strong
@@ -319,15 +267,16 @@ impl FailureDetection<'_> {
         {
             let probe_at = now.max((suspicion.first_failure_at + patience) - interval / 2);
             suspicion.confirmation_probe_at = Some(probe_at);
-            suspicion.next_probe_at = Some(probe_at);
+            self.owe_probe(id, probe_at);
         }
     }
 
     /// Returns a random selection of refutations and of strong suspicions (failed probes whose phi is at
     /// least half the threshold), to piggyback on a gossip message.
     pub(crate) fn evidence_to_piggyback(&mut self) -> Vec<Evidence> {
-        let DetectorState { suspected, refutations, .. } = &*self.detector;
-        if suspected.is_empty() && refutations.is_empty() {
+        let suspected = self.detector.troubled.suspected();
+        let refuted = self.detector.troubled.refuted();
+        if suspected.is_empty() && refuted.is_empty() {
             return Vec::new(); // This is the common case.
         }
         // With many suspects, each message examines only a random range of them, to bound the cost.
@@ -337,17 +286,14 @@ impl FailureDetection<'_> {
             suspected.iter().cycle().skip(start_index).take(MAX_SUSPECTS_EXAMINED.min(suspected.len()));
         let rules = self.rules();
         let strongly_suspected =
-            examined_suspects.filter(|&&id| rules.has_strong_failure_evidence(id)).map(|&id| (id, None));
-        let refuted = refutations.iter().map(|(&id, &(alive_at, _))| (id, Some(alive_at)));
-        let mut subjects: Vec<_> = refuted.chain(strongly_suspected).collect();
+            examined_suspects.filter(|&&id| rules.has_strong_failure_evidence(id)).map(|&id| (id, false));
+        let mut subjects: Vec<_> = refuted.iter().map(|&id| (id, true)).chain(strongly_suspected).collect();
         self.rng.shuffle(&mut subjects);
         let rules = self.rules();
         let (normal_limit, mass_failure_limit) = PIGGYBACKED_EVIDENCE_LIMITS;
         subjects.truncate(if rules.is_mass_failure() { mass_failure_limit } else { normal_limit });
-        let build_evidence = |(id, alive_at): (NodeId, Option<Moment>)| match alive_at {
-            Some(alive_at) => rules.build_refutation(id, alive_at),
-            None => rules.evidence_against(id),
-        };
+        let build_evidence =
+            |(id, is_refuted)| if is_refuted { rules.refutation(id) } else { rules.evidence_against(id) };
         subjects.into_iter().filter_map(build_evidence).collect()
     }
 
@@ -363,21 +309,6 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Handles a response from the node `id`: reports it to every node that requested an indirect probe, and
-    /// ends the local suspicion.
-    pub(crate) fn report_answer_to_requesters(&mut self, id: NodeId) {
-        let now = self.now.moment;
-        let requesters =
-            self.rules().suspicion(id).map(|suspicion| suspicion.indirect_probe_requesters.clone());
-        let reports = requesters.into_iter().flatten().map(|requester| AliveReport {
-            recipient: requester,
-            subject: id,
-            alive_at: now,
-        });
-        self.outbox.alive_reports.extend(reports);
-        self.refute_suspicion(id, now);
-    }
-
     /// Sends `recipient` the result of probing the node `id`. `reports` lists each probing node with its
     /// number of failed probes, and `evidence_age` is the time since the first failure. If `reports` is
     /// empty, the message means that the node was alive `evidence_age` ago.
@@ -391,8 +322,7 @@ impl FailureDetection<'_> {
         if let Some(endpoint) = self.cluster.endpoint(id) {
             let now = self.now.moment;
             let heartbeat = endpoint.heartbeat_entry(id, now);
-            let reported_suspicion =
-                endpoint.heartbeat_history.suspicion.as_ref().filter(|_| !reports.is_empty());
+            let reported_suspicion = endpoint.heartbeat_history.suspicion().filter(|_| !reports.is_empty());
             let until =
                 reported_suspicion.map_or(evidence_age, |suspicion| now.since(suspicion.latest_failure_at));
             self.send_to_member(
@@ -402,46 +332,30 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Drops the refutations that have had time to reach all nodes, and the recoveries that no longer matter
-    /// for flap damping.
-    pub(crate) fn expire_refutations(&mut self) {
+    /// Drops the refutations that have had time to reach all nodes, and the suspicions to which no failed probe
+    /// was added for [`EVIDENCE_RETENTION_ROUNDS`].
+    pub(crate) fn expire_evidence(&mut self) {
+        let now = self.now.moment;
         let round = self.cluster.round();
         let propagation_rounds = recent_changes::propagation_rounds(self.cluster.endpoints().len());
-        self.detector
-            .refutations
-            .retain(|_, (_, recorded_round)| *recorded_round + propagation_rounds > round);
-        // A suspicion that starts within the damping period after a recovery is damped for another such
-        // period.
-        self.detector
-            .recent_contacts
-            .expire_recoveries(self.now.moment - 2 * FLAP_DAMPING_INTERVALS * self.config.interval);
-    }
-
-    /// Drops the suspicion against the node `id` if it was refuted, or if no failed probe was added for
-    /// [`EVIDENCE_RETENTION_ROUNDS`]. Returns whether the caller should probe the node now.
-    pub(crate) fn expire_evidence(&mut self, id: NodeId) -> bool {
-        let now = self.now.moment;
+        for id in self.detector.troubled.refuted().clone() {
+            self.update_trouble(id, |trouble| {
+                trouble.refutation.take_if(|refutation| refutation.round + propagation_rounds <= round)
+            });
+        }
         let retention = EVIDENCE_RETENTION_ROUNDS * self.config.interval;
-        let Some(history) = self.heartbeat_history_mut(id) else { return false };
-        if let Some(suspicion) = &mut history.suspicion {
+        for id in self.detector.troubled.suspected().clone() {
+            let Some(suspicion) = self.suspicion_mut(id) else { continue };
             // Membership may have changed, so the helpers are computed again when they are next needed.
             suspicion.ring_helpers.take();
+            if now.since(suspicion.updated_at) > retention {
+                self.update_trouble(id, |trouble| trouble.suspicion = None);
+                // The other nodes may have stopped sending evidence because they reached a verdict.
+                if self.cluster.member_state(id) == Some(MemberState::Live) {
+                    self.owe_probe(id, now);
+                }
+            }
         }
-        let has_expired =
-            history.suspicion.take_if(|suspicion| now.since(suspicion.updated_at) > retention).is_some();
-        if (has_expired || history.suspicion.is_none()) && !planted!(KeepsRefutedEvidence) {
-            self.detector.suspected.remove(&id);
-        }
-        // The other nodes may have stopped sending evidence because they reached a verdict, so this node
-        // checks for itself.
-        let is_undecided = has_expired
-            && self.cluster.member_state(id) == Some(MemberState::Live)
-            && self.contacts.can_gossip_with(id);
-        let should_probe = is_undecided && self.detector.probe_retries_left > 0;
-        if should_probe {
-            self.detector.probe_retries_left -= 1;
-        }
-        should_probe
     }
 }
 
@@ -451,7 +365,7 @@ impl DetectionRules<'_> {
     /// helpers first, and then the nodes with the most failures.
     pub(super) fn evidence_against(&self, id: NodeId) -> Option<Evidence> {
         let endpoint = self.cluster.endpoint(id)?;
-        let suspicion = endpoint.heartbeat_history.suspicion.as_ref()?;
+        let suspicion = endpoint.heartbeat_history.suspicion()?;
         let local_id = self.cluster.local_id();
         let mut reports = suspicion.failure_reports(local_id);
         if self.cluster.member_state(id) == Some(MemberState::Unreachable) {
@@ -499,8 +413,7 @@ impl DetectionRules<'_> {
     /// expired. The report claims just enough failures to make the receiver probe that node itself.
     fn synthesise_evidence_for_unreachable(&self, id: NodeId) -> Option<Evidence> {
         // The verdict came no earlier than one patience after the first failed probe.
-        let verdict_at =
-            self.detector.recent_contacts.unanswered_since(id)? + self.config.patience_duration();
+        let verdict_at = self.outage(id)?.unanswered_since + self.config.patience_duration();
         let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
         let age = self.now.since(verdict_at);
         Some(Evidence {

@@ -3,7 +3,7 @@
 //!
 //! That traffic finds crashed nodes quickly, but can keep busy nodes overloaded after the cause is gone. A
 //! crashed node never responds, whereas a busy one responds late. So a gossip interval with many late
-//! responses or a late local round quarters the budgets, and any other interval doubles them again. Recovery
+//! responses, or in which the node cannot get CPU time, quarters the budgets, and any other interval doubles them again. Recovery
 //! is slower than backoff, because otherwise the nodes on a busy machine would saturate it again at once. The
 //! idea is Lifeguard's local health multiplier, but it scales budgets instead of probe timeouts.
 
@@ -24,10 +24,20 @@ pub(crate) struct LocalHealth {
     consecutive_late_rounds: u32,
     /// Whether this process was paused during the current round.
     was_paused: bool,
+    /// The shortest delay in the current round of a timer that was set right after a stall. `None` if there was
+    /// no stall.
+    delay_after_stall: Option<Duration>,
+    /// The delay that even this node's promptest timers had when it was last measured.
+    standing_delay: Duration,
 }
 
 /// The maximum number of times that overload halves the budgets for probes and rumors.
 const MAX_BACKOFF_LEVEL: u32 = 8;
+
+/// Returns the delay beyond which a timer counts as late, and its process as stalled.
+pub(crate) fn max_timer_delay(interval: Duration) -> Duration {
+    (interval / 8).max(Duration::from_millis(20))
+}
 
 impl LocalHealth {
     /// Counts a response to an exchange as either timely or late.
@@ -49,19 +59,34 @@ impl LocalHealth {
         self.was_paused = true;
     }
 
+    /// Records the delay of a timer that was set right after a stall.
+    pub(crate) fn record_delay_after_stall(&mut self, delay: Duration) {
+        self.delay_after_stall = Some(self.delay_after_stall.map_or(delay, |shortest| shortest.min(delay)));
+    }
+
     /// Adjusts the backoff level from the last round's observations, and resets the counters. `round_delay`
     /// is how much later than scheduled the new round begins.
     pub(crate) fn begin_round(&mut self, round_delay: Duration, rtt: Duration, interval: Duration) {
-        let is_round_late = round_delay > (interval / 8).max(Duration::from_millis(20));
+        let is_round_late = round_delay > max_timer_delay(interval);
         let was_paused = std::mem::take(&mut self.was_paused);
         self.consecutive_late_rounds =
             if is_round_late || was_paused { self.consecutive_late_rounds.saturating_add(1) } else { 0 };
+        // A process that is merely stopped now and then, as under a CPU quota, runs promptly in between. As in
+        // CoDel, only a delay that never goes away means that work is queueing up.
+        if let Some(delay) = self.delay_after_stall.take() {
+            self.standing_delay = delay;
+        } else if self.consecutive_late_rounds == 0 {
+            self.standing_delay = round_delay;
+        }
+        let standing_delay = if planted!(ThrottlesOnLateTimers) { round_delay } else { self.standing_delay };
         // When many nodes saturate one machine together, each round is only slightly late, but responses are
         // slow.
-        let is_machine_saturated =
-            self.missed_answers > self.timely_answers && rtt > interval / 20 && round_delay > interval / 200;
-        let is_overloaded =
-            is_round_late || is_machine_saturated || 2 * self.late_answers > self.timely_answers;
+        let is_machine_saturated = self.missed_answers > self.timely_answers
+            && rtt > interval / 20
+            && standing_delay > interval / 200;
+        let is_starved = standing_delay > max_timer_delay(interval);
+        let are_answers_late = 2 * self.late_answers > self.timely_answers;
+        let is_overloaded = is_starved || is_machine_saturated || are_answers_late;
         self.backoff_level = if is_overloaded && !planted!(IgnoresLocalHealth) {
             (self.backoff_level + 2).min(MAX_BACKOFF_LEVEL)
         } else {
@@ -85,6 +110,11 @@ impl LocalHealth {
     /// Returns the number of consecutive rounds that began late or after a pause.
     pub(crate) fn consecutive_late_rounds(&self) -> u32 {
         self.consecutive_late_rounds
+    }
+
+    /// Returns whether the budgets are at their minimum, which takes several overloaded rounds.
+    pub(crate) fn is_starved(&self) -> bool {
+        self.backoff_level == MAX_BACKOFF_LEVEL
     }
 
     /// Returns how many times the budgets for probes and rumors are currently halved. Zero means no overload.
@@ -130,8 +160,10 @@ mod tests {
         assert_eq!((health.scale_budget(64), health.consecutive_late_rounds()), (16, 0), "two busy ones");
         health.begin_round(SECOND / 40, Duration::ZERO, SECOND);
         health.begin_round(SECOND / 40, Duration::ZERO, SECOND);
-        health.begin_round(SECOND / 4, Duration::ZERO, SECOND);
-        health.begin_round(SECOND / 4, Duration::ZERO, SECOND);
+        for _ in 0..2 {
+            health.record_delay_after_stall(SECOND / 4);
+            health.begin_round(SECOND / 4, Duration::ZERO, SECOND);
+        }
         assert_eq!((health.scale_budget(64), health.consecutive_late_rounds()), (4, 2));
         assert_eq!(health.scale_delay(SECOND), 16 * SECOND);
         health.record_pause();

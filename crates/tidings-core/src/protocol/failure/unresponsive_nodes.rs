@@ -1,13 +1,17 @@
-//! Reports live nodes that have stopped responding, before any verdict marks them as unreachable (rule D8 in
+//! Finds the live nodes that have stopped responding although no verdict has marked them as unreachable (rule D8 in
 //! PROTOCOL.md, "Unresponsive nodes").
 //!
-//! This is an early warning for users and for service lookups, and never changes a node's member state. The
-//! module also produces the breakdown of a node's phi for diagnostics.
+//! A verdict needs other nodes to agree. Lookups do not wait for that if this node's own failed probes reach the
+//! same threshold. The module also produces the breakdown of a node's phi for diagnostics.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::protocol::failure::detection_rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
 use crate::state::suspicion::Suspicion;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{MemberState, PhiBreakdown};
+use crate::types::time::Moment;
 
 /// The number of consecutive probes that a node must leave unanswered, while it is known to be running,
 /// before its link is reported as losing messages in one direction (`one_way`).
@@ -59,47 +63,75 @@ impl DetectionRules<'_> {
     /// healthy node is wrongly listed here about as rarely as it is wrongly marked as unreachable. The caller
     /// fills in `rejected` and `outdated`.
     pub(crate) fn unresponsive_nodes(&self) -> UnresponsiveNodes {
-        let one_way = self.nodes_with_one_way_loss();
-        let has_recent_message = self.now.since(self.detector.recent_contacts.last_message_at())
-            < SILENCE_THRESHOLD_INTERVALS * self.config.interval;
-        if self.detector.suspected.is_empty() && has_recent_message && !self.was_recently_isolated() {
-            return UnresponsiveNodes { one_way, ..UnresponsiveNodes::default() }; // This is the common case.
-        }
         let is_alone = self.is_isolated();
-        let may_be_silent = |id: &&NodeId| is_alone || self.has_lost_contact_with(**id);
-        let candidates: Vec<_> = self
-            .cluster
-            .live_members()
-            .iter()
-            .filter(may_be_silent)
-            .map(|&id| (id, self.uncapped_phi(id)))
-            .collect();
-        // The chance that several running nodes are all silent is the product of their individual chances, so
-        // their phi values add up. This is only valid if heartbeats are so frequent that three intervals of
-        // silence are significant.
-        let combined_phi = candidates.iter().map(|(_, phi)| phi).sum::<f64>();
-        let are_jointly_conclusive = self.has_frequent_heartbeats()
-            && (combined_phi >= self.config.threshold || self.was_recently_isolated());
-        // A node that recovered recently has most likely failed again. Flap damping keeps it live for a long
-        // time, so it must be reported early here.
-        let has_recently_recovered = |id| self.detector.recent_contacts.recovered_at(id).is_some();
-        let is_silent = |id, phi: f64| {
-            is_alone
-                || are_jointly_conclusive
-                || phi >= 2.0 * self.config.threshold
-                || has_recently_recovered(id)
+        let dropped_ids = self.detector.troubled.dropped();
+        let mut silent_ids: BTreeSet<_> = self.silent_suspects().into_iter().map(|(id, _)| id).collect();
+        silent_ids.extend(dropped_ids);
+        if is_alone {
+            silent_ids.extend(self.cluster.live_members());
+        }
+        let is_within_patience = |id: &NodeId| {
+            let is_lost_in_isolation = is_alone && self.silence(*id) >= self.config.patience_duration();
+            !dropped_ids.contains(id) && !is_lost_in_isolation
         };
-        let silent_ids: Vec<_> =
-            candidates.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| *id).collect();
-        let within_patience =
-            silent_ids.iter().copied().filter(|&id| self.could_be_short_pause(id, is_alone));
         UnresponsiveNodes {
-            within_patience: self.sorted_names(within_patience),
-            nodes: self.sorted_names(silent_ids.iter().copied()),
-            one_way,
+            within_patience: self.sorted_names(silent_ids.iter().copied().filter(is_within_patience)),
+            nodes: self.sorted_names(silent_ids.into_iter()),
+            one_way: self.nodes_with_one_way_loss(),
             is_alone,
             ..UnresponsiveNodes::default()
         }
+    }
+
+    /// Returns the live nodes that lookups must now omit, each with the time of its first failed probe. These are
+    /// the silent suspects whose failures no stall within the configured `patience` can explain.
+    pub(super) fn nodes_to_drop(&self) -> Vec<(NodeId, Moment)> {
+        let patience = self.config.patience_duration();
+        let has_outlasted_patience = |(_, suspicion): &(NodeId, &Suspicion)| {
+            // In a mass failure, the probe that would complete the patience may be sent late.
+            suspicion.has_failures_spanning(patience)
+                || self.now.since(suspicion.first_failure_at) >= patience + self.config.interval
+        };
+        let suspects = self.silent_suspects().into_iter().filter(has_outlasted_patience);
+        suspects.map(|(id, suspicion)| (id, suspicion.first_failure_at)).collect()
+    }
+
+    /// Returns the live nodes that have been without contact for [`SILENCE_THRESHOLD_INTERVALS`], and whose phi
+    /// from this node's own failed probes reaches the threshold.
+    fn silent_suspects(&self) -> Vec<(NodeId, &Suspicion)> {
+        let interval = self.config.interval;
+        let has_lost_contact = |(id, suspicion): &(NodeId, &Suspicion)| {
+            self.silence(*id) >= SILENCE_THRESHOLD_INTERVALS * interval
+                && self.now.since(suspicion.first_failure_at) >= interval / 4
+        };
+        let mut suspects: Vec<_> = self.local_suspicions().filter(has_lost_contact).collect();
+        // The chance that several running nodes are all silent is the product of their individual chances, so
+        // their phi values add up. This is only valid if three intervals of silence are significant.
+        let are_judged_together = self.has_frequent_heartbeats() || self.is_isolated();
+        if !(are_judged_together && self.do_own_failures_reach_threshold(suspects.iter().copied())) {
+            suspects.retain(|&suspect| self.do_own_failures_reach_threshold([suspect]));
+        }
+        suspects
+    }
+
+    fn local_suspicions(&self) -> impl Iterator<Item = (NodeId, &Suspicion)> {
+        self.detector.troubled.locally_suspected().iter().filter_map(|&id| Some((id, self.suspicion(id)?)))
+    }
+
+    fn do_own_failures_reach_threshold<'a>(
+        &self,
+        suspects: impl IntoIterator<Item = (NodeId, &'a Suspicion)>,
+    ) -> bool {
+        let failed_probes: u32 = suspects.into_iter().map(|(_, suspicion)| suspicion.own_failed_probes).sum();
+        f64::from(failed_probes) * self.detector.probe_loss.phi_per_failure() >= self.config.threshold
+    }
+
+    /// Returns for how long this node has been running without contact with the node `id`.
+    fn silence(&self, id: NodeId) -> Duration {
+        self.cluster.endpoint(id).map_or(Duration::ZERO, |endpoint| {
+            let history = &endpoint.heartbeat_history;
+            self.now_without_pauses(history).since(history.last_contact_at)
+        })
     }
 
     pub(crate) fn sorted_names(&self, ids: impl Iterator<Item = NodeId>) -> Vec<NodeName> {
@@ -107,23 +139,6 @@ impl DetectionRules<'_> {
             ids.filter_map(|id| Some(self.cluster.endpoint(id)?.name().clone())).collect();
         names.sort_unstable();
         names
-    }
-
-    /// Returns whether the silent node `id` could merely be stalled rather than down, because its silence or
-    /// its failed probes have not yet lasted for the configured `patience`.
-    fn could_be_short_pause(&self, id: NodeId, is_alone: bool) -> bool {
-        let patience = self.config.patience_duration();
-        match self.suspicion(id).filter(|_| !is_alone) {
-            // In a mass failure, the probe that would complete the patience may be sent late, so elapsed time
-            // also ends it.
-            Some(suspicion) => {
-                !suspicion.has_failures_spanning(patience)
-                    && self.now.since(suspicion.first_failure_at) < patience + self.config.interval
-            }
-            None => self.cluster.endpoint(id).is_some_and(|endpoint| {
-                self.now.since(endpoint.heartbeat_history.last_contact_at) < patience
-            }),
-        }
     }
 
     /// Returns the sorted names of the live nodes that have recent signs of life, but have missed
@@ -141,7 +156,7 @@ impl DetectionRules<'_> {
         let unanswering_ids = self
             .contacts
             .nodes_with_missed_answers(ONE_WAY_LOSS_MIN_FAILED_PROBES)
-            .filter(|id| self.detector.recent_contacts.recovered_at(*id).is_none());
+            .filter(|id| self.recent_recovery(*id).is_none());
         let mut names: Vec<_> = unanswering_ids.filter_map(name_if_recently_alive).collect();
         names.sort_unstable();
         names
@@ -151,52 +166,9 @@ impl DetectionRules<'_> {
     /// [`SILENCE_THRESHOLD_INTERVALS`]. In addition, either sending must have failed locally, or the combined
     /// phi of its failed probes must reach the threshold.
     fn is_isolated(&self) -> bool {
-        let own_failures =
-            |id: &NodeId| self.suspicion(*id).map_or(0, |suspicion| suspicion.own_failed_probes);
-        let failed_probes: u32 = self.detector.locally_suspected.iter().map(own_failures).sum();
-        let combined_phi = f64::from(failed_probes) * self.detector.probe_loss.phi_per_failure();
         self.isolation_duration() >= SILENCE_THRESHOLD_INTERVALS * self.config.interval
-            && (combined_phi >= self.config.threshold || self.has_recent_send_failure())
-    }
-
-    /// Returns whether this node has had no contact with the node `id` for [`SILENCE_THRESHOLD_INTERVALS`],
-    /// and has a second sign of trouble. That sign is one of the following: probes have failed for a quarter
-    /// of a gossip interval, the phi from missing heartbeats has reached the threshold, or this node was
-    /// recently isolated.
-    fn has_lost_contact_with(&self, id: NodeId) -> bool {
-        let last_contact_at =
-            self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
-        let was_isolated = self.was_recently_isolated();
-        let suspicion_age = |suspicion: &Suspicion| self.now.since(suspicion.first_failure_at);
-        let are_probes_failing =
-            self.suspicion(id).is_some_and(|suspicion| suspicion_age(suspicion) >= self.config.interval / 4);
-        last_contact_at.is_some_and(|contact_at| {
-            self.now.since(contact_at) >= SILENCE_THRESHOLD_INTERVALS * self.config.interval
-        }) && (are_probes_failing || was_isolated || self.silence_phi(id) >= self.config.threshold)
-    }
-
-    /// Returns whether this node's isolation ended less than two gossip intervals ago. This node dropped all
-    /// its suspicions at that point, although some nodes may still be down.
-    fn was_recently_isolated(&self) -> bool {
-        self.detector
-            .recent_contacts
-            .isolation_ended_at()
-            .is_some_and(|ended_at| self.now.since(ended_at) < 2 * self.config.interval)
-    }
-
-    /// Returns the phi of the node `id` from missing heartbeats or from failed probes, whichever is larger.
-    /// Unlike in the phi that marks a node as unreachable, the contribution of each probing node is not
-    /// capped. The maximum heartbeat rate is assumed, because a drop in that rate must not lower the phi.
-    fn uncapped_phi(&self, id: NodeId) -> f64 {
-        let probe_phi = |suspicion: &Suspicion| {
-            suspicion.total_phi(self.detector.probe_loss.phi_per_failure(), f64::INFINITY, |_| true)
-        };
-        let heartbeat_interval = self.min_heartbeat_interval();
-        let silence_phi = self
-            .cluster
-            .endpoint(id)
-            .map_or(0.0, |endpoint| endpoint.heartbeat_history.silence_phi(self.now, heartbeat_interval));
-        silence_phi.max(self.suspicion(id).map_or(0.0, probe_phi))
+            && (self.do_own_failures_reach_threshold(self.local_suspicions())
+                || self.has_recent_send_failure())
     }
 
     /// Returns the components of the phi of the node `id`, for diagnostics. Returns `None` for this node
@@ -211,7 +183,7 @@ impl DetectionRules<'_> {
         let reports =
             self.suspicion(id).map(|suspicion| suspicion.failure_reports(local_id)).unwrap_or_default();
         // The crash watch decides without phi, but a node that it has convicted must not look healthy.
-        let has_crashed = self.detector.crash_checks.verdicts.contains_key(&id);
+        let has_crashed = self.outage(id).is_some_and(|outage| outage.crash.is_some());
         let min_phi = if has_crashed { self.config.threshold } else { 0.0 };
         Some(PhiBreakdown {
             silence: self.silence_phi(id),

@@ -9,6 +9,7 @@
 use crate::protocol::failure::detection_rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
 use crate::state::event::UnreachableCause;
 use crate::state::suspicion::Suspicion;
+use crate::state::trouble::Recovery;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -29,9 +30,9 @@ pub(crate) enum Verdict {
     OwnProbePending,
     /// Other nodes report enough failed probes, but the fault may be theirs (rule D6 in PROTOCOL.md). At most
     /// half of the suspect's helpers (the nodes that probe it indirectly) report failures. None of this
-    /// node's own probes of the suspect has failed, and most other suspects respond to this node too.
+    /// node's own probes of the suspect has failed.
     UnconfirmedReports,
-    /// Verdicts are suspended, because this node was just paused or isolated, or is still discovering the
+    /// Verdicts are suspended, because this node was just stalled or paused, or is still discovering the
     /// cluster (rule D3, local pauses).
     VerdictsSuspended,
     /// No other node is known to have run recently either, so the fault may be local (rule D2, isolation).
@@ -54,9 +55,8 @@ pub(crate) struct VerdictInput {
     pub failed_probes: Option<FailedProbes>,
     /// Whether this node currently marks no node as unreachable, for example after a local pause.
     pub are_verdicts_suspended: bool,
-    /// The time of the last contact with any third node: one other than this node and the node being
-    /// evaluated. `None` if there is no third node to have contact with.
-    pub last_third_node_contact_at: Option<Moment>,
+    /// When this node last received any message. `None` if there is no third node that could have sent one.
+    pub last_message_at: Option<Moment>,
     /// Whether the node recovered so recently that flap damping still delays a verdict.
     pub is_flap_damped: bool,
 }
@@ -81,8 +81,6 @@ pub(crate) struct FailedProbes {
     /// Whether this node has no failed probes of its own yet, but the probe with which it checks other nodes'
     /// reports is scheduled or in flight.
     pub is_own_probe_pending: bool,
-    /// Whether most of the suspected nodes have not failed any of this node's own probes.
-    pub are_most_suspects_responsive: bool,
 }
 
 /// The phi computed from the failed probes of a suspected node, in two variants that differ in whose probes
@@ -124,8 +122,7 @@ impl VerdictInput {
             reason_to_keep_live.unwrap_or(Verdict::BelowPhiThreshold)
         } else if self.are_verdicts_suspended {
             Verdict::VerdictsSuspended
-        } else if self.last_third_node_contact_at.is_some_and(|contact_at| contact_at < witness_window_start)
-        {
+        } else if self.last_message_at.is_some_and(|message_at| message_at <= witness_window_start) {
             Verdict::LocalNodePossiblyIsolated
         } else if self.is_flap_damped {
             Verdict::RecentlyRecovered
@@ -147,10 +144,7 @@ impl FailedProbes {
             None
         } else if self.is_own_probe_pending {
             Some(Verdict::OwnProbePending)
-        } else if !self.has_own_failures
-            && self.are_most_suspects_responsive
-            && self.probe_phi.lacks_helper_majority
-        {
+        } else if !self.has_own_failures && self.probe_phi.lacks_helper_majority {
             Some(Verdict::UnconfirmedReports)
         } else if !reaches_threshold(self.probe_phi.from_self_and_helpers, threshold) {
             Some(Verdict::BelowPhiThreshold)
@@ -180,7 +174,7 @@ fn reaches_threshold(phi: f64, threshold: f64) -> bool {
 
 /// The flap damping period, in gossip intervals. A node that fails within this period after a recovery is
 /// marked as unreachable only once the failure has lasted equally long.
-pub(super) const FLAP_DAMPING_INTERVALS: u32 = 60;
+const FLAP_DAMPING_INTERVALS: u32 = 60;
 
 /// The methods that gather the facts for deciding whether a node is unreachable.
 impl DetectionRules<'_> {
@@ -193,11 +187,13 @@ impl DetectionRules<'_> {
         }
         Some(VerdictInput {
             phi_threshold: self.config.threshold,
-            silence_phi: history.silence_phi(self.now, self.expected_heartbeat_interval()),
+            silence_phi: history
+                .silence_phi(self.now_without_pauses(history), self.expected_heartbeat_interval()),
             last_contact_at: history.last_contact_at,
             failed_probes: self.failed_probes(id),
-            are_verdicts_suspended: self.detector.are_verdicts_suspended(self.now),
-            last_third_node_contact_at: self.last_third_node_contact_at(id),
+            are_verdicts_suspended: self.detector.are_verdicts_suspended(self.now)
+                || self.detector.local_stalls.draining_until().is_some(),
+            last_message_at: self.last_message_if_third_node_exists(),
             is_flap_damped: self.is_flap_damped(id, history.last_contact_at),
         })
     }
@@ -235,8 +231,6 @@ impl DetectionRules<'_> {
             has_own_failures,
             is_own_probe_pending: !has_own_failures
                 && suspicion.confirmation_probe_at.is_some_and(is_pending),
-            are_most_suspects_responsive: self.detector.suspected.len()
-                > 2 * (self.detector.locally_suspected.len() + 1),
         })
     }
 
@@ -326,14 +320,17 @@ impl DetectionRules<'_> {
         self.failed_probes(id).map_or(0.0, |probes| probes.displayed_phi(self.config.threshold))
     }
 
-    /// Returns the time of the last contact with any node other than `id`, or `None` if this node has no
-    /// other live partner.
-    fn last_third_node_contact_at(&self, id: NodeId) -> Option<Moment> {
-        let has_other_partners = self.live_gossip_partners().len() > 1;
-        if !has_other_partners || planted!(ConvictsOnSingleReport) {
-            return None;
-        }
-        Some(self.detector.recent_contacts.last_contact_excluding(id))
+    /// Returns when this node last received any message, or `None` if it has at most one live partner.
+    fn last_message_if_third_node_exists(&self) -> Option<Moment> {
+        let has_other_partners = self.live_gossip_partners().len() > 1 && !planted!(ConvictsOnSingleReport);
+        has_other_partners.then(|| self.detector.recent_contacts.last_message_at())
+    }
+
+    /// Returns the last recovery of the node `id`, if it can still matter. A failure within the damping period
+    /// after a recovery is damped for another such period.
+    pub(crate) fn recent_recovery(&self, id: NodeId) -> Option<Recovery> {
+        let max_age = 2 * FLAP_DAMPING_INTERVALS * self.config.interval;
+        self.trouble(id)?.recovery.filter(|recovery| self.now.since(recovery.at) <= max_age)
     }
 
     /// Returns whether flap damping still delays a verdict on the node `id`, because the node recovered
@@ -347,12 +344,9 @@ impl DetectionRules<'_> {
     /// not recover within the damping period before `last_contact_at`.
     pub(super) fn flap_damped_until(&self, id: NodeId, last_contact_at: Moment) -> Option<Moment> {
         let damping_period = FLAP_DAMPING_INTERVALS * self.config.interval;
-        let recent_recovery = self
-            .detector
-            .recent_contacts
-            .recovered_at(id)
-            .filter(|recovered_at| last_contact_at.since(*recovered_at) < damping_period);
-        recent_recovery.map(|recovered_at| last_contact_at.max(recovered_at) + damping_period)
+        let recovery =
+            self.recent_recovery(id).filter(|recovery| last_contact_at.since(recovery.at) < damping_period);
+        recovery.map(|recovery| last_contact_at.max(recovery.at) + damping_period)
     }
 }
 
@@ -375,7 +369,6 @@ mod tests {
             should_count_all_reporters: false,
             has_own_failures: true,
             is_own_probe_pending: false,
-            are_most_suspects_responsive: false,
         };
         VerdictInput {
             phi_threshold: 8.0,
@@ -383,7 +376,7 @@ mod tests {
             last_contact_at: Moment::from_micros(5),
             failed_probes: Some(probes),
             are_verdicts_suspended: false,
-            last_third_node_contact_at: Some(Moment::from_micros(8)),
+            last_message_at: Some(Moment::from_micros(8)),
             is_flap_damped: false,
         }
     }
@@ -432,22 +425,20 @@ mod tests {
             probes.is_own_probe_pending = true;
         });
         assert_eq!(own_probe_pending, (Verdict::OwnProbePending, 4.0));
-        let with_responsive_suspects = |lacks_helper_majority, has_own_failures| {
+        let with_reports = |lacks_helper_majority, has_own_failures| {
             verdict_for_modified_input(|_, probes| {
-                probes.are_most_suspects_responsive = true;
                 probes.has_own_failures = has_own_failures;
                 probes.probe_phi.lacks_helper_majority = lacks_helper_majority;
             })
         };
-        assert_eq!(with_responsive_suspects(true, false), (Verdict::UnconfirmedReports, 4.0));
-        for outcome in [with_responsive_suspects(false, false), with_responsive_suspects(true, true)] {
+        assert_eq!(with_reports(true, false), (Verdict::UnconfirmedReports, 4.0));
+        for outcome in [with_reports(false, false), with_reports(true, true)] {
             assert_eq!(outcome, verdict_for_modified_input(|_, _| {}));
         }
         let with_neighbours = verdict_for_modified_input(|_, probes| {
             probes.should_count_all_reporters = true;
             probes.is_own_probe_pending = true;
             probes.has_own_failures = false;
-            probes.are_most_suspects_responsive = true;
         });
         assert_eq!(with_neighbours, verdict_for_modified_input(|_, _| {}), "no neighbour is only a helper");
         assert_eq!(
@@ -493,12 +484,11 @@ mod tests {
             verdict_for_modified_input(|input, _| input.is_flap_damped = true).0,
             Verdict::RecentlyRecovered
         );
-        let with_witness_contact = |contact_at| {
-            verdict_for_modified_input(|input, _| input.last_third_node_contact_at = contact_at).0
-        };
+        let with_witness_contact =
+            |contact_at| verdict_for_modified_input(|input, _| input.last_message_at = contact_at).0;
         assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::LocalNodePossiblyIsolated);
         assert_eq!(
-            [with_witness_contact(None), with_witness_contact(Some(FIRST_FAILURE_AT))],
+            [with_witness_contact(None), with_witness_contact(Some(Moment::from_micros(8)))],
             [verdict_for_modified_input(|_, _| {}).0; 2],
             "there is no other one"
         );

@@ -4,7 +4,7 @@
 //! a connection to its successor on the ring of ids. Both ends watch the connection, so every node has two
 //! watchers. A closed connection is only a hint, which starts a [`crash_check`](super::crash_check).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use crate::protocol::peers::address_book::AddressBook;
@@ -24,8 +24,9 @@ const MAX_INBOUND_WATCHES: usize = 4;
 /// The number of extra probes with which a node finds out whether its successor accepts watch connections.
 const MAX_SUCCESSOR_PROBES: u32 = 3;
 /// The number of rounds for which a node waits for the response to its WATCH message.
-const HANDSHAKE_TIMEOUT_ROUNDS: u64 = 10;
-/// The number of rounds between keepalives, which stop NATs and firewalls from forgetting the connection.
+const RESPONSE_TIMEOUT_ROUNDS: u64 = 10;
+/// The number of rounds between keepalives, which stop NATs and firewalls from forgetting the connection, and
+/// reveal if they have.
 const KEEPALIVE_ROUNDS: u64 = 60;
 /// The maximum number of rounds between two attempts to connect to the same successor.
 const MAX_BACKOFF_ROUNDS: u64 = 64;
@@ -55,13 +56,19 @@ pub(crate) struct WatchConnections {
     outbound: Option<OutboundWatch>,
     inbound: BTreeMap<StreamId, Incarnation>,
     attempts: ConnectAttempts,
+    /// The inbound connections on which a keepalive waits for its response. Responses are sent once per round, so
+    /// that a peer cannot fill the connection with them.
+    unanswered_keepalives: BTreeSet<StreamId>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct OutboundWatch {
     stream: StreamId,
     peer: Incarnation,
-    opened_in_round: u64,
+    /// The round in which this node last sent a WATCH message.
+    sent_in_round: u64,
+    /// Whether the peer has responded to that message.
+    is_answered: bool,
     /// Whether the peer has responded, which proves that the connection leads to that incarnation.
     is_established: bool,
 }
@@ -127,13 +134,20 @@ impl WatchHandler<'_> {
         {
             self.unwatch(stream);
         }
+        for stream in std::mem::take(&mut self.watches.unanswered_keepalives) {
+            if self.watches.is_inbound(stream) {
+                self.send(stream, Body::Watch);
+            }
+        }
         let Some(watch) = self.watches.outbound else { return };
-        let age_in_rounds = self.cluster.round() - watch.opened_in_round;
-        let has_timed_out = !watch.is_established && age_in_rounds >= HANDSHAKE_TIMEOUT_ROUNDS;
+        let round = self.cluster.round();
+        let idle_rounds = round - watch.sent_in_round;
+        let has_timed_out = !watch.is_answered && idle_rounds >= RESPONSE_TIMEOUT_ROUNDS;
         if has_timed_out || Some(watch.peer) != successor {
             self.unwatch(watch.stream);
-        } else if age_in_rounds.is_multiple_of(KEEPALIVE_ROUNDS) {
+        } else if idle_rounds >= KEEPALIVE_ROUNDS {
             self.watches.attempts.backoff_rounds = 0;
+            self.watches.outbound = Some(OutboundWatch { sent_in_round: round, is_answered: false, ..watch });
             self.send(watch.stream, Body::Watch);
         }
     }
@@ -178,8 +192,13 @@ impl WatchHandler<'_> {
         attempts.next_attempt_round = round + attempts.backoff_rounds;
         attempts.probes_sent = 0;
         let stream = self.streams.allocate_stream_id();
-        self.watches.outbound =
-            Some(OutboundWatch { stream, peer, opened_in_round: round, is_established: false });
+        self.watches.outbound = Some(OutboundWatch {
+            stream,
+            peer,
+            sent_in_round: round,
+            is_answered: false,
+            is_established: false,
+        });
         self.outbox.transmits.push_back(NetworkAction::Open { stream, to: address });
         self.send(stream, Body::Watch);
     }
@@ -207,9 +226,12 @@ impl WatchHandler<'_> {
             self.close(stream);
         } else if let Some(watch) = self.watches.outbound.as_mut().filter(|watch| watch.stream == stream) {
             watch.is_established = watch.peer == Incarnation::of_sender(sender);
+            watch.is_answered = true;
             if !watch.is_established {
                 self.unwatch(stream);
             }
+        } else {
+            self.watches.unanswered_keepalives.insert(stream);
         }
     }
 

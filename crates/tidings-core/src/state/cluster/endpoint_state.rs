@@ -118,17 +118,7 @@ impl EndpointState {
         let name = self.name().clone();
         let address = self.address();
         let heartbeat = self.heartbeat;
-        let is_unreachable = match self.member_list_position.member_state() {
-            Some(MemberState::Unreachable) => true,
-            // The verdict on a node that recently came back can be deferred for a minute (rule D7), and the
-            // receiver has none of the evidence.
-            Some(MemberState::Live) => self
-                .heartbeat_history
-                .suspicion
-                .as_ref()
-                .is_some_and(|suspicion| suspicion.is_verdict_flap_damped || suspicion.is_verdict_overdue),
-            Some(MemberState::Departed) | None => false,
-        };
+        let is_unreachable = self.heartbeat_history.outage().is_some();
         Introduction { name, address, heartbeat, age: now.since(self.heartbeat_authored_at), is_unreachable }
     }
 

@@ -1,0 +1,128 @@
+//! Which peers a node probes, and how it works with helpers.
+
+use super::*;
+
+impl Observer {
+    fn help_request_count(&mut self) -> usize {
+        self.sent().iter().filter(|body| matches!(body, Body::Help(_))).count()
+    }
+
+    /// Returns how many nodes each round of a search probes, while no probe is answered.
+    fn search_sizes<const ROUNDS: usize>(&mut self) -> [usize; ROUNDS] {
+        self.wait(SECOND);
+        [(); ROUNDS].map(|()| self.detection().select_quiet_nodes_to_probe().len())
+    }
+}
+
+#[test]
+fn probes_that_one_glitch_can_fail_count_once() {
+    let mut observer = Observer::with_peers(1);
+    let peer = observer.peers[0];
+    for _ in 0..3 {
+        let sent_at = observer.now.moment;
+        observer.detection().record_failed_probe(peer, sent_at);
+        observer.wait(millis(10));
+    }
+    assert_eq!(observer.rules().suspicion(peer).unwrap().own_failed_probes, 1);
+}
+
+#[test]
+fn retries_slow_down_after_sixteen_failures() {
+    let mut observer = Observer::with_peers(1);
+    let peer = observer.peers[0];
+    observer.fail_probes(&[peer], 15);
+    assert_eq!(observer.probes_within(Duration::ZERO), [peer].into());
+    observer.fail_probes(&[peer], 1);
+    assert_eq!(observer.probes_within(4 * SECOND), [].into());
+    assert_eq!(observer.probes_within(5 * SECOND), [peer].into());
+}
+
+#[test]
+fn in_a_mass_failure_only_helpers_retry_and_they_probe_again_after_the_patience() {
+    let mut observer = Observer::with_peers(200);
+    let peers = observer.peers[..60].to_vec();
+    observer.fail_probes(&peers[..16], 1);
+    observer.probes_within(10 * SECOND);
+    observer.fail_probes(&peers[16..], 1);
+    let helped = Vec::from_iter(observer.probes_within(Duration::ZERO));
+    assert!((1..15).contains(&helped.len()), "{}", helped.len());
+    observer.fail_probes(&helped[..1], 2);
+    observer.probes_within(Duration::ZERO);
+    observer.fail_probes(&helped[..1], 1);
+    assert_eq!(observer.probes_within(millis(500)), [].into());
+    assert_eq!(observer.probes_within(SECOND), [helped[0]].into());
+}
+
+#[test]
+fn in_a_mass_failure_reports_are_checked_only_when_they_stop() {
+    let mut observer = Observer::with_peers(40);
+    let peers = observer.peers.clone();
+    observer.wait(SECOND);
+    for &peer in &peers[..20] {
+        observer.report(peer, &peers[39..], SECOND);
+    }
+    assert_eq!(observer.probes_within(5 * SECOND).len(), 15);
+    observer.wait(11 * SECOND);
+    observer.detection().expire_evidence();
+    assert_eq!(observer.probes_within(Duration::ZERO).len(), 20);
+}
+
+#[test]
+fn peer_is_a_gossip_partner_again_once_its_failures_have_expired() {
+    let mut observer = Observer::with_peers(5);
+    let peer = observer.peers[0];
+    observer.fail_probes(&[peer], 1);
+    assert_ne!(observer.node.partner_chooser().replace_partner_if_suspected(peer), peer);
+    observer.wait(11 * SECOND);
+    observer.detection().expire_evidence();
+    assert_eq!(observer.node.partner_chooser().replace_partner_if_suspected(peer), peer);
+}
+
+#[test]
+fn search_for_survivors_grows_while_nobody_answers_and_starts_early_in_a_small_cluster() {
+    for (peer_count, suspect_count, sizes) in [(99, 2, [0, 0, 0]), (99, 3, [4, 16, 64]), (20, 2, [8, 18, 18])]
+    {
+        let mut observer = Observer::with_peers(peer_count);
+        let suspects = observer.peers[..suspect_count].to_vec();
+        observer.fail_probes(&suspects, 1);
+        assert_eq!(observer.search_sizes(), sizes);
+    }
+}
+
+#[test]
+fn silent_helpers_are_asked_again_and_failed_ones_are_replaced() {
+    let mut observer = Observer::with_peers(40);
+    let peer = observer.peers[0];
+    let helpers = observer.rules().indirect_probe_helpers(peer);
+    observer.fail_probes(&[peer], 1);
+    assert_eq!(observer.help_request_count(), 8);
+    observer.detection().record_probe_reporter(helpers[0], peer);
+    observer.fail_probes(&helpers[1..3], 1);
+    observer.sent();
+    observer.fail_probes(&[peer], 1);
+    assert_eq!(observer.help_request_count(), 5 + 2);
+}
+
+#[test]
+fn helpers_are_told_when_the_suspect_is_alive() {
+    let mut observer = Observer::with_peers(5);
+    let peer = observer.peers[0];
+    observer.fail_probes(&[peer], 1);
+    observer.hear(peer, Duration::ZERO);
+    assert_eq!(observer.node.outbox.alive_reports.len(), 4);
+}
+
+#[test]
+fn helper_answers_from_a_later_contact_or_from_its_verdict() {
+    let mut observer = Observer::with_peers(5);
+    let peers = observer.peers.clone();
+    observer.lose_first_peer();
+    observer.sent();
+    for (suspect, reporter_count) in [(peers[0], 1), (peers[1], 0)] {
+        let request = observer.evidence(suspect, &peers[4..], SECOND);
+        assert!(observer.detection().try_answer_without_probing(peers[4], &request));
+        assert!(
+            matches!(&observer.sent()[..], [Body::Report(report)] if report.accusers.len() == reporter_count)
+        );
+    }
+}

@@ -88,7 +88,7 @@ impl InstanceState {
         state
     }
 
-    /// Creates the state of a restored instance, with the health that `record` carries over a planned restart.
+    /// Creates the state of a restored instance, with the health that `record` carries over a restart.
     pub(super) fn restored(
         instance: LocalInstance,
         record: &RestartRecord,
@@ -101,7 +101,17 @@ impl InstanceState {
         state
     }
 
-    /// Returns the instance with the results that a planned restart carries over.
+    /// Returns whether a restart after a crash would carry over something else than for `previous`.
+    pub(super) fn changes_restart_record(&self, previous: &Self) -> bool {
+        let summary = |state: &Self| {
+            let registration = &state.instance.registration;
+            let check_ids: Vec<_> = state.checks.passing_checks().into_iter().map(|check| check.id).collect();
+            (registration.address, registration.port, check_ids)
+        };
+        summary(self) != summary(previous)
+    }
+
+    /// Returns the instance with the results that a restart carries over.
     pub(super) fn to_restart_entry(&self) -> (LocalInstance, Vec<PassingCheck>) {
         (self.instance.clone(), self.checks.passing_checks())
     }

@@ -5,8 +5,6 @@
 //! machine, and a [`Change`] carries out the effects.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,15 +14,14 @@ use tidings::services::{DrainReport, Health, Label};
 use tidings::{Error, Node};
 use tidings_api::health_check::HealthCheckResultBody;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use self::record_keeper::RecordKeeper;
 use crate::services::background_saver::BackgroundSaver;
 use crate::services::detached_tasks::DetachedTasks;
 use crate::services::instance::{Effects, InstanceState, TaskId, TaskOutput};
 use crate::services::local_instance::{InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
-use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::{Scheduler, now};
 use change::{Change, IfRefused};
 use entries::RegistryEntries;
@@ -34,6 +31,7 @@ mod change;
 mod consul_updates;
 mod entries;
 mod node_maintenance;
+mod record_keeper;
 mod restore;
 #[cfg(all(test, feature = "consul"))]
 mod tests;
@@ -50,7 +48,8 @@ pub struct ServiceRegistry {
     /// Saves instances to disk. `None` without a data directory, in which case instances registered over HTTP
     /// are lost at a restart.
     saver: Option<BackgroundSaver>,
-    restart_record_path: Option<PathBuf>,
+    /// `None` without a data directory.
+    record_keeper: Option<RecordKeeper>,
     /// Whether the files with the saved instances were intact at startup.
     disk_health_at_start: DiskHealth,
     entries: Mutex<RegistryEntries>,
@@ -272,17 +271,6 @@ impl ServiceRegistry {
         if let Some(saver) = &self.saver {
             saver.close().await;
         }
-    }
-
-    /// Saves which checks are passing, so that their instances stay passing after a restart. Call it after
-    /// [`stop`](Self::stop).
-    pub(crate) async fn save_restart_record(&self) -> io::Result<()> {
-        let Some(path) = self.restart_record_path.clone() else { return Ok(()) };
-        let entries = self.entries.lock().await;
-        let record =
-            RestartRecord::new(entries.iter().map(|(_, state)| state.to_restart_entry()), now().unix_ms);
-        drop(entries);
-        spawn_blocking(move || record.save(&path)).await?
     }
 
     async fn begin_change(self: &Arc<Self>) -> Change<'_> {

@@ -1,8 +1,9 @@
-//! The file `restart`, which carries the health of passing checks across a planned restart.
+//! The file `restart`, which tells the next start of the agent which checks were passing.
 //!
-//! The agent writes the file when it stops for a restart, and the next start deletes it. It is not synced to
-//! disk, because it is void after a reboot anyway. A missing or damaged file only means that instances are
-//! failing until their first check, as after a crash.
+//! A running agent keeps the file up to date, so that these instances are doubtful rather than failing after a
+//! crash. An agent that stops for a restart adds the time, so that they stay live. The file is not synced to disk,
+//! because it is void after a reboot anyway. A missing or damaged file only means that instances are failing until
+//! their first check.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -17,12 +18,13 @@ use crate::services::local_instance::LocalInstance;
 
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The checks that were passing when the agent stopped for a restart.
+/// The checks that were passing when the agent last ran.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct RestartRecord {
     /// The ID of the machine's boot, or `None` on systems without one. No instance survives a reboot.
     boot_id: Option<String>,
-    stopped_at_ms: u64,
+    /// When the agent stopped for a restart. `None` after a crash or a departure.
+    stopped_at_ms: Option<u64>,
     instances: Vec<RecordedInstance>,
     /// How long after its next result was due a check still counts as current. It comes from the settings of
     /// the agent that reads the record.
@@ -48,9 +50,13 @@ struct InstanceIdentity {
 /// The last success of a check that the agent runs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct PassingCheck {
-    /// What the check tests. A check that was edited during the restart has no record.
+    /// The ID of a Consul check. Empty for a native check, of which an instance has only one.
+    pub(super) id: String,
+    /// What the check tests.
     pub(super) definition: String,
     pub(super) passed_at_ms: u64,
+    /// Whether the success was already doubted, for example because the check could no longer run.
+    pub(super) was_doubted: bool,
     /// The status and the output of a Consul check, which clients see. `None` for a native check.
     pub(super) consul_result: Option<(Status, String)>,
 }
@@ -78,23 +84,30 @@ impl RestartRecord {
         data_dir.join("restart")
     }
 
-    /// Creates the record of an agent that stops at `now_ms`.
+    /// Creates the record of an agent that keeps running, or that stops for a restart at `stopped_at_ms`.
     pub(super) fn new(
         instances: impl Iterator<Item = (LocalInstance, Vec<PassingCheck>)>,
-        now_ms: u64,
+        stopped_at_ms: Option<u64>,
     ) -> Self {
         let to_recorded =
             |(instance, checks)| RecordedInstance { identity: InstanceIdentity::of(&instance), checks };
         let instances = instances.map(to_recorded).filter(|recorded| !recorded.checks.is_empty()).collect();
-        Self { boot_id: current_boot_id(), stopped_at_ms: now_ms, instances, patience: Duration::ZERO }
+        Self { boot_id: current_boot_id(), stopped_at_ms, instances, patience: Duration::ZERO }
     }
 
     pub(super) fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
+    /// Replaces the file at `path` atomically, or deletes it if no check is passing.
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
-        fs::write(path, serde_json::to_vec(self)?)
+        if self.instances.is_empty() {
+            return fs::remove_file(path)
+                .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) });
+        }
+        let temporary_path = path.with_extension("tmp");
+        fs::write(&temporary_path, serde_json::to_vec(self)?)?;
+        fs::rename(temporary_path, path)
     }
 
     /// Reads the record at `path`. The result is empty if there is none, or it is damaged or from another boot.
@@ -123,26 +136,30 @@ impl RestartRecord {
 }
 
 impl<'a> CarriedHealth<'a> {
-    pub(super) fn find(self, definition: &str) -> Option<&'a PassingCheck> {
-        self.checks.iter().find(|check| check.definition == definition)
+    pub(super) fn find(self, check_id: &str) -> Option<&'a PassingCheck> {
+        self.checks.iter().find(|check| check.id == check_id)
     }
 
-    /// Returns whether the success of `check`, which has this `interval` and `timeout`, is still current.
+    /// Returns whether the success of `check`, which now has this `definition`, `interval` and `timeout`, is still
+    /// current. That takes a planned restart and an unchanged check.
     ///
     /// The next result was due one interval after the success, or at the stop if the check was running then.
     /// The success is current until the patience has passed since, just as peers wait that long for a node.
     pub(super) fn is_current(
         self,
         check: &PassingCheck,
+        definition: &str,
         interval: Duration,
         timeout: Duration,
         now_ms: u64,
     ) -> bool {
-        let age_at_stop = Duration::from_millis(self.record.stopped_at_ms.saturating_sub(check.passed_at_ms));
+        let is_trusted = !check.was_doubted && check.definition == definition;
+        let Some(stopped_at_ms) = self.record.stopped_at_ms.filter(|_| is_trusted) else { return false };
+        let age_at_stop = Duration::from_millis(stopped_at_ms.saturating_sub(check.passed_at_ms));
         let due_after = age_at_stop.clamp(interval, interval.saturating_add(timeout));
         let max_age_ms = saturating_millis(due_after.saturating_add(self.record.patience));
         // If the clock was set back, the age is unknown.
-        now_ms >= self.record.stopped_at_ms && now_ms.saturating_sub(check.passed_at_ms) <= max_age_ms
+        now_ms >= stopped_at_ms && now_ms.saturating_sub(check.passed_at_ms) <= max_age_ms
     }
 }
 

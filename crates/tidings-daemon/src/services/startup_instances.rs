@@ -69,7 +69,7 @@ impl StartupInstances {
         }
     }
 
-    /// Reads the health that the instances had if the agent stopped for a restart. `patience` is how long peers
+    /// Reads the health that the instances had when the agent last ran. `patience` is how long peers
     /// wait for this node.
     pub(crate) fn load_restart_record(&mut self, patience: Duration) {
         if let Some(path) = &self.restart_record_path {

@@ -74,7 +74,7 @@ impl Checks {
         }
     }
 
-    /// Returns the results that a planned restart carries over.
+    /// Returns the results that a restart carries over.
     pub(super) fn passing_checks(&self) -> Vec<PassingCheck> {
         match self {
             Self::None => Vec::new(),
@@ -83,7 +83,7 @@ impl Checks {
         }
     }
 
-    /// Makes the checks that passed before a planned restart pass until their first result.
+    /// Makes the checks that passed before a restart pass until their first result.
     pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
         match self {
             Self::None => {}

@@ -106,29 +106,33 @@ impl ConsulChecks {
         }
     }
 
-    /// Returns what a planned restart carries over: the probes that are not critical.
+    /// Returns what a restart carries over: the probes that are not critical.
     pub(super) fn passing_checks(&self) -> Vec<PassingCheck> {
         let probes =
             self.instance.checks().iter().filter(|check| !check.is_ttl() && check.status != Status::Critical);
         let to_passing = |check: &Check| {
+            let runs = &self.progress.get(&check.id)?.runs;
             Some(PassingCheck {
-                definition: definition_of(check),
-                passed_at_ms: self.progress.get(&check.id)?.runs.trusted_success_ms()?,
+                id: check.id.clone(),
+                definition: check.to_string(),
+                passed_at_ms: runs.passed_at_ms?,
+                was_doubted: runs.doubt.is_some(),
                 consul_result: Some((check.status, check.output.clone())),
             })
         };
         probes.filter_map(to_passing).collect()
     }
 
-    /// Gives the restored probes the results that they had before a planned restart. Their thresholds stay those
+    /// Gives the restored probes the results that they had before the restart. Their thresholds stay those
     /// of a critical check that passed earlier, so the first new result alone decides.
     pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
         for check in self.instance.checks().to_vec().into_iter().filter(Check::awaits_recheck) {
-            if let Some(passing) = carried.find(&definition_of(&check))
+            if let Some(passing) = carried.find(&check.id)
                 && let Some((status, output)) = &passing.consul_result
                 && let Some(progress) = self.progress.get_mut(&check.id)
             {
-                let is_current = carried.is_current(passing, check.every, check.limit, now.unix_ms);
+                let is_current =
+                    carried.is_current(passing, &check.to_string(), check.every, check.limit, now.unix_ms);
                 progress.runs.carry_over(passing.passed_at_ms, is_current);
                 progress.critical_since = None;
                 self.instance.record_check_result(&check.id, *status, output, passing.passed_at_ms);
@@ -366,10 +370,6 @@ impl ConsulChecks {
             ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         }
     }
-}
-
-fn definition_of(check: &Check) -> String {
-    format!("{} {check}", check.id)
 }
 
 /// Returns whether a check of `instance` is critical for a reason other than the agent's restart.

@@ -68,21 +68,27 @@ impl NativeCheck {
         self.runs.doubt = doubt;
     }
 
-    /// Returns what a planned restart carries over, if this check is a probe and is passing.
+    /// Returns what a restart carries over, if this check is a probe and is passing.
     pub(super) fn passing_check(&self) -> Option<PassingCheck> {
         let is_passing_probe = self.health.is_passing() && self.schedule.ttl().is_none();
-        let passed_at_ms = self.runs.trusted_success_ms().filter(|_| is_passing_probe)?;
-        Some(PassingCheck { definition: self.schedule.check.to_string(), passed_at_ms, consul_result: None })
+        let passed_at_ms = self.runs.passed_at_ms.filter(|_| is_passing_probe)?;
+        Some(PassingCheck {
+            id: String::new(),
+            definition: self.schedule.check.to_string(),
+            passed_at_ms,
+            was_doubted: self.runs.doubt.is_some(),
+            consul_result: None,
+        })
     }
 
-    /// Makes this new check pass until its first result, if it passed before a planned restart.
+    /// Makes this new probe pass until its first result, if it passed before the restart.
     pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
         let CheckSchedule { check, interval, timeout, .. } = &self.schedule;
-        if let Some(passing) = carried.find(&check.to_string()) {
+        if let Some(passing) = carried.find("").filter(|_| self.schedule.ttl().is_none()) {
             self.health = HealthState::passing();
             self.runs.carry_over(
                 passing.passed_at_ms,
-                carried.is_current(passing, *interval, *timeout, now.unix_ms),
+                carried.is_current(passing, &check.to_string(), *interval, *timeout, now.unix_ms),
             );
         }
     }

@@ -19,7 +19,7 @@ pub(super) struct ProbeRuns {
     pub(super) inconclusive_error: Option<CheckError>,
     /// The error that explains why the check's health is not trusted. `None` while it is trusted.
     pub(super) doubt: Option<CheckError>,
-    /// When the check last passed, possibly before a planned restart.
+    /// When the check last passed, possibly before a restart.
     pub(super) passed_at_ms: Option<u64>,
     inconclusive_runs: u32,
 }
@@ -58,15 +58,10 @@ impl ProbeRuns {
         *self = Self { has_passed, doubt, passed_at_ms, ..Self::default() };
     }
 
-    /// Records a success from before a planned restart, which is doubted unless it `is_current`.
+    /// Records a success from before a restart, which is doubted unless it `is_current`.
     pub(super) fn carry_over(&mut self, passed_at_ms: u64, is_current: bool) {
         self.passed_at_ms = Some(passed_at_ms);
         self.doubt = (!is_current).then(|| CheckError::new(NOT_RECHECKED_REASON, ""));
-    }
-
-    /// Returns when the check last passed, unless it has become unable to run since.
-    pub(super) fn trusted_success_ms(&self) -> Option<u64> {
-        self.passed_at_ms.filter(|_| self.doubt.as_ref().is_none_or(is_restart_doubt))
     }
 
     /// Records that the earlier results were about another check or another process.

@@ -133,6 +133,11 @@ impl<'a> Change<'a> {
             transition_log::log_transition(&key, transition);
         }
         let registry = self.registry;
+        if let Some(keeper) = &registry.record_keeper
+            && self.entries.get(&key).is_none_or(|previous| state.changes_restart_record(previous))
+        {
+            keeper.mark_outdated();
+        }
         self.entries.insert(state, |task| registry.spawn_task(key.clone(), task));
         self.update_warnings().await;
         Ok(())

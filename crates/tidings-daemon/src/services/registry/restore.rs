@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::ServiceRegistry;
 use super::change::{Change, IfRefused};
+use super::record_keeper::RecordKeeper;
 use crate::services::background_saver::BackgroundSaver;
 use crate::services::detached_tasks::DetachedTasks;
 use crate::services::instance::{Effects, InstanceState};
@@ -48,10 +49,6 @@ impl ServiceRegistry {
             is_publishing_deferred,
             are_consul_checks_suspended,
         } = startup;
-        if let Some(path) = &restart_record_path {
-            // The record is outdated from the first check on. If it cannot be deleted, its age still limits it.
-            let _ = std::fs::remove_file(path);
-        }
         report_damaged_files(&node, disk_health, &damage_reports).await?;
         // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
         if disk_health != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
@@ -65,7 +62,7 @@ impl ServiceRegistry {
                 .map(|files| BackgroundSaver::spawn(files, disk_health == DiskHealth::Damaged, node.clone())),
             scheduler: Scheduler::new(node.clone()),
             node,
-            restart_record_path,
+            record_keeper: restart_record_path.map(RecordKeeper::new),
             disk_health_at_start: disk_health,
             entries: Mutex::default(),
             detached_tasks: DetachedTasks::default(),
@@ -84,6 +81,7 @@ impl ServiceRegistry {
             tokio::spawn(poll_instances_missing_checks(Arc::downgrade(&registry)));
         }
         change.finish().await;
+        registry.keep_restart_record();
         tokio::spawn(serve_check_queries(registry.node.clone(), Arc::downgrade(&registry)));
         Ok(registry)
     }

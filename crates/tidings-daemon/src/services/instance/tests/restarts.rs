@@ -1,4 +1,4 @@
-//! The health that an instance has after a planned restart of its agent.
+//! The health that an instance has after a restart of its agent.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 impl Fixture {
     /// Stops the agent for a restart, and starts it `gap` later with the instance that `edit` returns.
     fn restart_as(&self, gap: Duration, edit: impl FnOnce(LocalInstance) -> LocalInstance) -> Self {
-        let record = RestartRecord::new([self.state.to_restart_entry()].into_iter(), self.now.unix_ms);
+        let record = RestartRecord::new([self.state.to_restart_entry()].into_iter(), Some(self.now.unix_ms));
         let gap_ms = u64::try_from(gap.as_millis()).unwrap();
         let now = Now { instant: self.now.instant + gap, unix_ms: self.now.unix_ms + gap_ms };
         let mut instance = edit(self.state.to_saved());
@@ -72,17 +72,36 @@ fn restarts_without_a_check_do_not_keep_an_instance_live() {
 }
 
 #[test]
-fn instance_is_failing_unless_it_passed_the_same_check_at_the_same_address() {
+fn instance_is_failing_unless_it_passed_at_the_same_address_and_doubtful_with_another_check() {
     for api in BOTH_APIS {
         let unchecked = Fixture::new(api, api.instance(HOST, Http("/")));
         assert_eq!(unchecked.restart(seconds(1)).shown(), Failing, "{api:?}");
         let before = Fixture::live(api, Http("/"));
         let other_check = before.restart_as(seconds(1), |_| api.instance(HOST, Http("/other")));
-        assert_eq!(other_check.shown(), Failing, "{api:?}");
+        assert_eq!(other_check.shown(), Doubtful, "{api:?}");
         let other_port = before.restart_as(seconds(1), |mut instance| {
             instance.registration.port += 1;
             instance
         });
         assert_eq!(other_port.shown(), Failing, "{api:?}");
+    }
+}
+
+#[test]
+fn passing_instance_is_doubtful_after_a_crash() {
+    for api in BOTH_APIS {
+        let mut fixture = Fixture::live(api, Http("/"));
+        let record = RestartRecord::new([fixture.state.to_restart_entry()].into_iter(), None);
+        let mut instance = fixture.state.to_saved();
+        instance.expire_overdue_ttl_checks(fixture.now.unix_ms, false);
+        fixture.state =
+            InstanceState::restored(instance, &record.with_patience(PATIENCE), false, fixture.now);
+        fixture.published = fixture.state.registration();
+        assert_eq!(fixture.shown(), Doubtful, "{api:?}");
+        assert_eq!(
+            fixture.restart(seconds(1)).shown(),
+            Doubtful,
+            "{api:?}: a planned restart keeps the doubt"
+        );
     }
 }

@@ -96,11 +96,12 @@ impl AgentClient {
     /// The stream resumes after `last_event_id`, which this function updates with each event.
     pub(crate) fn read_events(
         &self,
+        server_address: &str,
         path: &str,
         last_event_id: &mut String,
         mut on_data: impl FnMut(&str),
     ) -> Result<()> {
-        let mut request = self.0.get(format!("http://{HTTP_ADDRESS}{path}"));
+        let mut request = self.0.get(format!("http://{server_address}{path}"));
         if !last_event_id.is_empty() {
             request = request.header("Last-Event-ID", last_event_id.as_str());
         }

@@ -9,7 +9,7 @@ use std::thread;
 
 use serde::Deserialize;
 
-use crate::agent_client::AgentClient;
+use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::run_history::{Key, ListedHealth, Lookup, LookupInterface, Node, Port, Read, Value};
 use crate::service_layout::Service;
 use crate::service_lookup::NativeInstance;
@@ -72,7 +72,7 @@ fn follow_events(run: &TestRun, observer: Node, mirror: &Mutex<Mirror>) {
     loop {
         // An unknown event ID requests the full state, once the agent has joined. The stream ends with an
         // error whenever the agent is killed.
-        let _ = client.read_events("/v1/events", &mut "none".to_owned(), |data| {
+        let _ = client.read_events(HTTP_ADDRESS, "/v1/events", &mut "none".to_owned(), |data| {
             let event = serde_json::from_str(data).expect("events are JSON");
             let mut mirror = lock_mirror();
             match mirror.apply(event) {

@@ -20,10 +20,11 @@ use crate::fault_plan::{Fault, PlannedFault};
 use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, IncomingBlocked, Isolated, LossPercent, LostRegistrations, MessageBurst,
-    OutgoingBlocked, PacketLoss, Paused, Replaced, ReportedLoss, SlowLink, SlowPath,
+    OutgoingBlocked, PacketLoss, Paused, Replaced, ReportedLoss, SlowLink, SlowPath, Throttled,
 };
 use crate::run_history::{HOSTS, Node};
 use crate::service_layout::Service;
+use crate::stalls::Stalls;
 use crate::test_run::{TestRun, sleep_secs};
 use crate::workload::send_until_acknowledged;
 use crate::{service_polling, service_registration};
@@ -62,6 +63,14 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             wait_for_fault_end();
             Ok(())
         }),
+        Fault::ThrottleAgent { host } => {
+            let agent = run.lock_agent(host);
+            let ends_at = run.recorder.now() + duration_secs;
+            run.recorder.record_during(&[Throttled(host)], || {
+                Stalls::CPU_QUOTA.apply_until(&[&agent.child], || run.recorder.now() >= ends_at);
+                Ok(())
+            })
+        }
         Fault::PauseAgent { host } => pause_agent(run, host, duration_secs, || Ok(())),
         Fault::CorruptDataFile { host } => corrupt_data_dir(run, host, duration_secs, &mut rng),
         Fault::KillService { host, service } => {

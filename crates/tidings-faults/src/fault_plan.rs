@@ -57,6 +57,10 @@ pub(crate) enum Fault {
     PauseAgent {
         host: Node,
     },
+    /// Stops the agent again and again, as a CPU quota does.
+    ThrottleAgent {
+        host: Node,
+    },
     /// Kills the agent with SIGKILL, and damages one file in its data directory before restarting the agent.
     CorruptDataFile {
         host: Node,
@@ -165,7 +169,7 @@ enum ExclusiveResource {
 }
 
 impl Fault {
-    const KIND_COUNT: usize = 22;
+    const KIND_COUNT: usize = 23;
 
     fn random(kind_index: usize, rng: &mut Rng) -> Self {
         let host = HOSTS[rng.usize(..HOSTS.len())];
@@ -204,6 +208,7 @@ impl Fault {
             18 => Self::BreakNames { host, killed_service: rng.bool().then_some(service) },
             19 => Self::MessageBurst { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
             20 => Self::RestartAgent { host },
+            21 => Self::ThrottleAgent { host },
             _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
         }
     }
@@ -213,6 +218,7 @@ impl Fault {
             Self::CrashAgent { host, .. }
             | Self::StopAgentGracefully { host }
             | Self::RestartAgent { host }
+            | Self::ThrottleAgent { host }
             | Self::PauseAgent { host } => {
                 vec![ExclusiveResource::Agent(host)]
             }
@@ -298,6 +304,7 @@ impl fmt::Display for Fault {
             }
             Self::StopAgentGracefully { host } => write!(f, "{host} is stopped with SIGTERM"),
             Self::RestartAgent { host } => write!(f, "{host} makes a planned restart"),
+            Self::ThrottleAgent { host } => write!(f, "{host} is under a CPU quota"),
             Self::PauseAgent { host } => write!(f, "{host} is paused"),
             Self::CorruptDataFile { host } => {
                 write!(f, "{host} is killed, and a file in its data directory is damaged")

@@ -6,7 +6,7 @@
 //! `instance_truth` works out. A fault stops the horizon from advancing but never moves it back, so an answer
 //! that was right before a fault and is right after it must also be right during it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::run_history::ClusterCondition::Stall;
 use crate::run_history::{History, LookupInterface, Node};
@@ -20,7 +20,6 @@ mod data_volume;
 mod gossip_path;
 mod instance_truth;
 mod key_reads;
-mod known_failures;
 mod link_capacity;
 mod lookup_availability;
 mod observer_knowledge;
@@ -32,7 +31,6 @@ mod tests;
 mod topic_messages;
 mod transfer_backlog;
 
-pub(crate) use known_failures::KnownFailure;
 pub(crate) use resource_usage::resource_trends;
 pub(crate) use rules::Rule;
 
@@ -48,13 +46,6 @@ pub(crate) struct Violation {
     /// The node that the wrong answer was about.
     pub(crate) subject: Node,
     pub(crate) description: String,
-}
-
-impl Violation {
-    /// Identifies the wrong answer, whichever rule it breaks.
-    fn answer_id(&self) -> (u64, Node, Node) {
-        (self.time.to_bits(), self.observer, self.subject)
-    }
 }
 
 /// The result for one rule: how often it was checked, and the violations found.
@@ -95,8 +86,6 @@ pub(crate) struct AnswerCount {
 pub(crate) struct CheckResults {
     pub(crate) rules: BTreeMap<Rule, RuleResult>,
     pub(crate) answers: BTreeMap<AnswerSource, AnswerCount>,
-    /// The wrong answers that each known failure explains. They are not among the violations in `rules`.
-    pub(crate) known_failures: BTreeMap<KnownFailure, Vec<Violation>>,
     total_check_count: usize,
 }
 
@@ -127,27 +116,8 @@ impl CheckResults {
 }
 
 /// Checks all answers, subscriptions and resource samples of a run.
-///
-/// The history is first judged strictly, and then again with one more known failure excused each time. A
-/// known failure explains the wrong answers that excusing it removes.
 pub(crate) fn check_history(history: &History) -> CheckResults {
-    let mut results = check_model(&ClusterModel::new(history, &[]));
-    let mut known_failures = BTreeMap::new();
-    for (index, known_failure) in KnownFailure::ALL.into_iter().enumerate() {
-        let mut model = ClusterModel::new(history, &KnownFailure::ALL[..=index]);
-        model.only_answers_at =
-            Some(results.violations().map(|violation| violation.time.to_bits()).collect());
-        let relaxed = check_model(&model);
-        let remaining: BTreeSet<_> = relaxed.violations().map(Violation::answer_id).collect();
-        let explained = results.violations().filter(|violation| !remaining.contains(&violation.answer_id()));
-        known_failures.insert(known_failure, explained.cloned().collect());
-        results = relaxed;
-    }
-    // The counts leave out the answers that could not have failed the run because of an excuse.
-    CheckResults { known_failures, ..check_model(&ClusterModel::new(history, &KnownFailure::ALL)) }
-}
-
-fn check_model(model: &ClusterModel<'_>) -> CheckResults {
+    let model = &ClusterModel::new(history);
     let mut results = CheckResults::default();
     service_lookups::check_lookups(model, &mut results);
     lookup_availability::check_routes(model, &mut results);

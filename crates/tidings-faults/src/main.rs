@@ -27,6 +27,7 @@ use crate::test_run::TestRun;
 mod agent_client;
 mod ballast;
 mod child_processes;
+mod detection_trials;
 mod event_mirror;
 mod fault_injection;
 mod fault_plan;
@@ -45,6 +46,7 @@ mod service_layout;
 mod service_lookup;
 mod service_polling;
 mod service_registration;
+mod stalls;
 mod test_run;
 mod time_set;
 mod workload;
@@ -102,6 +104,8 @@ enum Command {
     Measure(measurement::MeasureArgs),
     /// Restart agents while clients keep reading, and exit with 1 if a client notices
     Restarts(restart_trials::RestartArgs),
+    /// Time the detection of failures under stress, and exit with 1 if a trial misses its goal
+    Detection(detection_trials::DetectionArgs),
 }
 
 fn main() -> ExitCode {
@@ -110,6 +114,8 @@ fn main() -> ExitCode {
         measurement::run(args)
     } else if let Some(Command::Restarts(args)) = &args.command {
         restart_trials::run(args)
+    } else if let Some(Command::Detection(args)) = &args.command {
+        detection_trials::run(args)
     } else if let Some(port) = args.serve {
         child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {
@@ -173,7 +179,7 @@ fn judge_history(history: &History, run_name: &str) -> ExitCode {
     } else if let Some(reason) = guarantee_checker::why_inconclusive(history, &results) {
         (format!("inconclusive, because {reason}"), EXIT_INCONCLUSIVE.into())
     } else {
-        ("clean apart from known failures".to_owned(), ExitCode::SUCCESS)
+        ("clean".to_owned(), ExitCode::SUCCESS)
     };
     let judged: usize = results.answers.values().map(|count| count.judged).sum();
     let recorded: usize = results.answers.values().map(|count| count.recorded).sum();

@@ -165,7 +165,7 @@ fn with_router_rules<T>(filter_id: u64, rules: &str, action: impl FnOnce() -> T)
     Ok(result)
 }
 
-fn run_shell(script: &str) -> Result<()> {
+pub(crate) fn run_shell(script: &str) -> Result<()> {
     read_shell_output(script).map(drop)
 }
 

@@ -1,12 +1,10 @@
-//! Formats the results of a run as tables of answers, rules and known failures, followed by a timeline for
+//! Formats the results of a run as tables of answers and rules, followed by a timeline for
 //! each incident (a group of related violations).
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::guarantee_checker::{
-    self, AnswerCount, AnswerSource, CheckResults, KnownFailure, Rule, Violation,
-};
+use crate::guarantee_checker::{self, AnswerCount, AnswerSource, CheckResults, Rule, Violation};
 use crate::run_history::{History, TimelineEvent};
 use crate::time_set::ElapsedSecs;
 
@@ -44,7 +42,7 @@ impl TestRunReport<'_> {
                 trend.node, trend.resource, trend.usage_by_quarter
             );
         }
-        summary + &self.format_known_failures() + &explanations
+        summary + &explanations
     }
 
     fn format_answer_counts(&self) -> String {
@@ -57,19 +55,6 @@ impl TestRunReport<'_> {
                 }
             };
             let _ = writeln!(table, "{name:<48}{recorded:>10}{judged:>12}");
-        }
-        table
-    }
-
-    /// Lists every known failure, with the first wrong answer that it explains.
-    fn format_known_failures(&self) -> String {
-        let mut table = format!("\n{:<76}{:>8}\n", "KNOWN FAILURE", "MATCHES");
-        for known_failure in KnownFailure::ALL {
-            let matches = self.results.known_failures.get(&known_failure).map_or(&[][..], Vec::as_slice);
-            let _ = writeln!(table, "{known_failure:<76}{:>8}", matches.len());
-            if let Some(first) = matches.iter().min_by(|left, right| left.time.total_cmp(&right.time)) {
-                table += &format_line(self.history, first.time, &first.description);
-            }
         }
         table
     }

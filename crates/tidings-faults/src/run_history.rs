@@ -60,6 +60,8 @@ pub(crate) enum ClusterCondition {
     Seedless(Node),
     /// The agent is suspended with SIGSTOP.
     Paused(Node),
+    /// The agent is under a CPU quota, so it is stopped most of the time, but never for half a second.
+    Throttled(Node),
     /// The node may be on the smaller side of a partition. This includes the time taken to change the router.
     Isolated(Node),
     /// The node is certainly on the smaller side of a partition.

@@ -171,7 +171,7 @@ pub(crate) fn run_subscriber(run: &TestRun, subscriber: Node) {
     let mut last_event_id = String::new();
     loop {
         // The stream ends with an error whenever the agent is killed.
-        let _ = client.read_events("/v1/topics/news?since=1m", &mut last_event_id, |data| {
+        let _ = client.read_events(HTTP_ADDRESS, "/v1/topics/news?since=1m", &mut last_event_id, |data| {
             let event: TopicEvent = serde_json::from_str(data).expect("events are JSON");
             let publisher = Node::from_host_name(&event.node).expect("only hosts publish");
             let delivery = match event.value {

@@ -40,8 +40,6 @@ pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHO
 pub(super) const MASS_FAILURE_SECS: f64 = 20.0 * GOSSIP_INTERVAL_SECS;
 /// For how long an agent that was cut off waits for its other peers to reappear (`docs/services.md`).
 pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
-/// For how long after a node has recovered the crash watch ignores it (`docs/operations.md`).
-pub(super) const FLAP_DAMPING_SECS: f64 = 60.0 * GOSSIP_INTERVAL_SECS;
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
 /// a scheduling delay.
 pub(super) const HARMLESS_PAUSE_SECS: f64 = 2.0 * GOSSIP_INTERVAL_SECS - SCHEDULING_SECS;

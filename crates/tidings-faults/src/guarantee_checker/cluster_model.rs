@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::KnownFailure;
 use super::bounds::{
     HARMLESS_PAUSE_SECS, LOST_MEMBER_WAIT_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS, SCHEDULING_SECS,
 };
@@ -15,7 +14,7 @@ use super::link_capacity::LinkCapacity;
 use super::observer_knowledge::InheritedKnowledge;
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
-    PlannedRestart, PreviousRelease, Process, Running, Seedless, Stall,
+    PlannedRestart, PreviousRelease, Process, Running, Seedless, Stall, Throttled,
 };
 use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -151,9 +150,6 @@ fn smooth_restarts(history: &History, node: Node, serving: &TimeSet, active: &Ti
 /// What was true during a run, in the form that the rules need.
 pub(super) struct ClusterModel<'a> {
     pub(super) history: &'a History,
-    excused: &'a [KnownFailure],
-    /// If set, only the answers that ended at these times are judged. Holds the bits of each time.
-    pub(super) only_answers_at: Option<BTreeSet<u64>>,
     pub(super) nodes: BTreeMap<Node, NodeTimeline>,
     pub(super) instances: BTreeMap<Port, InstanceTruth>,
     pub(super) stalls: TimeSet,
@@ -179,7 +175,7 @@ pub(super) struct ClusterModel<'a> {
 }
 
 impl<'a> ClusterModel<'a> {
-    pub(super) fn new(history: &'a History, excused: &'a [KnownFailure]) -> Self {
+    pub(super) fn new(history: &'a History) -> Self {
         let nodes = node_timelines(history);
         let stalls = history.times(Stall);
         let capacity = LinkCapacity::new(history);
@@ -193,13 +189,11 @@ impl<'a> ClusterModel<'a> {
                 if node.is_pod() { timeline.process.clone() } else { TimeSet::default().complement() };
             expected.minus(&timeline.active).union(&timeline.isolated)
         });
-        let load = [Ballast, MessageBurst].map(|condition| history.times_on_any_host(condition));
+        let load = [Ballast, MessageBurst, Throttled].map(|condition| history.times_on_any_host(condition));
         let faults: TimeSet =
             node_faults.chain(load).chain([any_bad_link.clone(), mass_failures.clone()]).collect();
         let mut model = Self {
             history,
-            excused,
-            only_answers_at: None,
             cold_start_deferred: deferred_cold_starts(history, &nodes),
             nodes,
             instances: BTreeMap::new(),
@@ -222,10 +216,6 @@ impl<'a> ClusterModel<'a> {
         model
     }
 
-    pub(super) fn excuses(&self, known_failure: KnownFailure) -> bool {
-        self.excused.contains(&known_failure)
-    }
-
     /// Returns the times at which packets between two nodes are dropped, or their connections broken.
     pub(super) fn lossy_times(&self, node: Node, peer: Node) -> TimeSet {
         [PacketLoss, Degraded(node), Degraded(peer)]
@@ -244,8 +234,7 @@ impl<'a> ClusterModel<'a> {
     /// answers for itself until it exits, also while it starts and stops.
     pub(super) fn is_under_test(&self, observer: Node, request: Span) -> bool {
         let timeline = &self.nodes[&observer];
-        self.only_answers_at.as_ref().is_none_or(|times| times.contains(&request.end.to_bits()))
-            && request.end <= self.history.ended_at
+        request.end <= self.history.ended_at
             && timeline.process.covers(request)
             && !timeline.on_previous_release.overlaps(request)
     }

@@ -1,15 +1,15 @@
 //! When, and how fast, news of one node (the owner) must reach another (the observer).
 
 use super::bounds::{
-    CONGESTED_HEALTH_SECS, CRASH_WATCH_SECS, FLAP_DAMPING_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS,
-    MASS_FAILURE_SECS, ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS,
-    SILENCE_SECS,
+    CONGESTED_HEALTH_SECS, CRASH_WATCH_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS, MASS_FAILURE_SECS,
+    ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS, SILENCE_SECS,
 };
 use super::cluster_model::ClusterModel;
 use super::link_capacity::Bottleneck;
 use crate::fault_plan::SHORT_FORGET_AFTER_SECS;
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, PacketLoss, Rejecting, ShortRetention,
+    Throttled,
 };
 use crate::run_history::Node;
 use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span, TimeSet};
@@ -221,16 +221,19 @@ fn possible_rejections(
 fn watched_crashes(model: &ClusterModel<'_>, observer: Node, owner: Node) -> TimeSet {
     let owner_times = &model.nodes[&owner];
     let observer_times = &model.nodes[&observer];
-    let possible_recoveries: TimeSet =
+    let disruptions: TimeSet =
         [&owner_times.long_pauses, &owner_times.isolated, &observer_times.isolated, &model.stalls]
             .into_iter()
             .cloned()
             .collect();
-    let damped = possible_recoveries.move_ends(REPAIR_SECS + FLAP_DAMPING_SECS);
     let other_hosts = model.nodes.iter().filter(|&(&node, _)| node != owner && !node.is_pod());
     let others_faulty: TimeSet = other_hosts
         .map(|(_, host)| host.active.complement().union(&host.isolated))
-        .chain([model.any_bad_link.clone(), model.mass_failures.clone()])
+        .chain([
+            model.any_bad_link.clone(),
+            model.mass_failures.clone(),
+            model.history.times_on_any_host(Throttled),
+        ])
         .collect();
     let known_from_deadline = |down: Span| {
         let known_at = down.start + CRASH_WATCH_SECS;
@@ -241,7 +244,7 @@ fn watched_crashes(model: &ClusterModel<'_>, observer: Node, owner: Node) -> Tim
         let is_watched = owner_times.process.covers(Span { end: down.start, ..watching })
             && observer_times.active.covers(watching)
             && !others_faulty.overlaps(watching)
-            && !damped.overlaps(verdict);
+            && !disruptions.overlaps(watching);
         is_watched.then_some(Span { start: known_at, end: down.end.min(observer_process.end) })
     };
     owner_times.process.complement().spans().filter_map(known_from_deadline).collect()

@@ -1,11 +1,11 @@
 //! What an instance's own agent must, and may, publish about the instance at each time.
 
+use super::Rule;
 use super::bounds::{
     HARMLESS_HANG_SECS, NAME_RETRY_SECS, REPAIR_SECS, SCHEDULING_SECS, detection_secs, first_result_secs,
     recovery_secs,
 };
 use super::cluster_model::{ClusterModel, NodeTimeline};
-use super::{KnownFailure, Rule};
 use crate::run_history::ClusterCondition::{
     Editing, LostRegistrations, MaybeOut, MaybeRenewed, NamesBroken, Out, Registered, Renewed,
 };
@@ -38,10 +38,9 @@ impl InstanceTruth {
             timelines.maybe_unhealthy().union(&timelines.until_new_instance_passes(&unregistered));
         let unchecked_after_restart = timelines.until_first_result(&timelines.restarts_that_lose_health());
         let maybe_removed = timelines.maybe_removed(&maybe_unhealthy.union(&unchecked_after_restart));
-        let mut maybe_failing = maybe_unhealthy.union(&timelines.until_new_instance_passes(&maybe_removed));
-        if model.excuses(KnownFailure::FailingUntilFirstCheck) && instance.check == CheckKind::Http {
-            maybe_failing = maybe_failing.union(&unchecked_after_restart);
-        }
+        let maybe_failing = maybe_unhealthy
+            .union(&timelines.until_new_instance_passes(&maybe_removed))
+            .union(&timelines.until_first_result(&timelines.restarts_of_previous_release()));
         let maybe_unusable = maybe_failing.union(&timelines.maybe_withdrawn());
         let maybe_doubtful = timelines.until_recovered(&timelines.maybe_out(Outage::NoCheckResult), 0.0);
         Self {
@@ -101,6 +100,18 @@ impl InstanceTimelines<'_> {
                 && !troubled.overlaps(restart.extend_into_past(REPAIR_SECS))
         };
         self.owner.restarts().spans().filter(|&restart| !is_carried_over(restart)).collect()
+    }
+
+    /// Returns the restarts of the previous release, which does not record the health of instances with a probe.
+    fn restarts_of_previous_release(&self) -> TimeSet {
+        let without_record =
+            extend_by_stretch(&self.owner.on_previous_release, &self.owner.active, SCHEDULING_SECS);
+        let has_probe = self.instance.check == CheckKind::Http;
+        self.owner
+            .restarts()
+            .spans()
+            .filter(|&restart| has_probe && without_record.overlaps(restart))
+            .collect()
     }
 
     fn certainly_out(&self) -> Vec<(Rule, TimeSet)> {

@@ -31,7 +31,6 @@ const ABSENT: Option<ListedHealth> = None;
 enum Verdict {
     Accepted,
     Breaks(Rule),
-    Known(KnownFailure),
 }
 
 use Verdict::*;
@@ -156,10 +155,9 @@ impl Scenario {
     }
 }
 
-/// Returns the last rule that `history` breaks, or else the first known failure that it shows.
+/// Returns the last rule that `history` breaks.
 fn judge(history: &History) -> Verdict {
     let results = check_history(history);
     let broken = results.rules.iter().rfind(|(_, result)| !result.violations.is_empty());
-    let known = results.known_failures.iter().find(|(_, matches)| !matches.is_empty());
-    broken.map(|(&rule, _)| Breaks(rule)).or(known.map(|(&known, _)| Known(known))).unwrap_or(Accepted)
+    broken.map_or(Accepted, |(&rule, _)| Breaks(rule))
 }

@@ -151,7 +151,7 @@ impl Reader {
     /// Follows the event stream, on which the kinds of event in `forbidden` must not appear.
     pub(super) fn follow_events(self, forbidden: &'static [&'static str]) {
         self.repeat(move |client, _| {
-            let result = client.read_events("/v1/events", &mut String::new(), |data| {
+            let result = client.read_events(HTTP_ADDRESS, "/v1/events", &mut String::new(), |data| {
                 let event = serde_json::from_str::<Value>(data).map_err(Into::into);
                 self.judge("Events", &event, |event| forbidden.iter().all(|kind| event["type"] != *kind));
             });

@@ -102,11 +102,11 @@ fn a_stopping_agent_still_lists_its_own_instances() {
 }
 
 #[test]
-fn a_restart_excuses_only_its_known_failures() {
+fn a_restart_makes_an_instance_doubtful_at_worst() {
     let restarted = |secs_ago: f64| Scenario::new().down(OWNER, ago(secs_ago + 1.0, secs_ago));
     assert_eq!(restarted(1.0).catalog_lists(DOUBTFUL), Accepted);
     assert_eq!(restarted(1.0).catalog_lists(ABSENT), Breaks(RestartKeepsKeys));
-    assert_eq!(restarted(1.0).catalog_lists(FAILING), Known(KnownFailure::FailingUntilFirstCheck));
+    assert_eq!(restarted(1.0).catalog_lists(FAILING), Breaks(HealthyInstanceNotFailing));
     assert_eq!(restarted(7.0).catalog_lists(ABSENT), Breaks(RegistrationsSurvive));
     assert_eq!(restarted(7.0).catalog_lists(FAILING), Breaks(RecoveredInstanceIsLive));
 }

@@ -148,6 +148,8 @@ pub(crate) struct Checker {
     longest_death_certificate_ttl: Duration,
     /// When any node last emitted a membership event, or `None` if no node has done so yet.
     last_membership_change_at: Option<Moment>,
+    /// When any node last changed its own state.
+    last_own_update_at: Moment,
     node_faults: node_fault_history::NodeFaultHistory,
     /// When lookups and member states were last compared with the truth.
     detection_judged_at: Moment,

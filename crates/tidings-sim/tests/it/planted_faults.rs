@@ -102,7 +102,6 @@ fault_detection_tests! {
     l5_detects_node_that_keeps_refuted_evidence: KeepsRefutedEvidence violates L5 with seed 1;
     l5_detects_probe_timeout_that_ignores_rtt: ProbeTimeoutIgnoresRtt violates L5 with seed 145;
     f1_detects_node_that_never_convicts_some_nodes: NeverConvictsSomeNodes violates F1 with seed 5;
-    f1_detects_node_that_waits_for_crashed_witnesses: WaitsForCrashedWitnesses violates F1 with seed 44;
     f2_detects_node_that_convicts_after_one_failed_probe: ConvictsAfterOneFailedProbe violates F2 with seed 7;
     f2_detects_node_that_forgets_live_node: ForgetsLiveNode violates F2 with seed 61;
     f2_detects_node_that_convicts_on_single_report: ConvictsOnSingleReport violates F2 with seed 27;
@@ -164,6 +163,25 @@ fn f1_detects_node_that_stops_probing_under_a_cpu_quota() {
 #[test]
 fn f1_detects_node_whose_stalls_block_every_verdict() {
     assert_fault_delays_detection(PlantedFault::SuspendsVerdictsAfterEveryStall, 36);
+}
+
+/// A second node is lost just after the first. If it was heard in between, it counts as a witness of the first
+/// failure, but never reports.
+#[test]
+fn f1_detects_node_that_waits_for_crashed_witnesses() {
+    let mut scenarios = (0..200).map(|seed| {
+        let lose = |node, at| {
+            format!("[[step]]\nat = \"{at}\"\ndo = \"lose-machine\"\nnode = {node}\nstays = true\n")
+        };
+        let settings = format!("name = \"witness\"\nseed = {seed}\nnodes = 4\nchaos = \"15s\"\n");
+        Scenario::parse(&(settings + &lose(2, "10s") + &lose(3, "10500ms"))).expect("a scenario")
+    });
+    let violates_f1 = |scenario: &Scenario| {
+        let _guard = PlantedFaultGuard::new(PlantedFault::WaitsForCrashedWitnesses);
+        run(scenario).broken.is_some_and(|violation| violation.promise == Promise::F1)
+    };
+    let scenario = scenarios.find(violates_f1).expect("the fault is found");
+    assert_eq!(run(&scenario).broken, None);
 }
 
 /// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.

@@ -60,7 +60,7 @@ impl Simulation {
                 None => node.seeds.contains(&peer) && self.address(peer) == peer.address(),
             };
             let is_saturated = |from, to| {
-                let rate = self.network.fair_share(from, to, &[]);
+                let rate = self.network.gossip_share(from, to, working);
                 rate.is_some_and(|rate| send_time(GOSSIP_BYTES_PER_INTERVAL, rate) > interval)
             };
             if peer == receiver || !is_known || is_saturated(peer, receiver) || is_saturated(receiver, peer) {

@@ -204,15 +204,18 @@ impl Simulation {
         self.run_until_abandoned_streams_closed(interval);
         let mut stable_intervals = self.run_until_membership_stable(interval);
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
-        // a while.
-        for _ in 0..2 * MAX_INTERVALS_TO_REFUTE_SUSPICION {
-            let has_recent_suspicion = |&node_index: &NodeIndex| {
+        // a while. An owner may also collect tombstones at any time, which is a new change.
+        let max_wait_intervals = 2 * MAX_INTERVALS_TO_REFUTE_SUSPICION;
+        for _ in 0..max_wait_intervals {
+            let last_update_at = self.checker.as_ref().map_or(self.now, |checker| checker.last_own_update_at);
+            let is_update_recent = self.now.since(last_update_at) < max_wait_intervals * interval;
+            let has_recent_activity = |&node_index: &NodeIndex| {
                 let stats = self
                     .core(node_index)
                     .bookkeeping_stats(self.nodes[node_index.0].local_monotonic_time(self.now));
-                stats.accused + stats.acquitted > 0
+                stats.accused + stats.acquitted > 0 || is_update_recent && stats.recent > stats.certificates
             };
-            if !self.running_nodes().iter().any(has_recent_suspicion) {
+            if !self.running_nodes().iter().any(has_recent_activity) {
                 break;
             }
             self.run_fault_free_interval(interval);

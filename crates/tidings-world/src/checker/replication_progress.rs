@@ -56,7 +56,9 @@ struct Wait {
     search_time: Duration,
     /// The time within which the node must have found its best source.
     max_search_time: Duration,
-    /// The bytes that the best path could have delivered after that time.
+    /// The highest rate so far in bytes per second. A much better path has to be found first, like the first one.
+    best_rate: f64,
+    /// The bytes that the best path could have delivered after the search.
     deliverable_bytes: f64,
 }
 
@@ -138,6 +140,7 @@ impl Simulation {
             // Nodes compare only the state of the owners that they consider live.
             core.has_joined()
                 && revision_at(source.node) >= wait.revision
+                && (goal != Goal::Join || !self.lacks_bulk_that_is_awaited(source.node, receiver))
                 && owner.is_none_or(|owner| {
                     owner == source.node || core.member_state(self.id(owner)) == Some(MemberState::Live)
                 })
@@ -154,6 +157,10 @@ impl Simulation {
             max_search_time += TIMEOUT_ALLOWANCE;
         }
         wait.max_search_time = wait.max_search_time.max(max_search_time);
+        if rate > f64::from(SLOWDOWN_FACTOR) * wait.best_rate {
+            wait.search_time = wait.search_time.min(wait.max_search_time.saturating_sub(MIN_SEARCH_TIME));
+        }
+        wait.best_rate = wait.best_rate.max(rate);
         wait.total_bytes += backlog.bytes.saturating_sub(wait.backlog_bytes);
         wait.backlog_bytes = backlog.bytes;
         if wait.search_time < wait.max_search_time {
@@ -173,31 +180,42 @@ impl Simulation {
         window as f64 / send_time(window, share).max(path.round_trip).as_secs_f64()
     }
 
+    /// Returns whether `source` itself lacks much of an owner that the joining `receiver` already knows. A node
+    /// does not finish joining with part of an owner's state, so only a better source can complete the join.
+    fn lacks_bulk_that_is_awaited(&self, source: NodeIndex, receiver: NodeIndex) -> bool {
+        self.running_nodes().into_iter().any(|owner| {
+            self.replica_revision(receiver, owner).is_some()
+                && self.bytes_to_fetch(source, owner, owner) > STREAM_WINDOW_BYTES
+        })
+    }
+
     /// Returns the size of everything that `receiver` lacks. For an owner that is down, that is what `sources` hold.
     fn missing_bytes(&self, receiver: NodeIndex, sources: &[Source]) -> usize {
-        let missing_from = |holder: NodeIndex, owner: NodeIndex| {
-            let Some(offered) = self.core(holder).replica(self.id(owner)) else { return 0 };
-            let held = self.replica_revision(receiver, owner);
-            if held >= Some((offered.generation(), offered.max_version())) {
-                return 0;
-            }
-            // A replica that may have missed a collected tombstone is replaced as a whole.
-            let held = held.filter(|&held| held >= (offered.generation(), offered.gc_version()));
-            let entries =
-                offered.entries().filter(|(_, entry)| held < Some((offered.generation(), entry.version)));
-            let sizes = entries.map(|(key, entry)| {
-                let value_len = entry.value.as_ref().map_or(0, |value| value.as_bytes().len());
-                key.as_str().len() + value_len + ENTRY_OVERHEAD_BYTES
-            });
-            sizes.sum()
-        };
         let missing = |owner| {
             if self.is_up(owner) {
-                return missing_from(owner, owner);
+                return self.bytes_to_fetch(receiver, owner, owner);
             }
-            sources.iter().map(|source| missing_from(source.node, owner)).max().unwrap_or(0)
+            sources.iter().map(|source| self.bytes_to_fetch(receiver, source.node, owner)).max().unwrap_or(0)
         };
         self.node_indices().into_iter().map(missing).sum()
+    }
+
+    /// Returns the size of the entries of `owner` that `holder` has and `receiver` lacks.
+    fn bytes_to_fetch(&self, receiver: NodeIndex, holder: NodeIndex, owner: NodeIndex) -> usize {
+        let Some(offered) = self.core(holder).replica(self.id(owner)) else { return 0 };
+        let held = self.replica_revision(receiver, owner);
+        if held >= Some((offered.generation(), offered.max_version())) {
+            return 0;
+        }
+        // A replica that may have missed a collected tombstone is replaced as a whole.
+        let held = held.filter(|&held| held >= (offered.generation(), offered.gc_version()));
+        let entries =
+            offered.entries().filter(|(_, entry)| held < Some((offered.generation(), entry.version)));
+        let sizes = entries.map(|(key, entry)| {
+            let value_len = entry.value.as_ref().map_or(0, |value| value.as_bytes().len());
+            key.as_str().len() + value_len + ENTRY_OVERHEAD_BYTES
+        });
+        sizes.sum()
     }
 
     fn report_overdue(&mut self, receiver: NodeIndex, goal: Goal, wait: &Wait) {

@@ -286,6 +286,7 @@ impl Checker {
         if (generation, version) == previous_revision {
             return;
         }
+        self.last_own_update_at = now;
         let incarnation =
             generation.and_then(|generation| self.owner_history(own_id)?.incarnations.get(&generation));
         let only_published = incarnation

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{LinkFault, Network, SEGMENT_BYTES, STREAM_QUEUE_DELAY, StreamFault};
+use super::{LinkFault, Links, Network, SEGMENT_BYTES, STREAM_QUEUE_DELAY, StreamFault};
 use crate::sim_node::NodeIndex;
 
 /// The datagram size that the protocol requires of every path.
@@ -49,6 +49,22 @@ impl Network {
             }
         }
         Some(path)
+    }
+
+    /// Returns the bytes per second that `from` can send to `to` while all `senders` gossip, or `None` if there is
+    /// no limit. Nodes that share an uplink split it between them.
+    pub(crate) fn gossip_share(
+        &self,
+        from: NodeIndex,
+        to: NodeIndex,
+        senders: &[NodeIndex],
+    ) -> Option<usize> {
+        let uplink_shares = self.bottlenecks.values().filter_map(|bottleneck| {
+            let Links::FromAny(sharers) = &bottleneck.links else { return None };
+            let sender_count = senders.iter().filter(|sender| sharers.contains(sender)).count().max(1);
+            sharers.contains(&from).then(|| bottleneck.bytes_per_second.get() as usize / sender_count)
+        });
+        uplink_shares.chain(self.fair_share(from, to, &[])).min()
     }
 
     /// Returns the bytes per second that `source` can send to `receiver` while it also sends to `rivals`, or

@@ -126,7 +126,8 @@ impl Suspicion {
     ///
     /// Each failure adds `phi_per_failure`. No node contributes more than `max_phi_per_node`, and a node
     /// needs at least four failures to contribute that much. A report of [`MAX_REPORTED_FAILURES`] always
-    /// contributes that much, because it may stand for a verdict, and the count then never grows.
+    /// contributes that much, because it may stand for a verdict, and the count then never grows. So do as many of
+    /// this node's own failures, after which it rarely retries, provided that another node confirms them.
     pub(crate) fn total_phi(
         &self,
         phi_per_failure: f64,
@@ -135,13 +136,11 @@ impl Suspicion {
     ) -> f64 {
         let phi_per_failure = phi_per_failure.min(max_phi_per_node / f64::from(MIN_FAILURES_FOR_MAX_PHI));
         let phi_of = |failed_probes: u32| (f64::from(failed_probes) * phi_per_failure).min(max_phi_per_node);
-        let reported_phi: f64 = self
-            .failures_by_reporter
-            .iter()
-            .filter(|(reporter, _)| should_count(**reporter))
-            .map(|(_, &count)| if count >= MAX_REPORTED_FAILURES { max_phi_per_node } else { phi_of(count) })
-            .sum();
-        reported_phi + phi_of(self.own_failed_probes)
+        let weight_of = |count| if count >= MAX_REPORTED_FAILURES { max_phi_per_node } else { phi_of(count) };
+        let reports = self.failures_by_reporter.iter().filter(|(reporter, _)| should_count(**reporter));
+        let reported_phi: f64 = reports.map(|(_, &count)| weight_of(count)).sum();
+        let own_count = self.own_failed_probes;
+        reported_phi + if reported_phi > 0.0 { weight_of(own_count) } else { phi_of(own_count) }
     }
 
     /// Returns each reporting node with its number of failed probes. The list includes this node, as
@@ -172,6 +171,15 @@ mod tests {
         assert!((suspicion.total_phi(0.5, 2.0, |_| true) - (0.5 + 1.0 + 2.0)).abs() < 1e-9);
         assert!((suspicion.total_phi(0.5, 2.0, |reporter| reporter == NodeId(1)) - 1.5).abs() < 1e-9);
         assert!((suspicion.total_phi(2.0, 2.0, |_| false) - 0.5).abs() < 1e-9, "one attempt is a quarter");
+    }
+
+    #[test]
+    fn own_failures_have_full_weight_once_retries_slow_down_and_a_report_confirms_them() {
+        let mut suspicion = Suspicion::new(Moment::default(), Duration::ZERO);
+        suspicion.own_failed_probes = MAX_REPORTED_FAILURES;
+        assert!(suspicion.total_phi(0.22, 8.0, |_| true) < 4.0);
+        suspicion.record_report(NodeId(1), MAX_REPORTED_FAILURES, || true, Moment::default());
+        assert!(suspicion.total_phi(0.22, 4.0, |_| true) >= 8.0);
     }
 
     #[test]

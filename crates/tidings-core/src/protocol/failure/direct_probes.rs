@@ -28,10 +28,14 @@ impl FailureDetection<'_> {
     pub(crate) fn record_failed_probe(&mut self, id: NodeId, sent_at: Moment) {
         let is_relevant = self.cluster.member_state(id) == Some(MemberState::Live)
             && self.heartbeat_history_mut(id).is_some_and(|history| history.last_contact_at <= sent_at);
+        let now = self.now.moment;
         if !is_relevant {
+            // A later contact excuses the failure, but is not the proof that a dropped node needs.
+            if self.detector.troubled.dropped().contains(&id) {
+                self.owe_probe(id, now);
+            }
             return;
         }
-        let now = self.now.moment;
         let min_spacing = self.smoothed_rtt.unwrap_or(MIN_PROBE_SPACING).max(MIN_PROBE_SPACING);
         let retry_delay = self.config.interval / 10;
         let failed_probes = self.update_trouble(id, |trouble| {

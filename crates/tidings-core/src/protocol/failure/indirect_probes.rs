@@ -74,20 +74,26 @@ impl FailureDetection<'_> {
     }
 
     /// Answers an indirect probe request from existing knowledge if possible: the suspect is already
-    /// unreachable here, or this node had contact with it after the first failed probe. Returns whether the
-    /// request needs no probe, which is also the case for an unknown suspect.
+    /// unreachable or departed here, or this node had contact with it after the first failed probe. Returns
+    /// whether the request needs no probe, which is also the case for an unknown suspect.
     pub(crate) fn try_answer_without_probing(&mut self, requester: NodeId, evidence: &Evidence) -> bool {
         let now = self.now.moment;
         let id = evidence.head.id;
-        if self.cluster.member_state(id) == Some(MemberState::Unreachable) {
-            // This node has already reached a verdict and has had no contact since, so it reports that
-            // verdict.
+        let is_gone = match self.cluster.member_state(id) {
+            Some(MemberState::Unreachable) => true,
+            // The requester may never learn of the departure, for example if it rejects the suspect's updates.
+            Some(MemberState::Departed) => {
+                self.cluster.digest_entry(id).generation >= evidence.head.generation
+            }
+            Some(MemberState::Live) | None => false,
+        };
+        if is_gone {
             let reports = vec![(self.cluster.local_id(), MAX_REPORTED_FAILURES)];
             self.send_probe_report(requester, id, reports, evidence.since);
             return true;
         }
         let certificate = self.cluster.death_certificates().get(id);
-        if certificate.is_some_and(|stored| stored.certificate.head.generation == evidence.head.generation) {
+        if certificate.is_some_and(|stored| stored.certificate.head.generation >= evidence.head.generation) {
             // The requester was away while this node reached its verdict and then forgot the suspect.
             let accusers = vec![(self.cluster.local_id(), MAX_REPORTED_FAILURES)];
             let report = Evidence { until: evidence.since, accusers, ..evidence.clone() };

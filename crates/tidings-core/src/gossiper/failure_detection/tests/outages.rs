@@ -155,3 +155,16 @@ fn peers_that_failed_during_isolation_are_probed_before_they_return() {
     assert!(observer.has_dropped(peers[0]) && !observer.has_dropped(peers[30]));
     assert_eq!(observer.probes_within(Duration::ZERO), peers[..10].iter().copied().collect());
 }
+
+#[test]
+fn dropped_node_is_probed_again_if_news_overtakes_a_lost_probe() {
+    let (mut observer, peer) = after_verdict(SECOND);
+    observer.get_answer(peer, millis(1));
+    observer.lose_first_peer();
+    let sent_at = observer.now.moment;
+    observer.wait(millis(10));
+    observer.hear(peer, Duration::ZERO);
+    observer.probes_within(10 * SECOND);
+    observer.detection().record_failed_probe(peer, sent_at);
+    assert_eq!(observer.probes_within(Duration::ZERO), [peer].into());
+}

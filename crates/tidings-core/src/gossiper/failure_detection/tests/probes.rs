@@ -113,12 +113,13 @@ fn helpers_are_told_when_the_suspect_is_alive() {
 }
 
 #[test]
-fn helper_answers_from_a_later_contact_or_from_its_verdict() {
+fn helper_answers_from_its_verdict_a_later_contact_or_a_departure() {
     let mut observer = Observer::with_peers(5);
     let peers = observer.peers.clone();
     observer.lose_first_peer();
     observer.sent();
-    for (suspect, reporter_count) in [(peers[0], 1), (peers[1], 0)] {
+    observer.detection().on_leave(peers[2]);
+    for (suspect, reporter_count) in [(peers[0], 1), (peers[1], 0), (peers[2], 1)] {
         let request = observer.evidence(suspect, &peers[4..], SECOND);
         assert!(observer.detection().try_answer_without_probing(peers[4], &request));
         assert!(

@@ -102,10 +102,19 @@ impl Gossiper {
             }
             if let Some(address) = self.routes().sendable_address(peer)
                 && self.address_validator.is_validated(address, now.moment)
+                && !self.has_restarted_elsewhere(peer)
             {
                 self.needs.add_source(Source { peer, address, held, heard_at: now.moment });
             }
         }
+    }
+
+    /// Returns whether a later incarnation of `peer` sends from another address. An earlier process may still
+    /// answer at the known address, but lacks the new state.
+    fn has_restarted_elsewhere(&self, peer: NodeId) -> bool {
+        let observed_address = self.address_book.wrong_address_hints(peer).observed_address;
+        observed_address
+            .is_some_and(|(_, generation)| generation > self.cluster.digest_entry(peer).generation)
     }
 
     /// Handles a peer's report of other nodes' updates that the peer knows of but cannot fetch. Records the

@@ -11,15 +11,15 @@ use crate::types::config::Config;
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::NodeName;
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 
 /// The maximum number of owners that one message reports as rejected (over the sender's limits) or as
 /// outdated (the sender lacks their updates).
 pub(super) const MAX_REPORTED_OWNERS: usize = 4;
-/// The number of gossip intervals for which this node tries to fetch an update that a peer reports as over
-/// its limits. After that, this node considers its own copy of the owner out of date.
+/// The number of gossip intervals without progress for which this node tries to fetch an update that a peer
+/// reports as over its limits. After that, this node considers its own copy of the owner out of date.
 const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
 
 impl Gossiper {
@@ -85,6 +85,12 @@ impl RejectionTracker<'_> {
         let name = delta.introduction.as_ref().map(|introduction| introduction.name.clone());
         self.record_rejection(now, DigestEntry { max: delta.max, ..delta.digest_entry() }, name, cause);
         true
+    }
+
+    /// Records that this node applied an update of `owner`.
+    pub(super) fn on_applied_delta(&mut self, now: Time, owner: NodeId) {
+        let effective_since = now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval;
+        self.needs.postpone_peer_rejection(owner, now.moment, effective_since);
     }
 
     /// Returns how many keys the replica of `delta`'s owner would have after applying the delta.

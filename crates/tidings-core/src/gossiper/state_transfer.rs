@@ -261,9 +261,11 @@ impl Gossiper {
         let build_delta = || {
             let mut delta =
                 cluster.next_delta(&fetch.line, now.moment, cluster.next_delta_len(&fetch.line))?;
-            if let Some(introduction) = &mut delta.introduction {
+            let shows_departure = delta.through == delta.max
+                && cluster.endpoint(delta.owner).is_some_and(|owner| owner.has_departed());
+            if let Some(introduction) = delta.introduction.as_mut().filter(|_| !shows_departure) {
                 // Ageing the heartbeat ensures that the pieces cannot make a node look alive, however long
-                // they are in transit.
+                // they are in transit. A departed node would only be forgotten too early.
                 introduction.age = introduction
                     .age
                     .max(PIECEWISE_MIN_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2));

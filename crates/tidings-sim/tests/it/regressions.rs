@@ -103,4 +103,10 @@ regression_tests! {
     stalled_stream_that_the_peer_closes_first_falls_back_to_pieces: "stalled-stream-that-the-peer-closes-first-falls-back-to-pieces";
     challenger_has_time_to_find_the_path_mtu: "challenger-has-time-to-find-the-path-mtu";
     growing_backlog_crosses_a_low_mtu_path: "growing-backlog-crosses-a-low-mtu-path";
+    helpers_confirm_a_departure_that_the_requester_missed: "helpers-confirm-a-departure-that-the-requester-missed";
+    helpers_confirm_the_crash_of_an_earlier_incarnation: "helpers-confirm-the-crash-of-an-earlier-incarnation";
+    state_is_not_fetched_from_an_earlier_namesake: "state-is-not-fetched-from-an-earlier-namesake";
+    checker_waits_for_late_tombstone_collection: "checker-waits-for-late-tombstone-collection";
+    checker_allows_for_gossip_on_a_shared_uplink: "checker-allows-for-gossip-on-a-shared-uplink";
+    checker_allows_a_join_to_wait_for_the_only_source: "checker-allows-a-join-to-wait-for-the-only-source";
 }

@@ -320,6 +320,20 @@ fn owner_that_restarts_at_another_address_is_fetched_from_there() {
 }
 
 #[test]
+fn departed_owner_that_is_fetched_in_pieces_is_not_forgotten_early() {
+    let config = Config { forget_after: 2 * MINUTE, ..durable_config() };
+    let mut sim = start_with_keys(14, KEY_COUNT, &config);
+    restart(&mut sim, DiskAfterCrash::Kept);
+    settle(&mut sim);
+    sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Streams(StreamFault::Refused) });
+    sim.leave(OWNER);
+    sim.run(5 * SECOND);
+    let new_node = sim.start("new", config, &[PEER]);
+    sim.run(100 * SECOND);
+    assert_eq!(member_state(&sim, new_node, OWNER), Some(MemberState::Departed));
+}
+
+#[test]
 fn pieces_from_a_relay_introduce_a_running_owner_as_live_and_a_dead_one_as_unreachable() {
     for (seed, is_running) in (14..22).flat_map(|seed| [(seed, true), (seed, false)]) {
         let mut sim = start_with_keys(seed, KEY_COUNT, &durable_config());

@@ -1,8 +1,10 @@
 //! Owners whose state exceeds the limits of other nodes. Those nodes reject the owner's updates and report
 //! why.
 
+use std::num::NonZeroU32;
+
 use tidings_core::{Config, Mode, RejectionCause};
-use tidings_sim::{NodeIndex, Simulation, StreamFault, ballast};
+use tidings_sim::{Links, NodeIndex, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
@@ -95,6 +97,23 @@ fn oversized_state_is_reported_beyond_direct_neighbours() {
         rejection_cause(sim, far_node, large_owner) == Some(RejectionCause::Peers)
     })
     .expect("the update arrives");
+}
+
+#[test]
+fn slow_transfer_is_not_mistaken_for_a_rejection() {
+    let mut sim = Simulation::new(5);
+    let nodes = start_cluster(&mut sim, 2, &config());
+    let (owner, slow_node) = (nodes[0], nodes[1]);
+    let strict_node = sim.start("strict", low_size_limits_config(), &[owner]);
+    sim.run(10 * SECOND);
+    sim.network.limit_bandwidth(Links::ToAny([slow_node].into()), NonZeroU32::new(20_000).unwrap());
+    write_keys(&mut sim, owner, 150, 5_000);
+    for _ in 0..30 {
+        sim.run(SECOND);
+        assert_eq!(rejection_cause(&sim, slow_node, owner), None);
+    }
+    assert_eq!(rejection_cause(&sim, strict_node, owner), Some(RejectionCause::Bytes));
+    assert_eq!(value_text(&sim, slow_node, owner, "key-149"), None, "the transfer is still running");
 }
 
 #[test]

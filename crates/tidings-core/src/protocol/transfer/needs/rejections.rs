@@ -141,6 +141,18 @@ impl Needs {
         });
     }
 
+    /// Records that an update of `owner` has arrived at `now`. While updates keep arriving, the one that a peer has
+    /// rejected is merely queued behind them, so the owner is not listed before `effective_since`.
+    pub(crate) fn postpone_peer_rejection(&mut self, owner: NodeId, now: Moment, effective_since: Moment) {
+        self.update(owner, |need| {
+            if let Some(rejection) =
+                need.rejection.as_mut().filter(|rejection| rejection.reportable_since > now)
+            {
+                rejection.reportable_since = effective_since;
+            }
+        });
+    }
+
     /// Handles a direct response from a rejected owner. `owner_entry` is the owner's digest entry for itself.
     /// If a peer reported rejecting a higher version, that report is dropped, because the owner never wrote
     /// that version.

@@ -35,8 +35,8 @@ pub(crate) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE
 /// The same for an agent that loses most of its peers at once, and so has no helpers to confirm its failed
 /// probes (`docs/operations.md`).
 pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
-/// The same while many nodes are crashing. Promise F1 of `PROTOCOL.md` allows 30 intervals, but a cluster of
-/// this size has no need for them.
+/// The same while many nodes are crashing, or for an agent under a CPU quota. Promise F1 of `PROTOCOL.md` allows
+/// 30 intervals, but a cluster of this size has no need for them.
 pub(super) const MASS_FAILURE_SECS: f64 = 20.0 * GOSSIP_INTERVAL_SECS;
 /// For how long an agent that was cut off waits for its other peers to reappear (`docs/services.md`).
 pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;

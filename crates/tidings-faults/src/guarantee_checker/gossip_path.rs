@@ -11,7 +11,7 @@ use crate::run_history::ClusterCondition::{
     Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, PacketLoss, Rejecting, ShortRetention,
     Throttled,
 };
-use crate::run_history::Node;
+use crate::run_history::{HOSTS, Node};
 use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span, TimeSet};
 use crate::workload::STATUS_POLL_SECS;
 
@@ -191,11 +191,27 @@ impl LinkConditions {
 
 fn silence_deadlines(model: &ClusterModel<'_>, observer: Node) -> Deadlines {
     let observer_times = &model.nodes[&observer];
-    let few_failures = observer_times.active.minus(&model.mass_failures);
+    let few_failures =
+        observer_times.active.minus(&model.mass_failures).minus(&model.history.times(Throttled(observer)));
+    let with_helpers =
+        few_failures.minus(&observer_times.isolated).intersection(&two_helpers(model, observer));
     Deadlines::default()
-        .or(few_failures.minus(&observer_times.isolated), SILENCE_SECS)
+        .or(with_helpers, SILENCE_SECS)
         .or(few_failures, ISOLATION_SECS)
         .or(observer_times.active.clone(), MASS_FAILURE_SECS)
+}
+
+/// Returns the times at which at least two other hosts can promptly confirm the failed probes of `observer`.
+fn two_helpers(model: &ClusterModel<'_>, observer: Node) -> TimeSet {
+    let mut at_least_one = TimeSet::default();
+    let mut at_least_two = TimeSet::default();
+    for host in HOSTS.into_iter().filter(|&host| host != observer) {
+        let timeline = &model.nodes[&host];
+        let can_help = timeline.active.minus(&timeline.isolated).minus(&model.history.times(Throttled(host)));
+        at_least_two = at_least_two.union(&at_least_one.intersection(&can_help));
+        at_least_one = at_least_one.union(&can_help);
+    }
+    at_least_two
 }
 
 /// Returns the times at which `observer` may reject the updates of `owner`. An observer that had the time to

@@ -126,7 +126,10 @@ impl ConsulChecks {
     /// Gives the restored probes the results that they had before the restart. Their thresholds stay those
     /// of a critical check that passed earlier, so the first new result alone decides.
     pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
-        for check in self.instance.checks().to_vec().into_iter().filter(Check::awaits_recheck) {
+        // A check that was edited during the restart is new, and has no result yet.
+        let is_unchecked = |check: &Check| check.status == Status::Critical && check.heard.is_none();
+        let lacks_result = |check: &Check| !check.is_ttl() && (check.awaits_recheck() || is_unchecked(check));
+        for check in self.instance.checks().to_vec().into_iter().filter(lacks_result) {
             if let Some(passing) = carried.find(&check.id)
                 && let Some((status, output)) = &passing.consul_result
                 && let Some(progress) = self.progress.get_mut(&check.id)

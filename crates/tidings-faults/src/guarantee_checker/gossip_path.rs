@@ -134,6 +134,7 @@ impl GossipPath {
             owner_away,
             // The time counts from the last contact, and a short contact may go unnoticed.
             forgettable: unreachable
+                .union(&maybe_stuck)
                 .close_gaps(REPAIR_SECS)
                 .delay_starts(SHORT_FORGET_AFTER_SECS - REPAIR_SECS)
                 .intersection(&history.times(ShortRetention)),

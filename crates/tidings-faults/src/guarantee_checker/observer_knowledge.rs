@@ -88,6 +88,10 @@ impl ClusterModel<'_> {
         // A node that was away is not live again before its whole state has arrived (guarantee 8).
         let replica_window = self.replica_knowledge(observer, owner, request).window;
         knowledge.is_in_contact &= !knowledge.path.owner_away.overlaps(replica_window);
+        // Health notices only amend a replica. An agent that rejected the owner when it started has none yet.
+        if replica_window.start <= DISTANT_PAST && knowledge.path.maybe_rejected.overlaps(replica_window) {
+            knowledge.window = replica_window;
+        }
         knowledge
     }
 

@@ -107,6 +107,31 @@ fn a_node_that_was_away_is_live_once_its_whole_state_had_to_arrive() {
 }
 
 #[test]
+fn health_cannot_overtake_the_state_of_an_owner_that_was_rejected_at_the_start() {
+    let rejection = ago(100.0, 45.0);
+    let scenario = slow(&[OBSERVER])
+        .with(LowLimits(OBSERVER), since(NOW))
+        .with(Ballast(OWNER), rejection)
+        .with(Rejecting { observer: OBSERVER, owner: OWNER }, rejection)
+        .with(Ballast(BYSTANDER), since(20.0));
+    assert_eq!(scenario.clone().down(OBSERVER, ago(51.0, 50.0)).catalog_lists(ABSENT), Accepted);
+    assert_eq!(scenario.catalog_lists(ABSENT), Breaks(RegistrationsSurvive));
+}
+
+#[test]
+fn a_joiner_may_lack_an_owner_that_a_stuck_source_on_the_previous_release_forgot() {
+    let joined_behind_partition = Scenario::new()
+        .with(ShortRetention, since(NOW))
+        .with(SlowPath { from: OWNER, to: BYSTANDER, kbit_per_sec: KBIT_PER_SEC }, ago(90.0, 30.0))
+        .cut_off(BYSTANDER, since(35.0))
+        .cut_off(OBSERVER, since(35.0))
+        .down(OBSERVER, ago(5.0, 2.0));
+    assert_eq!(joined_behind_partition.catalog_lists(ABSENT), Breaks(ReadyAgentHasFullState));
+    let through_old_source = joined_behind_partition.with(PreviousRelease(BYSTANDER), since(NOW));
+    assert_eq!(through_old_source.catalog_lists(ABSENT), Accepted);
+}
+
+#[test]
 fn health_waits_only_if_every_node_that_knows_runs_the_previous_release() {
     let downgrade = |scenario: Scenario, &node| scenario.with(PreviousRelease(node), since(NOW));
     assert_withdrawal_deadline(10.0, &downgrade(slow(&[OBSERVER]), &OWNER));

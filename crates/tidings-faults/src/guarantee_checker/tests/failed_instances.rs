@@ -11,7 +11,9 @@ fn the_crash_watch_has_one_second_where_it_applies() {
     assert_eq!(crashed(1.1).catalog_lists(LIVE), Breaks(CrashedNodeNotLive));
     assert_eq!(crashed(1.1).catalog_lists(DOUBTFUL), Accepted);
     assert_eq!(crashed(1.1).with(Degraded(BYSTANDER), since(5.0)).catalog_lists(LIVE), Accepted);
-    assert_eq!(crashed(1.1).with(Paused(OWNER), ago(50.0, 40.0)).catalog_lists(LIVE), Accepted);
+    assert_eq!(crashed(1.1).with(Paused(OWNER), ago(15.0, 5.0)).catalog_lists(LIVE), Accepted);
+    let recovered_earlier = crashed(1.1).with(Paused(OWNER), ago(50.0, 40.0));
+    assert_eq!(recovered_earlier.catalog_lists(LIVE), Breaks(CrashedNodeNotLive));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use crate::harness::{
     Agent, http_request, reserve_address, run_failing_agent, sleep_between_polls, wait_for_log,
 };
+use crate::third_party_tools::wait_until;
 
 const RESTART_ON_INTERRUPT: [&str; 2] = ["--leave-on-interrupt", "off"];
 /// Settings with which no restart or pause of a test makes a node unreachable, even on a busy machine.
@@ -118,7 +119,9 @@ fn instance_stays_live_through_a_planned_restart_until_its_first_check_fails() {
     assert_eq!(peer.get_json("/v1/kv/api-1/service/web/1")["version"], registration["version"]);
     assert_eq!(peer.get_json("/v1/services/web")[0]["live"], true);
     assert!(!event_kinds(&peer, "api-1").iter().any(|kind| kind == "departed" || kind == "unreachable"));
-    assert!(!machine.dir.path().join("restart").exists());
+    wait_until("the planned restart is no longer on record", || {
+        fs::read_to_string(machine.dir.path().join("restart")).unwrap().contains(r#""stopped_at_ms":null"#)
+    });
 
     let wait = agent.run_cli(&["wait", "--own-instances", "--timeout", "0s"]);
     assert_eq!(wait.exit_code, Some(4), "the check has not run yet: {}", wait.stdout);

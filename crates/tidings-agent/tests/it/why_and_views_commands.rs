@@ -103,8 +103,8 @@ fn why_command_names_the_witness_of_a_node_recovery() {
     );
 }
 
-/// The CLI's tables must show a suspected node as suspected, not as live. The test pauses, resumes and then
-/// kills a node, because a node that crashes soon after a recovery stays suspected for 60 gossip intervals,
+/// The CLI's tables must show a suspected node as suspected, not as live. The test pauses a node twice,
+/// because a node that hangs soon after a recovery stays suspected for 60 gossip intervals,
 /// which leaves ample time to run the commands.
 #[test]
 fn cli_tables_distinguish_suspected_from_live_nodes() {
@@ -116,7 +116,7 @@ fn cli_tables_distinguish_suspected_from_live_nodes() {
     ann.wait_for_live_members(1);
     bob.signal("CONT");
     ann.wait_for_live_members(2);
-    bob.signal("KILL");
+    bob.signal("STOP");
     ann.poll_json_until("/v1/members/bob", |member| member["answers"] == false);
 
     let why_output = ann.run_cli_ok(&["why", "bob"]);

@@ -101,6 +101,7 @@ fault_detection_tests! {
     l4_detects_node_that_starves_small_deltas: StarvesSmallDeltas violates L4 with seed 9;
     l5_detects_node_that_keeps_refuted_evidence: KeepsRefutedEvidence violates L5 with seed 1;
     l5_detects_probe_timeout_that_ignores_rtt: ProbeTimeoutIgnoresRtt violates L5 with seed 145;
+    l6_detects_self_sustaining_overload: IgnoresLocalHealth violates L6 with seed 335;
     f1_detects_node_that_never_convicts_some_nodes: NeverConvictsSomeNodes violates F1 with seed 5;
     f2_detects_node_that_convicts_after_one_failed_probe: ConvictsAfterOneFailedProbe violates F2 with seed 7;
     f2_detects_node_that_forgets_live_node: ForgetsLiveNode violates F2 with seed 61;
@@ -198,19 +199,6 @@ fn f2_detects_false_positives_caused_by_inbound_loss() {
     assert_eq!(violated_promise(), None);
     let _guard = PlantedFaultGuard::new(PlantedFault::TrustsIsolatedReporters);
     assert_eq!(violated_promise(), Some(Promise::F2));
-}
-
-/// The invariant checker must notice if nodes stay overloaded after the cause is gone. Four hundred nodes
-/// share one host, and get only 1.5 % of its CPU time for twenty seconds.
-#[test]
-fn l6_detects_self_sustaining_overload() {
-    let scenario_toml = "name = \"overload\"\nnodes = 400\nchaos = \"40s\"\n\
-                    [[step]]\nat = \"10s\"\nfor = \"20s\"\ndo = \"overload\"\nleft = 0.015\n";
-    let scenario = Scenario::parse(scenario_toml).expect("a scenario");
-    let violated_promise = || run(&scenario).broken.map(|violation| violation.promise);
-    assert_eq!(violated_promise(), None);
-    let _guard = PlantedFaultGuard::new(PlantedFault::IgnoresLocalHealth);
-    assert_eq!(violated_promise(), Some(Promise::L6));
 }
 
 /// The invariant checker must notice if a node knows more nodes than `max_nodes` (promise B1). The scenario

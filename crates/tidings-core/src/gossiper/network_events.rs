@@ -47,7 +47,7 @@ impl Gossiper {
         self.begin_call(now);
         if let Some(outbound) = self.streams.outbound.get_mut(&stream) {
             outbound.on_bytes(len, now.moment);
-            self.scheduler.on_bytes(outbound.fetch.id, len);
+            self.scheduler.on_bytes(outbound.fetch.id, len, now.moment);
         }
         self.end_call(now);
     }

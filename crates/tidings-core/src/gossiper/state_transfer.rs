@@ -147,7 +147,7 @@ impl Gossiper {
         let updated_owners: Vec<_> = updated_owners.collect();
         let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
         let fetch = outbound.fetch.id;
-        self.scheduler.on_bytes(fetch, outbound.count_message(len));
+        self.scheduler.on_bytes(fetch, outbound.count_message(len), now.moment);
         if outbound.over_limit_deltas.is_none() {
             self.scheduler.on_applied(fetch, !updated_owners.is_empty(), now.moment);
         }
@@ -291,7 +291,7 @@ impl Gossiper {
         let fetch = fetch.ok_or(RejectedMessageError::Unsolicited)?;
         let outcome = self.streams.reassembler.on_piece(fetch, piece, now.moment, timeout);
         if !matches!(outcome, ReassemblyOutcome::Ignored) {
-            self.scheduler.on_bytes(fetch, piece.bytes.len());
+            self.scheduler.on_bytes(fetch, piece.bytes.len(), now.moment);
         }
         match outcome {
             ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use self::race::{Contender, Race, Verdict};
+use self::race::{Contender, Race, STALL_TIME, Verdict};
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 
@@ -146,9 +146,10 @@ impl Scheduler {
     }
 
     /// Records that `len` bytes have arrived for a fetch.
-    pub(crate) fn on_bytes(&mut self, id: FetchId, len: usize) {
+    pub(crate) fn on_bytes(&mut self, id: FetchId, len: usize, now: Moment) {
         if let Some(contender) = self.contender_mut(id) {
-            contender.on_bytes(len);
+            contender.on_bytes(len, now);
+            self.wake_at(now + STALL_TIME);
         }
     }
 

@@ -10,6 +10,9 @@ use crate::types::time::Moment;
 
 /// The time for which a leader runs before its first challenge, in addition to [`STARTUP_ROUND_TRIPS`].
 const FIRST_WAIT: Duration = Duration::from_secs(1);
+/// A leader that was delivering has stalled after this long without a byte, in addition to
+/// [`STARTUP_ROUND_TRIPS`].
+pub(super) const STALL_TIME: Duration = Duration::from_secs(2);
 /// The number of times that the wait between challenges can double.
 const MAX_DOUBLINGS: u32 = 3;
 /// The number of challenges after which the wait doubles even if untried sources remain.
@@ -40,16 +43,25 @@ pub(super) struct Contender {
     measured_bytes: usize,
     /// The received bytes that would be lost if the fetch were closed now.
     unapplied_bytes: usize,
+    last_bytes_at: Moment,
     /// When the fetch last brought something new.
     useful_at: Option<Moment>,
 }
 
 impl Contender {
     pub(super) fn new(fetch: PlannedFetch, now: Moment) -> Self {
-        Self { fetch, started_at: now, measured_bytes: 0, unapplied_bytes: 0, useful_at: None }
+        Self {
+            fetch,
+            started_at: now,
+            measured_bytes: 0,
+            unapplied_bytes: 0,
+            last_bytes_at: now,
+            useful_at: None,
+        }
     }
 
-    pub(super) fn on_bytes(&mut self, len: usize) {
+    pub(super) fn on_bytes(&mut self, len: usize, now: Moment) {
+        self.last_bytes_at = now;
         self.measured_bytes = self.measured_bytes.saturating_add(len);
         self.unapplied_bytes = self.unapplied_bytes.saturating_add(len);
     }
@@ -132,7 +144,12 @@ impl Race {
             return self.measured_since;
         }
         let doublings = self.challenge_count.saturating_sub(if is_untried { QUICK_CHALLENGES } else { 0 });
-        self.measured_since + doubled_wait(doublings) + self.startup_time
+        let mut due_at = self.measured_since + doubled_wait(doublings);
+        // TCP backs off for many seconds after losses behind a long queue, even if the link is fast again.
+        if self.leader.last_bytes_at > self.measured_since {
+            due_at = due_at.min(self.leader.last_bytes_at + STALL_TIME);
+        }
+        due_at + self.startup_time
     }
 
     pub(super) fn on_search(&mut self, now: Moment) {

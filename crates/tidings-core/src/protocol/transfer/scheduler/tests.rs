@@ -106,7 +106,9 @@ impl World {
                 Behaviour::HaveNothing => (40, Some(FetchEnd::Complete)),
             };
             transfer.bytes += len;
-            self.scheduler.on_bytes(transfer.fetch.id, len);
+            if len > 0 {
+                self.scheduler.on_bytes(transfer.fetch.id, len, self.now());
+            }
             if end.is_some() {
                 self.withdrawn.insert(transfer.fetch.route.peer);
             } else if transfer.bytes >= SUBJECT_BYTES {
@@ -191,6 +193,28 @@ fn challenges_cost_a_slow_node_less_than_a_fifth() {
     }
 }
 
+#[test]
+fn a_leader_that_stalls_is_replaced_soon_however_many_trials_it_has_won() {
+    for stall_tick in (20..36).map(|seconds| seconds * TICKS_PER_SECOND) {
+        let mut world = World {
+            missing: [(Subject::Everything, 0)].into(),
+            routes: (0..3).map(|peer| route(peer, Transport::Stream)).collect(),
+            own_link: Some(SLOW),
+            ..World::default()
+        };
+        world.plan();
+        while world.tick < stall_tick {
+            world.advance();
+        }
+        world.own_link = None;
+        world.transfers[0].behaviour = Some(Behaviour::Stall);
+        while !world.missing.is_empty() {
+            assert!(world.tick < stall_tick + 3 * TICKS_PER_SECOND, "{world:#?}");
+            world.advance();
+        }
+    }
+}
+
 /// A neighbour behind the same slow link has a few small updates, but not the large one.
 #[test]
 fn a_short_response_does_not_discard_a_long_transfer() {
@@ -200,10 +224,10 @@ fn a_short_response_does_not_discard_a_long_transfer() {
     let [Action::Start(leader)] = &scheduler.plan(Moment::default(), &demand)[..] else {
         panic!("no leader")
     };
-    scheduler.on_bytes(leader.id, 500_000);
+    scheduler.on_bytes(leader.id, 500_000, Moment::default());
     let now = scheduler.next_deadline().unwrap();
     let [Action::Start(challenger)] = &scheduler.plan(now, &demand)[..] else { panic!("no challenger") };
-    scheduler.on_bytes(challenger.id, 5_000);
+    scheduler.on_bytes(challenger.id, 5_000, now);
     scheduler.on_end(challenger.id, FetchEnd::Complete, now);
     assert!(!scheduler.plan(now, &demand).contains(&Action::Close(leader.id)));
 }

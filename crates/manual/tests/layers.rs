@@ -74,18 +74,25 @@ impl ImportGraph {
         reached
     }
 
-    /// Returns the import cycles that are too large, or that cross top-level modules.
-    fn forbidden_cycles(&self) -> BTreeSet<Vec<String>> {
+    /// Returns the groups of modules that import each other, directly or indirectly.
+    fn cycles(&self) -> BTreeSet<Vec<&ModulePath>> {
         let reachable: BTreeMap<_, _> =
             self.0.keys().map(|module| (module, self.reachable_from(module))).collect();
-        let mut forbidden = BTreeSet::new();
+        let mut cycles = BTreeSet::new();
         for (module, reached) in &reachable {
-            let cycle: Vec<_> = reached.iter().filter(|other| reachable[**other].contains(module)).collect();
-            if cycle.len() > MAX_FILES_PER_CYCLE || cycle.iter().any(|other| other[0] != module[0]) {
-                forbidden.insert(cycle.iter().map(|other| other.join("::")).collect());
-            }
+            let cycle = reached.iter().copied().filter(|other| reachable[other].contains(module));
+            cycles.insert(cycle.collect());
         }
-        forbidden
+        cycles
+    }
+
+    /// Returns the import cycles that are too large, or that cross top-level modules.
+    fn forbidden_cycles(&self) -> BTreeSet<Vec<String>> {
+        let mut cycles = self.cycles();
+        cycles.retain(|cycle| {
+            cycle.len() > MAX_FILES_PER_CYCLE || cycle.iter().any(|module| module[0] != cycle[0][0])
+        });
+        cycles.iter().map(|cycle| cycle.iter().map(|module| module.join("::")).collect()).collect()
     }
 }
 
@@ -180,6 +187,13 @@ fn daemon_modules_import_only_from_lower_layers() {
     let graph = ImportGraph::from_crate("tidings-daemon");
     assert_eq!(graph.upward_imports(DAEMON_LAYERS), Vec::<String>::new());
     assert_eq!(graph.forbidden_cycles(), BTreeSet::new());
+}
+
+#[test]
+fn library_has_only_small_import_cycles() {
+    let graph = ImportGraph::from_crate("tidings");
+    let largest = graph.cycles().into_iter().max_by_key(Vec::len).unwrap_or_default();
+    assert!(largest.len() <= MAX_FILES_PER_CYCLE, "{} files: {largest:?}", largest.len());
 }
 
 #[test]

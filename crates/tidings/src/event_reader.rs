@@ -8,6 +8,8 @@ use std::sync::Arc;
 use tidings_core::Event;
 use tokio::sync::broadcast;
 
+use crate::reader_as_stream::impl_into_stream;
+
 /// A reader of all events that a node emits after the reader was created. Created by
 /// [`Node::events`](crate::Node::events).
 ///
@@ -74,3 +76,5 @@ impl Events {
         }
     }
 }
+
+impl_into_stream!(Events, Notice);

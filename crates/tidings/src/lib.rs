@@ -89,6 +89,7 @@ mod fault_injection;
 mod gossip_exchange_log;
 mod instance_load_reports;
 mod key_file;
+mod key_record;
 mod live_nodes;
 mod live_service;
 mod maintenance_mask;
@@ -125,7 +126,8 @@ pub use compat::*;
 pub use disk::fsync;
 pub use error::Error;
 pub use event_reader::{Events, Notice};
-pub use node::{KeyRecord, Node};
+pub use key_record::KeyRecord;
+pub use node::Node;
 pub use state_watch::Watch;
 
 /// Compiles the example in the package's README.

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::node::KeyRecord;
+use crate::key_record::KeyRecord;
 
 /// An always up-to-date view of the live nodes and their keys. Created by
 /// [`Node::live_nodes`](crate::Node::live_nodes).

@@ -36,7 +36,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings_core::{Event, Generation, Gossiper, Lifetime, NameConflict, NodeName, Revision, Value, Version};
+use tidings_core::{Event, Gossiper, NameConflict, NodeName};
 use tokio::sync::{OnceCell, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
@@ -218,36 +218,6 @@ pub(crate) const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct PauseGuard {
     _resume_on_drop: oneshot::Sender<()>,
-}
-
-/// A key's value with its version and remaining lifetime. Returned by [`Node::get`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyRecord {
-    /// The latest generation of the key's owner that this node knows.
-    pub generation: Generation,
-    /// The version of the write that set the value.
-    pub version: Version,
-    /// The key's value.
-    pub value: Value,
-    /// The value's remaining time to live, and whether it is ephemeral.
-    pub lifetime: Lifetime,
-}
-
-impl KeyRecord {
-    /// Returns the revision (generation and version) of the write. Pass it to
-    /// [`Request::expecting`](crate::requests::Request::expecting) for a compare-and-swap.
-    #[doc(alias = "stamp")]
-    #[must_use]
-    pub fn revision(&self) -> Revision {
-        (self.generation, self.version)
-    }
-
-    /// Former name of [`revision`](Self::revision).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stamp(&self) -> Revision {
-        self.revision()
-    }
 }
 
 impl Node {

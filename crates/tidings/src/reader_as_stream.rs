@@ -10,10 +10,6 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 
-use crate::event_reader::{Events, Notice};
-use crate::state_watch::Watch;
-use crate::topics::{Delivery, Subscription};
-
 /// A future that owns a reader, and returns the next item together with the reader, or `None` at the end.
 type NextItemFuture<R, T> = Pin<Box<dyn Future<Output = Option<(T, R)>> + Send>>;
 
@@ -48,17 +44,20 @@ impl<R, T> fmt::Debug for ReaderAsStream<R, T> {
     }
 }
 
+/// Adds the method `into_stream` to a reader whose `next` method returns `Option<$item>`.
 macro_rules! impl_into_stream {
-    ($($reader:ty: $item:ty),+) => {$(
+    ($reader:ty, $item:ty) => {
         impl $reader {
             /// Converts this reader into a `Stream` from `futures-core`. The stream ends when
             /// [`next`](Self::next) would return `None`.
-            pub fn into_stream(self) -> impl Stream<Item = $item> + fmt::Debug + Send + Unpin + 'static {
-                ReaderAsStream::new(self, |mut reader| {
+            pub fn into_stream(
+                self,
+            ) -> impl futures_core::Stream<Item = $item> + std::fmt::Debug + Send + Unpin + 'static {
+                $crate::reader_as_stream::ReaderAsStream::new(self, |mut reader| {
                     Box::pin(async move { reader.next().await.map(|item| (item, reader)) })
                 })
             }
         }
-    )+};
+    };
 }
-impl_into_stream!(Events: Notice, Watch: Notice, Subscription: Delivery);
+pub(crate) use impl_into_stream;

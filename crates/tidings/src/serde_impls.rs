@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 use tidings_core::{NodeName, Topic, Value};
 
 use crate::cluster_queries::{ClusterViews, Query, Trace};
-use crate::node::KeyRecord;
+use crate::key_record::KeyRecord;
 use crate::status::{DiskHealth, Encryption};
 use crate::topics::Delivery;
 

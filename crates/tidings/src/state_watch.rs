@@ -13,6 +13,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use crate::driver::Command;
 use crate::error::Error;
 use crate::event_reader::{EVENT_BUFFER_CAPACITY, Notice};
+use crate::reader_as_stream::impl_into_stream;
 use crate::status_builder::DriverStateView;
 
 /// A reader that yields the current state of the cluster as events, and then every change. Created by
@@ -152,6 +153,8 @@ impl Watch {
         self.event_position
     }
 }
+
+impl_into_stream!(Watch, Notice);
 
 /// Fetches the current state, and subscribes to later changes. The driver emits no event between these two
 /// steps, so no change is missed or repeated.

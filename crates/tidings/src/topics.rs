@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::clock;
 use crate::driver::Command;
 use crate::error::Error;
+use crate::reader_as_stream::impl_into_stream;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 
@@ -200,6 +201,8 @@ impl Subscription {
         self.delivered_cursor.topic()
     }
 }
+
+impl_into_stream!(Subscription, Delivery);
 
 impl SubscriptionInbox {
     fn new(reader: TopicReader, unread_publishers: BTreeSet<NodeId>) -> Self {

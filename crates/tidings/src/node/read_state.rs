@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use tidings_core::{ForgottenNode, Member, NodeName, NodeState, Snapshot, UnresponsiveNodes};
 use tidings_services::NodeDescription;
 
-use super::{KeyRecord, Node};
+use super::Node;
 use crate::error::Error;
+use crate::key_record::KeyRecord;
 
 /// # Reading state and members
 ///

@@ -179,20 +179,30 @@ impl Balancer {
     /// # Cancel safety
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn choose(&self) -> Result<PickedInstance, Error> {
-        let SharedBalancer { service, filter, services, created_at, .. } = &*self.inner;
-        let directory = services.lock().await.directory().await?;
-        let now = Moment::default() + created_at.elapsed();
-        let mut state = self.lock_state();
-        if state.last_service_directory.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &directory)) {
-            let shares =
-                directory.traffic_shares(service, &state.zone_preference, |instance| (filter.0)(instance));
-            state.lookup_error = shares.as_ref().err().copied();
-            state.picker.update(&shares.unwrap_or_default(), now);
-            state.last_service_directory = Some(Arc::clone(&directory));
-        }
+        let directory = self.inner.services.lock().await.directory().await?;
+        let now = Moment::default() + self.inner.created_at.elapsed();
+        let mut state = self.lock_updated_state(directory, now);
         let picked = state.picker.pick(now);
         let picked = picked.ok_or(Error::NoInstance(state.lookup_error.unwrap_or(LookupError::NoneLive)))?;
         Ok(PickedInstance { instance: picked, balancer: self.clone() })
+    }
+
+    /// Locks the state, after bringing its candidate instances in line with `directory`.
+    fn lock_updated_state(&self, directory: Arc<Directory>, now: Moment) -> MutexGuard<'_, BalancerState> {
+        let SharedBalancer { service, filter, .. } = &*self.inner;
+        let state = self.lock_state();
+        if state.last_service_directory.as_ref().is_some_and(|last| Arc::ptr_eq(last, &directory)) {
+            return state;
+        }
+        let zone_preference = state.zone_preference.clone();
+        // The filter is user code, which may use this balancer, for example by dropping a picked instance.
+        drop(state);
+        let shares = directory.traffic_shares(service, &zone_preference, |instance| (filter.0)(instance));
+        let mut state = self.lock_state();
+        state.lookup_error = shares.as_ref().err().copied();
+        state.picker.update(&shares.unwrap_or_default(), now);
+        state.last_service_directory = (state.zone_preference == zone_preference).then_some(directory);
+        state
     }
 
     fn lock_state(&self) -> MutexGuard<'_, BalancerState> {

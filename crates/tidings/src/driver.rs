@@ -20,12 +20,14 @@ mod unresponsive_node_waiters;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Mode, Moment, NameConflict,
+    Body, Event, EventKind, Gossiper, Key, Lifetime, MessageCodec, MessageSource, Mode, Moment,
     NetworkAction, NodeId, NodeName, PersistMark, PortCheck, QueryId, RemoveError, RemovedNode, Request,
     RequestId, RequestOutcome, Revision, StreamEnd, StreamId, Time, Topic, UnresponsiveNodes, Value, Version,
 };
@@ -44,6 +46,7 @@ use crate::fault_injection::FaultInjector;
 use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
+use crate::node_runtime::{StopCause, StopCauseSender};
 use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::port_check::are_ports_closed;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
@@ -277,8 +280,9 @@ pub(crate) struct Driver {
     /// The channel that tells `Builder::start` whether the node has started. `None` once the result is sent.
     startup_result_sender: Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: bool,
-    /// The name conflict that stopped the node, if any. The `Node` handles share this cell.
-    name_conflict: Arc<OnceLock<NameConflict>>,
+    /// Tells the handles why the node stopped by itself. It is dropped after the sockets and the disk, and before
+    /// `commands`.
+    stop_cause: StopCauseSender,
     commands: mpsc::Receiver<Command>,
     /// A weak sender for the driver's own command channel. Each query that is delivered to a topic subscriber
     /// carries a copy, through which the subscriber sends its answer.
@@ -316,8 +320,7 @@ pub(crate) struct DriverParams {
     pub(crate) contact_points: ContactPoints,
     /// The channel on which the driver reports that the node has started, or why it could not start.
     pub(crate) startup_result_sender: oneshot::Sender<io::Result<()>>,
-    /// The cell that the driver fills if the node stops because another process uses the same node name.
-    pub(crate) name_conflict: Arc<OnceLock<NameConflict>>,
+    pub(crate) stop_cause: StopCauseSender,
 }
 
 impl Driver {
@@ -333,7 +336,7 @@ impl Driver {
             disk,
             contact_points,
             startup_result_sender: startup_reply,
-            name_conflict,
+            stop_cause,
         } = setup;
         let (socket, listener, connector) = sockets;
         let has_custom_transport = matches!(socket, DatagramSocket::Custom(..));
@@ -390,7 +393,7 @@ impl Driver {
             exchange_log: None,
             startup_result_sender: Some(startup_reply),
             has_failed_to_start: false,
-            name_conflict,
+            stop_cause,
             commands,
             command_sender,
         }
@@ -459,7 +462,12 @@ impl Driver {
     /// Runs the node and then shuts it down. The node runs until it is stopped, has left, loses a name
     /// conflict, or its last handle is dropped.
     async fn run(mut self) {
-        self.event_loop().await;
+        if let Err(message) = catch_panic(self.event_loop()).await {
+            // The state may be inconsistent, so nothing more is sent or saved.
+            tracing::error!("the node has stopped, because its task panicked: {message}");
+            self.stop_cause.send_replace(Some(StopCause::Panic(message)));
+            return;
+        }
         self.flush_core_output().await;
         if self.core.has_left() && !self.core.is_departure_confirmed() && !self.core.is_stopping_for_restart()
         {
@@ -584,8 +592,7 @@ impl Driver {
                 here = %conflict.here, there = %conflict.there,
                 "another process is using this node's name"
             );
-            // This cannot fail, because nothing else sets the cell.
-            let _ = self.name_conflict.set(conflict);
+            self.stop_cause.send_replace(Some(StopCause::NameConflict(conflict)));
             return true;
         }
         if self.core.has_started()
@@ -1094,6 +1101,20 @@ fn bound_port_resource(socket: &DatagramSocket) -> Option<ExclusiveResource> {
     let is_udp = matches!(socket, DatagramSocket::Udp(_));
     let address = socket.local_addr().ok()?;
     is_udp.then(|| ExclusiveResource::Port(address.port()))
+}
+
+/// Awaits `future`, and returns the message of its panic if it has one.
+async fn catch_panic(future: impl Future<Output = ()>) -> Result<(), String> {
+    let mut future = pin!(future);
+    std::future::poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
+        Ok(poll) => poll.map(Ok),
+        Err(panic) => {
+            let message = panic.downcast_ref::<String>().map(String::as_str);
+            let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+            Poll::Ready(Err(message.unwrap_or("no message").to_owned()))
+        }
+    })
+    .await
 }
 
 /// Waits for `task` to finish, clears it and returns its result. Never completes if there is no task or the

@@ -218,6 +218,12 @@ pub enum Error {
     /// The node has stopped or left the cluster. The operation may have completed just before that.
     #[error("the node has stopped")]
     Stopped,
+    /// The node has stopped, because its task panicked. Returned by [`Node::stop_error`](crate::Node::stop_error).
+    #[error("the node has stopped, because its task panicked: {message}")]
+    Panicked {
+        /// The message of the panic.
+        message: String,
+    },
 }
 
 /// Reports an invalid key as a rejected write.
@@ -332,6 +338,7 @@ impl Error {
                  write"
             }
             Self::Stopped => "start the node again",
+            Self::Panicked { .. } => "start the node again; if it has a custom transport, look for the cause there",
         };
         Some(fix.to_owned())
     }

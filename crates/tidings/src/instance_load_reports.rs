@@ -104,7 +104,7 @@ impl Node {
             (value_to_publish, is_first_report)
         };
         if is_first_report {
-            tokio::spawn(run_load_publisher(self.downgrade(), key.clone()));
+            self.runtime().spawn(run_load_publisher(self.downgrade(), key.clone()));
         }
         let Some(value) = value_to_publish else { return Ok(()) };
         let write_result = self.set_with_lifetime([(key.as_str(), value)], Lifetime::ephemeral()).await;

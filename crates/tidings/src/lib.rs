@@ -30,7 +30,7 @@
 //!     }
 //!
 //!     // The watch ends only when the node has stopped. Report the reason to the process supervisor.
-//!     Err(node.name_conflict_error().unwrap_or(Error::Stopped))
+//!     Err(node.stop_error().unwrap_or(Error::Stopped))
 //! }
 //! ```
 //!
@@ -97,6 +97,7 @@ mod memory_network;
 #[doc(hidden)]
 pub mod net;
 mod node;
+mod node_runtime;
 mod peer_streams;
 mod port_check;
 mod reader_as_stream;
@@ -108,6 +109,7 @@ mod serde_impls;
 mod service_change_log;
 mod service_drain;
 mod simulated_packet_loss;
+mod snapshot_reader;
 mod socket;
 mod socket_errors;
 mod state_watch;

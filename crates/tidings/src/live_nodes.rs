@@ -14,11 +14,11 @@ use tidings_core::{
     Event, EventKind, Generation, Gossiper, Key, Lifetime, MemberState, NodeName, NodeState, Time, Value,
     Version, VersionedValue,
 };
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::key_record::KeyRecord;
+use crate::snapshot_reader::SnapshotReader;
 
 /// An always up-to-date view of the live nodes and their keys. Created by
 /// [`Node::live_nodes`](crate::Node::live_nodes).
@@ -52,7 +52,7 @@ use crate::key_record::KeyRecord;
 /// # Cancel safety
 /// [`changed`](Self::changed) and [`wait_for`](Self::wait_for) are cancel safe.
 #[derive(Debug, Clone)]
-pub struct LiveNodesWatcher(watch::Receiver<LiveSnapshot>);
+pub struct LiveNodesWatcher(pub(crate) SnapshotReader<LiveSnapshot>);
 
 /// A snapshot of the live nodes, indexed by name. It includes the local node.
 #[derive(Clone, Default)]
@@ -90,20 +90,10 @@ pub(crate) struct LiveSnapshot {
 }
 
 impl LiveNodesWatcher {
-    pub(crate) fn new(mut receiver: watch::Receiver<LiveSnapshot>) -> Self {
-        // The first call of `changed` must return the current nodes at once.
-        receiver.mark_changed();
-        Self(receiver)
-    }
-
     /// Returns a snapshot of the current live nodes. No keys or values are copied.
     #[must_use]
     pub fn nodes(&self) -> LiveNodes {
-        // Without this check, a caller that never waits would keep using a stopped node's last snapshot.
-        if self.0.has_changed().is_err() {
-            return LiveNodes::default();
-        }
-        self.0.borrow().live_nodes.clone()
+        self.0.current().map(|snapshot| snapshot.live_nodes).unwrap_or_default()
     }
 
     /// Returns the live nodes: at once on the first call, and afterwards when a node becomes or ceases to be
@@ -117,14 +107,11 @@ impl LiveNodesWatcher {
     /// # Cancel safety
     /// This method is cancel safe. If the future is dropped, the next call returns the change.
     pub async fn changed(&mut self) -> Result<LiveNodes, Error> {
-        self.0.changed().await.map_err(|_| Error::Stopped)?;
-        Ok(self.0.borrow_and_update().live_nodes.clone())
+        Ok(self.0.changed().await?.live_nodes)
     }
 
     /// Waits until `predicate` is true for the live nodes, and returns them. It tests the current nodes
     /// first.
-    ///
-    /// Keep the predicate short, because the node cannot publish updates while it runs.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node stops before the predicate is true.
@@ -136,9 +123,7 @@ impl LiveNodesWatcher {
         &mut self,
         mut predicate: impl FnMut(&LiveNodes) -> bool,
     ) -> Result<LiveNodes, Error> {
-        let snapshot =
-            self.0.wait_for(|snapshot| predicate(&snapshot.live_nodes)).await.map_err(|_| Error::Stopped)?;
-        Ok(snapshot.live_nodes.clone())
+        Ok(self.0.wait_for(|snapshot| predicate(&snapshot.live_nodes)).await?.live_nodes)
     }
 }
 

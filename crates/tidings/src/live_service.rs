@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use crate::error::Error;
 use crate::node::Node;
 use crate::services::Services;
+use crate::snapshot_reader::SnapshotReader;
 
 /// An always up-to-date list of the live instances of one service. Created by [`Node::live_service`].
 ///
@@ -44,7 +45,7 @@ use crate::services::Services;
 /// # Cancel safety
 /// [`changed`](Self::changed) and [`wait_for`](Self::wait_for) are cancel safe.
 #[derive(Debug, Clone)]
-pub struct LiveService(watch::Receiver<LookupResult>);
+pub struct LiveService(SnapshotReader<LookupResult>);
 
 /// The instances that a lookup returns, or the reason why there are none.
 type LookupResult = Result<Arc<[Instance]>, LookupError>;
@@ -54,11 +55,9 @@ impl LiveService {
     pub(crate) async fn new(node: &Node, service: Label) -> Result<Self, Error> {
         let mut services = node.services().await?.detached();
         let initial = lookup_without_loads(&*services.directory().await?, &service);
-        let (sender, mut receiver) = watch::channel(initial);
-        tokio::spawn(publish_lookup_changes(services, service, sender));
-        // The first call of `changed` must return the current instances at once.
-        receiver.mark_changed();
-        Ok(Self(receiver))
+        let (sender, receiver) = watch::channel(initial);
+        node.runtime().spawn(publish_lookup_changes(services, service, sender));
+        Ok(Self(SnapshotReader::new(receiver, node.runtime().clone())))
     }
 
     /// Returns the current live instances, sorted by ID and node. If the list is empty,
@@ -77,11 +76,7 @@ impl LiveService {
     /// Returns a [`LookupError`] with the reason if there is no instance. After the node has stopped, that is
     /// [`LookupError::Unknown`].
     pub fn try_instances(&self) -> Result<Arc<[Instance]>, LookupError> {
-        // Without this check, a caller that never waits would keep using a stopped node's last list.
-        if self.0.has_changed().is_err() {
-            return Err(LookupError::Unknown);
-        }
-        self.0.borrow().clone()
+        self.0.current().unwrap_or(Err(LookupError::Unknown))
     }
 
     /// Returns the live instances: at once on the first call, and afterwards when an instance is added,
@@ -93,8 +88,7 @@ impl LiveService {
     /// # Cancel safety
     /// This method is cancel safe. If the future is dropped, the next call returns the change.
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
-        self.0.changed().await.map_err(|_| Error::Stopped)?;
-        Ok(self.0.borrow_and_update().clone().unwrap_or_default())
+        Ok(self.0.changed().await?.unwrap_or_default())
     }
 
     /// Waits until `predicate` is true for the live instances, and returns them. It tests the current
@@ -111,8 +105,7 @@ impl LiveService {
         mut predicate: impl FnMut(&[Instance]) -> bool,
     ) -> Result<Arc<[Instance]>, Error> {
         let is_satisfied = |result: &LookupResult| predicate(result.as_deref().unwrap_or_default());
-        let result = self.0.wait_for(is_satisfied).await.map_err(|_| Error::Stopped)?;
-        Ok(result.clone().unwrap_or_default())
+        Ok(self.0.wait_for(is_satisfied).await?.unwrap_or_default())
     }
 }
 

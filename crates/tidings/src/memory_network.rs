@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use tokio::io::duplex;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::clock;
+use crate::resource_reservations::{IN_PROCESS_RELEASE_TIMEOUT, RETRY_INTERVAL};
 use crate::seeds::{DEFAULT_PORT, parse_address};
 use crate::transport::{ByteStream, Transport};
 
@@ -152,8 +153,21 @@ impl Network {
         parse_address(seed, DEFAULT_PORT).unwrap_or_else(|| self.address(name))
     }
 
+    /// Waits briefly until no node called `name` runs at `address`, and returns whether that is so. A node whose
+    /// last handle was dropped keeps its address until its task has ended.
+    pub(crate) async fn wait_until_vacated(&self, name: &str, address: SocketAddr) -> bool {
+        let deadline = Instant::now() + IN_PROCESS_RELEASE_TIMEOUT;
+        while self.has_node_at(name, address) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        true
+    }
+
     /// Returns whether `address` is assigned to the node `name`, and a node is running there.
-    pub(crate) fn has_node_at(&self, name: &str, address: SocketAddr) -> bool {
+    fn has_node_at(&self, name: &str, address: SocketAddr) -> bool {
         let topology = self.lock_topology();
         topology.addresses_by_name.get(name) == Some(&address) && topology.endpoints.contains_key(&address)
     }

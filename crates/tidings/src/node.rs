@@ -36,9 +36,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings_core::{Event, Gossiper, NameConflict, NodeName};
-use tokio::sync::{OnceCell, broadcast, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tidings_core::{Event, Gossiper, NodeName};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use crate::driver::Command;
 use crate::driver::local_address::SharedAdvertisedAddress;
@@ -46,6 +46,7 @@ use crate::error::Error;
 use crate::instance_load_reports::LoadReports;
 use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
+use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
 use crate::status_builder::DriverStateView;
 
@@ -97,13 +98,18 @@ use crate::status_builder::DriverStateView;
 /// # }
 /// ```
 ///
+/// # Threads and runtimes
+/// The node and all its background work run on the runtime on which it was started, or on its
+/// [own thread](crate::Builder::dedicated_thread). Handles and readers can be used from any thread, and their
+/// futures can be polled by any executor, including one that is not tokio.
+///
 /// # Shutdown
 /// The node runs until [`leave`](Self::leave) or [`stop`](Self::stop) is called, or the last handle is
 /// dropped. [`Services`](crate::services::Services) and
 /// [`Balancer`](crate::services::Balancer) count as handles unless they are
 /// [detached](crate::services::Balancer::detached); other readers do not. Only `leave` announces the
-/// shutdown, so to other nodes anything else looks like a crash. A node also stops by itself if another
-/// process uses its name: see [`name_conflict_error`](Self::name_conflict_error).
+/// shutdown, so to other nodes anything else looks like a crash. A node can also stop by itself, for example
+/// if another process uses its name: see [`stop_error`](Self::stop_error).
 ///
 /// Once `leave` or `stop` has returned, nothing more is written to the [data
 /// directory](crate::Builder::data_dir). If the last handle is dropped instead, a disk write in progress
@@ -126,29 +132,34 @@ use crate::status_builder::DriverStateView;
 /// between two steps. Their documentation says what that leaves behind.
 #[derive(Clone)]
 pub struct Node {
+    commands: mpsc::Sender<Command>,
+    shared: Arc<SharedNode>,
+}
+
+/// The data that all handles of a node share.
+#[derive(Debug)]
+struct SharedNode {
     name: NodeName,
     cluster: String,
     address: SharedAdvertisedAddress,
-    commands: mpsc::Sender<Command>,
     /// A weak sender of the event channel. Only the driver task holds a strong sender, so event readers end
     /// when the driver stops.
     events: broadcast::WeakSender<Arc<Event>>,
-    /// Set by the driver if it stops because another process uses this node's name.
-    name_conflict: Arc<OnceLock<NameConflict>>,
+    runtime: NodeRuntime,
     load_reports: LoadReports,
     rate_limits: RateLimitRegistry,
     /// The snapshot of the cluster that the driver publishes for readers, initialised on first use.
     ///
     /// A panic leaves the cell unchanged, so it is unwind safe and programs may hold a `Node` across
     /// `catch_unwind`.
-    live_snapshot: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<LiveSnapshot>>>>,
+    live_snapshot: AssertUnwindSafe<OnceLock<watch::Receiver<LiveSnapshot>>>,
     /// The in-memory network that the node runs on, if any. Seed names are resolved in it.
     network: Option<Network>,
 }
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, cluster, address, .. } = self;
+        let SharedNode { name, cluster, address, .. } = &*self.shared;
         let mut debug = f.debug_struct("Node");
         debug.field("name", name).field("cluster", cluster).field("address", &address.get());
         debug.finish_non_exhaustive()
@@ -161,53 +172,25 @@ pub(crate) struct NodeKeepAliveGuard {
     _commands: mpsc::Sender<Command>,
 }
 
-/// A weak [`Node`] handle, which does not keep the node running. Its fields mirror those of `Node`.
+/// A weak [`Node`] handle, which does not keep the node running.
 #[derive(Debug, Clone)]
 pub(crate) struct WeakNode {
     commands: mpsc::WeakSender<Command>,
-    name: NodeName,
-    cluster: String,
-    address: SharedAdvertisedAddress,
-    events: broadcast::WeakSender<Arc<Event>>,
-    name_conflict: Arc<OnceLock<NameConflict>>,
-    load_reports: LoadReports,
-    rate_limits: RateLimitRegistry,
-    live_snapshot: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<LiveSnapshot>>>>,
-    network: Option<Network>,
+    shared: Arc<SharedNode>,
 }
 
 impl WeakNode {
     pub(crate) fn load_reports(&self) -> &LoadReports {
-        &self.load_reports
+        &self.shared.load_reports
+    }
+
+    pub(crate) fn runtime(&self) -> &NodeRuntime {
+        &self.shared.runtime
     }
 
     /// Returns a full handle, or `None` if all handles have been dropped.
     pub(crate) fn upgrade(&self) -> Option<Node> {
-        let Self {
-            commands,
-            name,
-            cluster,
-            address,
-            events,
-            name_conflict,
-            load_reports,
-            rate_limits,
-            live_snapshot,
-            network,
-        } = self.clone();
-        let commands = commands.upgrade()?;
-        Some(Node {
-            name,
-            cluster,
-            address,
-            commands,
-            events,
-            name_conflict,
-            load_reports,
-            rate_limits,
-            live_snapshot,
-            network,
-        })
+        Some(Node { commands: self.commands.upgrade()?, shared: Arc::clone(&self.shared) })
     }
 }
 
@@ -227,53 +210,30 @@ impl Node {
         address: SharedAdvertisedAddress,
         commands: mpsc::Sender<Command>,
         events: broadcast::WeakSender<Arc<Event>>,
-        name_conflict: Arc<OnceLock<NameConflict>>,
+        runtime: NodeRuntime,
         network: Option<Network>,
     ) -> Self {
-        let load_reports = LoadReports::default();
-        let rate_limits = RateLimitRegistry::default();
-        let live_snapshot = Arc::new(AssertUnwindSafe(OnceCell::new()));
-        Self {
+        let shared = SharedNode {
             name,
             cluster,
             address,
-            commands,
             events,
-            name_conflict,
-            load_reports,
-            rate_limits,
-            live_snapshot,
+            runtime,
+            load_reports: LoadReports::default(),
+            rate_limits: RateLimitRegistry::default(),
+            live_snapshot: AssertUnwindSafe(OnceLock::new()),
             network,
-        }
+        };
+        Self { commands, shared: Arc::new(shared) }
     }
 
     /// Returns a handle that does not keep the node running.
     pub(crate) fn downgrade(&self) -> WeakNode {
-        let Self {
-            name,
-            cluster,
-            address,
-            commands,
-            events,
-            name_conflict,
-            load_reports,
-            rate_limits,
-            live_snapshot,
-            network,
-        } = self.clone();
-        let commands = commands.downgrade();
-        WeakNode {
-            commands,
-            name,
-            cluster,
-            address,
-            events,
-            name_conflict,
-            load_reports,
-            rate_limits,
-            live_snapshot,
-            network,
-        }
+        WeakNode { commands: self.commands.downgrade(), shared: Arc::clone(&self.shared) }
+    }
+
+    pub(crate) fn runtime(&self) -> &NodeRuntime {
+        &self.shared.runtime
     }
 
     /// Returns a guard that keeps the node running until the guard is dropped.
@@ -283,18 +243,23 @@ impl Node {
 
     /// Returns the loads that were reported for this node's service instances.
     pub(crate) fn load_reports(&self) -> &LoadReports {
-        &self.load_reports
+        &self.shared.load_reports
     }
 
     /// Returns the registry of the rate limits that this node uses.
     pub(crate) fn rate_limits(&self) -> &RateLimitRegistry {
-        &self.rate_limits
+        &self.shared.rate_limits
     }
 
     /// Returns the channel on which the driver publishes a snapshot of all known nodes and their keys. The
     /// first call makes the driver start publishing.
     async fn live_snapshot(&self) -> Result<&watch::Receiver<LiveSnapshot>, Error> {
-        self.live_snapshot.get_or_try_init(|| self.call_driver(Command::WatchSnapshot)).await
+        if let Some(receiver) = self.shared.live_snapshot.get() {
+            return Ok(receiver);
+        }
+        // Concurrent callers each ask the driver, so that none depends on another's future being polled.
+        let receiver = self.call_driver(Command::WatchSnapshot).await?;
+        Ok(self.shared.live_snapshot.get_or_init(|| receiver))
     }
 
     /// Sends a write command to the driver, and retries it for up to `timeout` while the error has a [retry
@@ -308,7 +273,7 @@ impl Node {
         loop {
             match self.call_driver(&build_command).await? {
                 Err(error) => match error.retry_after() {
-                    Some(delay) if Instant::now() + delay <= deadline => sleep(delay).await,
+                    Some(delay) if Instant::now() + delay <= deadline => self.runtime().sleep(delay).await?,
                     _ => return Err(error),
                 },
                 success => return success,

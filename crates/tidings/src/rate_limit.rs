@@ -13,10 +13,11 @@ use std::time::Duration;
 use tidings_core::Moment;
 use tidings_services::limit::{Quota, validate_rate};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::node::Node;
+use crate::node_runtime::NodeRuntime;
 
 pub use tidings_services::limit::InvalidLimit;
 
@@ -63,6 +64,7 @@ struct SharedRateLimit {
     name: String,
     state: Mutex<RateLimitState>,
     sync_task_signal: Arc<SyncTaskSignal>,
+    runtime: NodeRuntime,
 }
 
 /// This node's state for one rate limit.
@@ -127,8 +129,12 @@ impl RateLimit {
             is_idle: false,
             needs_initial_share: true,
         });
-        let limit =
-            Self(Arc::new(SharedRateLimit { name: name.to_owned(), state, sync_task_signal: task_signal }));
+        let limit = Self(Arc::new(SharedRateLimit {
+            name: name.to_owned(),
+            state,
+            sync_task_signal: task_signal,
+            runtime: node.runtime().clone(),
+        }));
         Ok(node.rate_limits().insert_or_get(limit, per_second))
     }
 
@@ -175,7 +181,9 @@ impl RateLimit {
             {
                 break;
             }
-            sleep(retry_delay).await;
+            if self.0.runtime.sleep(retry_delay).await.is_err() {
+                return Err(RETRY_DELAY_AFTER_STOP);
+            }
             let now = self.0.sync_task_signal.now();
             result = match &mut self.0.lock_state().local_quota {
                 Some(quota) => quota.retry_acquire(permits, now),
@@ -230,7 +238,18 @@ impl fmt::Debug for RateLimitRegistryState {
 
 impl SharedRateLimit {
     fn lock_state(&self) -> MutexGuard<'_, RateLimitState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.runtime.has_stopped() {
+            state.local_quota = None;
+        }
+        state
+    }
+
+    fn set_rate(&self, per_second: f64) {
+        if let Some(quota) = &mut self.lock_state().local_quota {
+            quota.set_limit(per_second);
+        }
+        self.sync_task_signal.wake.notify_one();
     }
 }
 
@@ -261,21 +280,19 @@ impl RateLimitRegistry {
     /// Returns the limit called `name`, if it is in use, after setting its rate to `per_second`.
     fn find_and_set_rate(&self, name: &str, per_second: f64) -> Option<RateLimit> {
         let limit = self.lock().by_name.get(name).and_then(Weak::upgrade)?;
-        if let Some(quota) = &mut limit.lock_state().local_quota {
-            quota.set_limit(per_second);
-        }
-        limit.sync_task_signal.wake.notify_one();
+        limit.set_rate(per_second);
         Some(RateLimit(limit))
     }
 
     /// Registers `limit` and returns it. If a concurrent caller has registered the same name, returns that
     /// limit instead.
     fn insert_or_get(&self, limit: RateLimit, per_second: f64) -> RateLimit {
-        if let Some(existing) = self.find_and_set_rate(&limit.0.name, per_second) {
-            return existing;
-        }
-        self.lock().by_name.insert(limit.0.name.clone(), Arc::downgrade(&limit.0));
-        limit.0.sync_task_signal.wake.notify_one();
+        let mut registry = self.lock();
+        let entry = registry.by_name.entry(limit.0.name.clone()).or_default();
+        let limit = entry.upgrade().map_or(limit, RateLimit);
+        *entry = Arc::downgrade(&limit.0);
+        drop(registry);
+        limit.0.set_rate(per_second);
         limit
     }
 
@@ -293,7 +310,7 @@ impl RateLimitRegistry {
         let mut registry = self.lock();
         let spawn_task = || {
             let task_signal = Arc::new(SyncTaskSignal { wake: Notify::new(), started_at: Instant::now() });
-            tokio::spawn(sync_task::run(node.downgrade(), self.clone(), Arc::clone(&task_signal)));
+            node.runtime().spawn(sync_task::run(node.downgrade(), self.clone(), Arc::clone(&task_signal)));
             task_signal
         };
         Arc::clone(registry.sync_task_signal.get_or_insert_with(spawn_task))

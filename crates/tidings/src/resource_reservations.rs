@@ -15,11 +15,12 @@ use crate::error::Error;
 static RESERVED_RESOURCES: Mutex<BTreeSet<ExclusiveResource>> = Mutex::new(BTreeSet::new());
 
 /// How long a starting node waits for another node in this process to release a resource.
-const IN_PROCESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const IN_PROCESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a starting node waits for a busy port or directory that no node in this process has reserved. The
 /// wait helps because a child process that is being spawned may briefly hold a file descriptor inherited from
 /// an earlier node.
 const EXTERNAL_RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A port or data directory that only one node can use at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +76,7 @@ pub(crate) async fn retry_while_in_use<T, F: Future<Output = Result<T, Error>>>(
             if resource.is_reserved() { IN_PROCESS_RELEASE_TIMEOUT } else { EXTERNAL_RELEASE_TIMEOUT };
         match acquire().await {
             Err(error) if error.is_port_or_data_dir_in_use() && started_at.elapsed() < timeout => {
-                sleep(Duration::from_millis(5)).await;
+                sleep(RETRY_INTERVAL).await;
             }
             result => return result,
         }

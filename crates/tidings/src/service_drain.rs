@@ -12,7 +12,6 @@ use std::time::Duration;
 use tidings_core::{Key, Lifetime, MemberState, NodeName, Topic, Value};
 use tidings_services::{Health, Registration, mark_drained};
 use tokio::sync::Mutex;
-use tokio::time::sleep;
 
 use crate::cluster_queries;
 use crate::driver::Command;
@@ -135,7 +134,7 @@ impl Node {
             .await?;
         let mut request_count = 0;
         loop {
-            sleep(interval / 4).await;
+            self.runtime().sleep(interval / 4).await?;
             let (informed, mut pending): (Vec<_>, Vec<_>) = self
                 .inspect_state(move |view| {
                     let members = view.core.members(view.now.moment).into_iter();

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tidings_core::{Member, NodeName, NodeState, UnresponsiveNodes, Value};
 use tidings_services::{Isolation, NodeDescription};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard, WeakNode};
@@ -308,8 +308,10 @@ impl Services {
             if let Some(extracted) = extract(&*self.directory().await?) {
                 return Ok(extracted);
             }
-            if let Ok(Err(_)) = timeout(CACHE_TTL, self.change_log.changed()).await {
-                return Err(Error::Stopped);
+            tokio::select! {
+                biased;
+                result = self.change_log.changed() => result.map_err(|_| Error::Stopped)?,
+                result = self.node.runtime().sleep(CACHE_TTL) => result?,
             }
             self.refresh_directory().await?;
         }

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::event_reader;
 use crate::fault_injection::FaultInjector;
 use crate::node::Node;
+use crate::node_runtime::NodeRuntime;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::socket::{self, DatagramSocket, Sockets};
@@ -114,7 +115,7 @@ impl Builder {
         let (event_sender, _) = broadcast::channel(event_reader::EVENT_BUFFER_CAPACITY);
         let weak_events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
-        let name_conflict = Arc::new(OnceLock::new());
+        let (runtime, stop_cause) = NodeRuntime::current();
         let driver = Driver::new(DriverParams {
             core,
             codec,
@@ -126,7 +127,7 @@ impl Builder {
             disk,
             contact_points,
             startup_result_sender: startup_reply,
-            name_conflict: Arc::clone(&name_conflict),
+            stop_cause,
         });
         let driver = driver
             .with_damage_report(damage)
@@ -135,11 +136,11 @@ impl Builder {
         let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
         driver.with_request_handler(self.request_handler).spawn();
         let node =
-            Node::new(name, cluster, shared_address, commands, weak_events, name_conflict, self.network);
+            Node::new(name, cluster, shared_address, commands, weak_events, runtime, self.network);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),
-            Err(_) => Err(node.name_conflict_error().unwrap_or(Error::Stopped)),
+            Err(_) => Err(node.stop_error().unwrap_or(Error::Stopped)),
         }
     }
 
@@ -213,7 +214,7 @@ impl Builder {
         };
         let bind_error = move |source| Error::Bind { address: listen, source };
         if let Some(network) = &self.network {
-            let is_name_taken = network.has_node_at(&self.name, listen);
+            let is_name_taken = !network.wait_until_vacated(&self.name, listen).await;
             return match network.bind(&self.name, listen) {
                 Err(_) if is_name_taken => {
                     Err(Error::NameTaken { name: NodeName::new(&self.name)?, here: listen, there: listen })

@@ -251,12 +251,11 @@ impl KeyringManager<'_> {
 #[cfg(all(test, feature = "encryption"))]
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
-    use std::sync::Arc;
 
     use tidings_core::{Config, Gossiper, Identity, MessageCodec};
     use tidings_encryption::{DatagramCipher, Key, Keyring};
     use tokio::net::TcpListener;
-    use tokio::sync::{broadcast, mpsc, oneshot};
+    use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
     use super::*;
     use crate::driver::DriverParams;
@@ -293,7 +292,7 @@ mod tests {
                 is_node_isolated: NoLivePeersFlag::default(),
             },
             startup_result_sender: oneshot::channel().0,
-            name_conflict: Arc::default(),
+            stop_cause: watch::Sender::new(None),
         })
         .with_encryption(encryptor, false, NodeDescription::default())
     }

@@ -24,7 +24,7 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn add_seeds<S: AsRef<str>>(&self, seeds: impl IntoIterator<Item = S>) -> Result<(), Error> {
-        let seeds = seeds::parse_seeds(seeds, self.network.as_ref())?;
+        let seeds = seeds::parse_seeds(seeds, self.shared.network.as_ref())?;
         self.call_driver(|reply| Command::UpdateSeeds(seeds, true, reply)).await
     }
 
@@ -38,7 +38,7 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn set_seeds<S: AsRef<str>>(&self, seeds: impl IntoIterator<Item = S>) -> Result<(), Error> {
-        let seeds = seeds::parse_seeds(seeds, self.network.as_ref())?;
+        let seeds = seeds::parse_seeds(seeds, self.shared.network.as_ref())?;
         self.call_driver(|reply| Command::UpdateSeeds(seeds, false, reply)).await
     }
 

@@ -119,7 +119,7 @@ impl Node {
         timeout: Duration,
     ) -> Result<RequestOutcome, Error> {
         let owner = NodeName::new(owner)?;
-        if owner == self.name {
+        if owner == *self.name() {
             return match self.change(request).await {
                 Ok(revision) => Ok(RequestOutcome::Applied(revision)),
                 Err(Error::Write(WriteError::Conflict { current, .. })) => {

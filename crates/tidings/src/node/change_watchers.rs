@@ -13,6 +13,7 @@ use crate::driver::Command;
 use crate::error::Error;
 use crate::event_reader::Events;
 use crate::live_nodes::LiveNodesWatcher;
+use crate::snapshot_reader::SnapshotReader;
 use crate::state_watch::{Watch, WatchSource};
 
 /// # Watching for changes
@@ -45,7 +46,8 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn live_nodes(&self) -> Result<LiveNodesWatcher, Error> {
-        Ok(LiveNodesWatcher::new(self.live_snapshot().await?.clone()))
+        let receiver = self.live_snapshot().await?.clone();
+        Ok(LiveNodesWatcher(SnapshotReader::new(receiver, self.runtime().clone())))
     }
 
     /// Returns a reader that yields the current state and then every change, with nothing lost or repeated in
@@ -104,7 +106,7 @@ impl Node {
     pub fn events(&self) -> Events {
         // A stopped node emits no more events, so its reader gets a channel that is already closed.
         let closed_receiver = || broadcast::channel(1).1;
-        Events(self.events.upgrade().map_or_else(closed_receiver, |events| events.subscribe()))
+        Events(self.shared.events.upgrade().map_or_else(closed_receiver, |events| events.subscribe()))
     }
 
     /// Returns the number of events that this node has emitted since it started.

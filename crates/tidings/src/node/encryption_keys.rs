@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tidings_core::MemberState;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::driver::Command;
 use crate::error::Error;
@@ -31,10 +31,7 @@ impl Node {
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
         let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok(false) };
-        let keys = tokio::select! {
-            keys = reload.read() => keys?,
-            () = self.stopped() => return Err(Error::Stopped),
-        };
+        let keys = self.runtime().run(reload.read()).await??;
         self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await
     }
 
@@ -142,7 +139,7 @@ impl Node {
             if Instant::now() >= deadline || all_failed_to_save {
                 return Err(Error::KeysLate { nodes: late_nodes });
             }
-            sleep(KEY_SYNC_POLL_INTERVAL).await;
+            self.runtime().sleep(KEY_SYNC_POLL_INTERVAL).await?;
         }
     }
 

@@ -16,7 +16,7 @@ use crate::driver::Command;
 use crate::driver::join_probes::{JoinProbe, JoinProbeReply};
 use crate::driver::local_address::is_local_ip;
 use crate::error::Error;
-use crate::seeds;
+use crate::seeds::{self, Seed};
 use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,7 +82,13 @@ impl Node {
         &self,
         targets: impl IntoIterator<Item = S>,
     ) -> Result<Vec<JoinAttempt>, Error> {
-        let targets = seeds::parse_seeds(targets, self.network.as_ref())?;
+        let targets = seeds::parse_seeds(targets, self.shared.network.as_ref())?;
+        let node = self.clone();
+        self.runtime().run(async move { node.join_targets(targets).await }).await?
+    }
+
+    /// Implements [`join`](Self::join). It must run on the node's runtime.
+    async fn join_targets(&self, targets: Vec<Seed>) -> Result<Vec<JoinAttempt>, Error> {
         let mut attempts = Vec::new();
         let mut contacts = JoinSet::new();
         for (target, lookup) in seeds::resolve_once(targets, LOOKUP_TIMEOUT).await {
@@ -110,7 +116,9 @@ impl Node {
                 contacts.spawn(async move { (index, node.join_address(address).await) });
             }
         }
-        for (index, outcome) in contacts.join_all().await {
+        while let Some(contact) = contacts.join_next().await {
+            // The runtime cancels the contacts when it shuts down.
+            let (index, outcome) = contact.map_err(|_| Error::Stopped)?;
             attempts[index].outcome = outcome?;
         }
         if attempts.iter().any(|attempt| matches!(attempt.outcome, JoinOutcome::Joined(_))) {
@@ -124,7 +132,7 @@ impl Node {
         if let Some(obstacle) = self.find_join_obstacle(address).await? {
             return Ok(obstacle);
         }
-        let local_id = self.name.id();
+        let local_id = self.name().id();
         // The first query is anonymous, so that a process with this node's name does not see a rival.
         let peer_id = match self.query_name_holder(address, NodeId(random_u64())).await? {
             Some(JoinProbeReply::Answer(peer_id, _)) => peer_id,

@@ -11,6 +11,7 @@ use super::Node;
 use crate::builder::Builder;
 use crate::driver::Command;
 use crate::error::Error;
+use crate::node_runtime::StopCause;
 
 /// # Lifecycle
 ///
@@ -27,13 +28,13 @@ impl Node {
     /// Returns this node's name.
     #[must_use]
     pub fn name(&self) -> &NodeName {
-        &self.name
+        &self.shared.name
     }
 
     /// Returns the name of this node's cluster.
     #[must_use]
     pub fn cluster(&self) -> &str {
-        &self.cluster
+        &self.shared.cluster
     }
 
     /// Returns the address at which other nodes reach this node.
@@ -42,7 +43,7 @@ impl Node {
     /// machine's IP address does.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.address.get()
+        self.shared.address.get()
     }
 
     /// Returns this node's generation: the number of its current incarnation, which increases with every
@@ -115,8 +116,8 @@ impl Node {
         self.stopped().await;
     }
 
-    /// Waits until the node has stopped, for any reason. [`name_conflict_error`](Self::name_conflict_error)
-    /// then tells whether it stopped by itself.
+    /// Waits until the node has stopped, for any reason. [`stop_error`](Self::stop_error) then tells whether
+    /// it stopped by itself.
     ///
     /// The future borrows a handle, and so keeps the node running. [`ended`](Self::ended) does not.
     ///
@@ -149,16 +150,25 @@ impl Node {
     /// # Cancel safety
     /// The future is cancel safe, because it changes nothing.
     pub fn ended(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        // The driver closes the event channel only after it has released the data directory.
-        let mut events = self.events();
-        async move { while events.next().await.is_some() {} }
+        self.runtime().stopped()
+    }
+
+    /// Returns why the node stopped by itself: [`Error::NameTaken`] or [`Error::Panicked`]. Returns `None` if the
+    /// node is running, or if the program stopped it or shut its runtime down.
+    #[must_use]
+    pub fn stop_error(&self) -> Option<Error> {
+        Some(match self.runtime().stop_cause()? {
+            StopCause::NameConflict(NameConflict { here, there, .. }) => {
+                Error::NameTaken { name: self.name().clone(), here, there }
+            }
+            StopCause::Panic(message) => Error::Panicked { message },
+        })
     }
 
     /// Returns [`Error::NameTaken`] if the node stopped by itself because another process uses its name.
     /// Returns `None` if the node is running, or stopped for another reason.
     #[must_use]
     pub fn name_conflict_error(&self) -> Option<Error> {
-        let NameConflict { here, there, .. } = *self.name_conflict.get()?;
-        Some(Error::NameTaken { name: self.name.clone(), here, there })
+        self.stop_error().filter(|error| matches!(error, Error::NameTaken { .. }))
     }
 }

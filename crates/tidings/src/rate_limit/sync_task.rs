@@ -5,7 +5,7 @@
 //! result.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{Event, EventKind, Lifetime, MemberState, Moment, NodeName, NodeView, Value, WriteError};
@@ -57,14 +57,11 @@ enum NodeCountForNewLimits {
     Known(usize),
 }
 
-/// Synchronises the rate limits of `node` until the node stops, and then makes them refuse all requests.
+/// Synchronises the rate limits of `node` until the node stops.
 pub(super) async fn run(node: WeakNode, limits: RateLimitRegistry, signal: Arc<SyncTaskSignal>) {
     // The only error is that the node has stopped.
     if let Ok(mut sync) = RateLimitSyncTask::new(node).await {
         while sync.update_limits_and_wait(&limits, &signal).await.is_ok() {}
-    }
-    for limit in limits.lock().by_name.values().filter_map(Weak::upgrade) {
-        limit.lock_state().local_quota = None;
     }
 }
 

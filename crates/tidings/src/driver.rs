@@ -563,7 +563,6 @@ impl Driver {
             core: &self.core,
             now: self.clock.now(),
             stats: &self.stats,
-            events: &self.events,
         };
         let warning = view.silent_seeds_warning();
         self.seed_warning_log.log_if_due(warning.as_deref());
@@ -708,10 +707,12 @@ impl Driver {
     }
 
     fn publish_events(&self, events: Vec<Event>) {
-        let send_all = |events: Vec<Event>| {
+        let events: Vec<_> = events.into_iter().map(Arc::new).collect();
+        let send_all = |events: Vec<Arc<Event>>| {
+            self.stats.watch_queues.send(&events);
             for event in events {
                 // Sending fails only if there is no reader.
-                let _ = self.events.send(Arc::new(event));
+                let _ = self.events.send(event);
             }
         };
         let Some(snapshot_sender) = &self.live_snapshot_sender else { return send_all(events) };
@@ -1073,7 +1074,7 @@ impl Driver {
     /// Returns the state for a read, after [expiring values](Self::expire_values_and_emit_events).
     fn up_to_date_view(&mut self, now: Time) -> DriverStateView<'_> {
         self.expire_values_and_emit_events(now);
-        DriverStateView { core: &self.core, now, stats: &self.stats, events: &self.events }
+        DriverStateView { core: &self.core, now, stats: &self.stats }
     }
 
     /// Replaces the seeds (or the neighbours) with `seeds`. With `keep_existing`, the current ones are kept

@@ -115,6 +115,7 @@ mod socket_errors;
 mod state_watch;
 mod status;
 mod status_builder;
+mod watch_queues;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,

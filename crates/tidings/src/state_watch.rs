@@ -1,6 +1,6 @@
 //! [`Watch`], a reader that yields a node's current state and then every change.
 //!
-//! The driver takes the snapshot and subscribes to the event channel in one step, so the two fit together
+//! The driver takes the snapshot and creates the watch's queue in one step, so the two fit together
 //! exactly. The snapshot is converted into synthetic events, which lets a caller handle state and changes
 //! with the same code.
 
@@ -8,13 +8,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tidings_core::{Event, EventKind, Member, MemberState, NodeState, UnreachableCause, VersionedValue};
-use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::Command;
 use crate::error::Error;
-use crate::event_reader::{EVENT_BUFFER_CAPACITY, Notice};
+use crate::event_reader::Notice;
 use crate::reader_as_stream::impl_into_stream;
 use crate::status_builder::DriverStateView;
+use crate::watch_queues::{QueueEnd, WatchQueue};
 
 /// A reader that yields the current state of the cluster as events, and then every change. Created by
 /// [`Node::watch`](crate::Node::watch).
@@ -46,8 +47,8 @@ use crate::status_builder::DriverStateView;
 ///
 /// # Errors
 /// Reading never returns an error. A watch that falls more than 4,096 events behind gets a [`Notice::Gap`],
-/// followed by the whole state again, so discard what you derived from earlier events. The watch ends when
-/// the node stops.
+/// followed by the whole state again, so discard what you derived from earlier events. Events that the prefix
+/// filters out do not count. The watch ends when the node stops.
 ///
 /// # Cancel safety
 /// [`next`](Self::next) is cancel safe.
@@ -57,8 +58,7 @@ pub struct Watch {
     source: WatchSource,
     /// The unread events that describe the state at the time of the last snapshot.
     initial_events: VecDeque<Event>,
-    changes: broadcast::Receiver<Arc<Event>>,
-    event_position: u64,
+    changes: Arc<WatchQueue>,
     /// Whether the watch has just reported that it missed events, so that it must fetch a new snapshot next.
     needs_resync: bool,
     commands: mpsc::WeakSender<Command>,
@@ -76,8 +76,7 @@ pub(crate) enum WatchSource {
 /// The state at one moment as events, and a receiver of all later changes.
 pub(crate) struct InitialWatchState {
     initial_events: VecDeque<Event>,
-    changes: broadcast::Receiver<Arc<Event>>,
-    event_position: u64,
+    changes: Arc<WatchQueue>,
 }
 
 impl Watch {
@@ -87,17 +86,9 @@ impl Watch {
         prefix: String,
         source: WatchSource,
     ) -> Result<Self, Error> {
-        let InitialWatchState { initial_events, changes, event_position: position } =
+        let InitialWatchState { initial_events, changes } =
             fetch_snapshot(&commands, prefix.clone(), source).await?;
-        Ok(Self {
-            prefix,
-            source,
-            initial_events,
-            changes,
-            event_position: position,
-            needs_resync: false,
-            commands,
-        })
+        Ok(Self { prefix, source, initial_events, changes, needs_resync: false, commands })
     }
 
     /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
@@ -108,31 +99,49 @@ impl Watch {
     /// # Cancel safety
     /// This method is cancel safe. No event is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Notice> {
-        loop {
-            if self.needs_resync {
-                let snapshot = fetch_snapshot(&self.commands, self.prefix.clone(), self.source).await.ok()?;
-                self.initial_events = snapshot.initial_events;
-                self.changes = snapshot.changes;
-                self.event_position = snapshot.event_position;
-                self.needs_resync = false;
-            }
-            if let Some(event) = self.initial_events.pop_front() {
-                return Some(Notice::Event(event));
-            }
-            match self.changes.recv().await {
-                Ok(event) => {
-                    self.event_position += 1;
-                    if matches_prefix(&event, &self.prefix) {
-                        return Some(Notice::Event(Arc::unwrap_or_clone(event)));
-                    }
-                }
-                Err(broadcast::error::RecvError::Lagged(missed)) => {
-                    self.needs_resync = true;
-                    return Some(Notice::Gap { missed });
-                }
-                Err(broadcast::error::RecvError::Closed) => return None,
-            }
+        if self.needs_resync {
+            let snapshot = fetch_snapshot(&self.commands, self.prefix.clone(), self.source).await.ok()?;
+            self.initial_events = snapshot.initial_events;
+            self.changes = snapshot.changes;
+            self.needs_resync = false;
         }
+        if let Some(event) = self.initial_events.pop_front() {
+            return Some(Notice::Event(event));
+        }
+        match self.changes.pop().await {
+            Ok(event) => Some(Notice::Event(event)),
+            Err(QueueEnd::Overflowed { missed }) => {
+                self.needs_resync = true;
+                Some(Notice::Gap { missed })
+            }
+            Err(QueueEnd::Closed) => None,
+        }
+    }
+
+    /// Returns whether the watch has delivered a complete state. This is false while events of the initial state
+    /// are unread, and from a [`Notice::Gap`] until the last event of the repeated state has been read.
+    ///
+    /// # Examples
+    /// This loop ends once the watch has delivered everything that happened before it began:
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// let mut watch = node.watch("config/").await?;
+    /// node.set("config/color", "green").await?;
+    /// node.set("unrelated", "1").await?;
+    ///
+    /// let goal = node.event_position().await?;
+    /// while !watch.is_synced() || watch.position() < goal {
+    ///     let notice = watch.next().await.ok_or(tidings::Error::Stopped)?;
+    ///     println!("{notice:?}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_synced(&self) -> bool {
+        !self.needs_resync && self.initial_events.is_empty()
     }
 
     /// Returns all unread events that describe the initial state, without waiting. After that,
@@ -142,15 +151,15 @@ impl Watch {
         std::mem::take(&mut self.initial_events).into()
     }
 
-    /// Returns this watch's position in the node's event sequence: the number of events up to that point,
-    /// including those that its prefix filtered out.
+    /// Returns this watch's position in the node's event sequence: the number of events up to which it has no
+    /// unread change. Events that the prefix filters out advance the position without being read.
     ///
     /// Positions are comparable between all watches of a node, and with
-    /// [`Node::event_position`](crate::Node::event_position). The events of the initial state all have the
-    /// position of the last change that the state includes.
+    /// [`Node::event_position`](crate::Node::event_position). The events that describe a state have no
+    /// positions of their own, so also check [`is_synced`](Self::is_synced).
     #[must_use]
     pub fn position(&self) -> u64 {
-        self.event_position
+        self.changes.position()
     }
 }
 
@@ -176,20 +185,14 @@ async fn fetch_snapshot(
 
 impl DriverStateView<'_> {
     fn initial_watch_state(&self, prefix: &str, source: WatchSource) -> InitialWatchState {
-        let (snapshot, events) = match source {
-            WatchSource::Replicas => (self.core.snapshot(self.now.moment), self.events),
-            WatchSource::Lookups => (
-                self.core.lookup_snapshot(prefix, self.now.moment),
-                self.stats.lookup_events.get_or_init(|| broadcast::Sender::new(EVENT_BUFFER_CAPACITY)),
-            ),
+        let now = self.now.moment;
+        let (snapshot, queues) = match source {
+            WatchSource::Replicas => (self.core.snapshot_with_prefix(prefix, now), &self.stats.watch_queues),
+            WatchSource::Lookups => (self.core.lookup_snapshot(prefix, now), &self.stats.lookup_watch_queues),
         };
         let initial_events =
             snapshot.nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
-        InitialWatchState {
-            initial_events,
-            changes: events.subscribe(),
-            event_position: self.stats.emitted_event_count,
-        }
+        InitialWatchState { initial_events, changes: queues.subscribe(prefix, self.stats.emitted_event_count) }
     }
 
     /// Returns the synthetic events that describe `node` and its keys with `prefix` to a new watch.
@@ -220,19 +223,5 @@ fn member_state_event(member: &Member) -> EventKind {
             EventKind::Unreachable { phi: member.phi, cause: UnreachableCause::Silence }
         }
         MemberState::Departed => EventKind::Departed,
-    }
-}
-
-/// Returns whether a watch of `prefix` delivers `event`. Events that are not about a key always match.
-fn matches_prefix(event: &Event, prefix: &str) -> bool {
-    match &event.kind {
-        EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => key.as_str().starts_with(prefix),
-        EventKind::Joined
-        | EventKind::Live
-        | EventKind::Unreachable { .. }
-        | EventKind::Departed
-        | EventKind::Forgotten { .. }
-        | EventKind::Restarted
-        | EventKind::StreamFailed { .. } => true,
     }
 }

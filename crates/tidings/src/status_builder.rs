@@ -8,13 +8,12 @@ mod state_transfer_warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings_core::{ContestedName, Event, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
+use tidings_core::{ContestedName, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
 use tidings_services::ContactHistory;
 use tidings_services::NodeDescription;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
@@ -23,6 +22,7 @@ use crate::seeds::contact_attempts::SeedContactAttempts;
 use crate::service_change_log::ServiceChangeLog;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
+use crate::watch_queues::WatchQueues;
 
 /// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the
 /// status warns about former members that are still missing.
@@ -45,7 +45,6 @@ pub(crate) struct DriverStateView<'a> {
     pub(crate) core: &'a Gossiper,
     pub(crate) now: Time,
     pub(crate) stats: &'a DriverStats,
-    pub(crate) events: &'a broadcast::Sender<Arc<Event>>,
 }
 
 /// The counters, errors and flags that the driver records for the node's status.
@@ -55,8 +54,9 @@ pub(crate) struct DriverStats {
     pub(crate) received: Traffic,
     /// The recent events that may affect service instances. Readers are notified of each.
     pub(crate) service_change_log: watch::Sender<ServiceChangeLog>,
-    /// The changes of members and service keys as lookups see them. The first reader creates the channel.
-    pub(crate) lookup_events: OnceLock<broadcast::Sender<Arc<Event>>>,
+    pub(crate) watch_queues: WatchQueues,
+    /// The queues of the watches that follow members and service keys as lookups see them.
+    pub(crate) lookup_watch_queues: WatchQueues,
     /// The order of contacts and verdicts, which tells lookups whether this node is cut off.
     pub(crate) contact_history: ContactHistory,
     /// The number of datagrams and streams that the driver dropped, by reason.

@@ -18,12 +18,7 @@ impl Driver {
         if self.join_waiters.is_empty() {
             return;
         }
-        let view = DriverStateView {
-            core: &self.core,
-            now: self.clock.now(),
-            stats: &self.stats,
-            events: &self.events,
-        };
+        let view = DriverStateView { core: &self.core, now: self.clock.now(), stats: &self.stats };
         if view.has_joined() {
             for reply in self.join_waiters.drain(..) {
                 respond(reply, ());

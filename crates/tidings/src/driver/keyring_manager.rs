@@ -19,18 +19,14 @@ use crate::key_file::KeyChange;
 use crate::peer_streams::PeerStreams;
 use crate::status_builder::DriverStateView;
 use crate::status_builder::DriverStats;
-use std::sync::Arc;
-use tidings_core::Event;
 use tidings_core::Gossiper;
 use tidings_core::Time;
-use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 
 impl Driver {
     /// Returns a [`KeyringManager`] that borrows the driver fields that key management needs.
     pub(super) fn keyring_manager(&mut self) -> KeyringManager<'_> {
         KeyringManager {
-            events: &self.events,
             core: &mut self.core,
             clock: &mut self.clock,
             encryptor: &mut self.encryptor,
@@ -75,7 +71,6 @@ pub(super) fn publish_own_description(core: &mut Gossiper, now: Time, descriptio
 /// The part of the driver that reloads, changes and saves the encryption keys. It also adopts the keyrings
 /// and address changes that other nodes publish in their metadata.
 pub(super) struct KeyringManager<'a> {
-    events: &'a broadcast::Sender<Arc<Event>>,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
     encryptor: &'a mut Option<Encryptor>,
@@ -98,7 +93,7 @@ impl KeyringManager<'_> {
     /// are any, the setting is left unchanged.
     pub(super) fn require_encryption(&mut self, is_required: bool) -> Vec<NodeName> {
         let now = self.clock.now();
-        let view = DriverStateView { core: self.core, now, stats: self.stats, events: self.events };
+        let view = DriverStateView { core: self.core, now, stats: self.stats };
         let locked_out = if is_required { view.nodes_without_primary_key() } else { Vec::new() };
         if locked_out.is_empty() {
             self.set_accept_plaintext(!is_required);

@@ -20,7 +20,9 @@ impl Driver {
 
     pub(super) fn notify_lookup_readers(&mut self, event: &Event) {
         self.stats.service_change_log.send_if_modified(|log| log.record(event));
-        let Some(sender) = self.stats.lookup_events.get().cloned() else { return };
+        if self.stats.lookup_watch_queues.is_empty() {
+            return;
+        }
         let event = if let EventKind::Set { key, .. } | EventKind::Deleted { key, .. } = &event.kind {
             if !key.starts_with(Registration::PREFIX) {
                 return;
@@ -31,8 +33,7 @@ impl Driver {
             Some(event.clone())
         };
         if let Some(event) = event {
-            // Sending fails only if there is no reader.
-            let _ = sender.send(Arc::new(event));
+            self.stats.lookup_watch_queues.send(&[Arc::new(event)]);
         }
     }
 

@@ -44,12 +44,7 @@ impl Driver {
     /// joined before it has met another node.
     pub(super) fn update_cluster_founder_flag(&mut self) {
         if !self.core.has_joined() {
-            let view = DriverStateView {
-                core: &self.core,
-                now: self.clock.now(),
-                stats: &self.stats,
-                events: &self.events,
-            };
+            let view = DriverStateView { core: &self.core, now: self.clock.now(), stats: &self.stats };
             let is_founder = view.is_first_node_of_cluster();
             self.core.set_founder(is_founder);
         }

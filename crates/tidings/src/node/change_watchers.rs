@@ -111,8 +111,8 @@ impl Node {
 
     /// Returns the number of events that this node has emitted since it started.
     ///
-    /// Once [`Watch::position`] has reached this number, that watch has delivered every change that was
-    /// visible before this call.
+    /// Once a watch [is synced](Watch::is_synced) and its [position](Watch::position) has reached this number,
+    /// it has delivered every change that was visible before this call.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.

@@ -311,6 +311,7 @@ fn build_app_config(
 /// Validates `config`, and returns a node builder with its settings.
 pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     let mut builder = Node::builder(config.validate()?)
+        .without_blocked_runtime_warning()
         .cluster(&config.cluster_name)
         .seeds(&config.seeds)
         .expect_others(config.ready_without_join_after.is_none())

@@ -13,6 +13,8 @@ mod initial_state;
 
 mod security_settings;
 
+mod runtime_settings;
+
 mod protocol_tuning;
 
 mod simulation_settings;
@@ -29,6 +31,7 @@ use self::initial_state::InitialStateError;
 use crate::change_request_handler::ChangeRequestHandler;
 use crate::cluster_queries;
 use crate::error::Error;
+use crate::key_file::KeySource;
 use crate::memory_network::Network;
 use crate::net;
 use crate::seeds;
@@ -48,6 +51,7 @@ use crate::transport::SingleUseTransport;
 /// | [Cluster and addresses](#cluster-and-addresses) | [`seeds`](Self::seeds), [`listen`](Self::listen) |
 /// | [Storage and initial state](#storage-and-initial-state) | [`data_dir`](Self::data_dir), [`register`](Self::register) |
 /// | [Encryption and access](#encryption-and-access) | `key_file`, [`allow_requests`](Self::allow_requests) |
+/// | [Runtime](#runtime) | [`dedicated_thread`](Self::dedicated_thread) |
 /// | [Tuning](#tuning) | [`interval`](Self::interval), [`patience`](Self::patience) |
 /// | [Testing](#testing) | [`network`](Self::network) |
 ///
@@ -97,9 +101,11 @@ pub struct Builder {
     /// The first invalid key or service instance that was passed to a builder method. `start` returns it as
     /// its error.
     initial_state_error: Option<InitialStateError>,
-    /// The path of the encryption key file. It is always `None` without the `encryption` feature.
-    key_file: Option<PathBuf>,
+    /// Where the encryption keys come from. It is always `None` without the `encryption` feature.
+    key_source: Option<KeySource>,
     encryption: Encryption,
+    has_dedicated_thread: bool,
+    warns_of_blocked_runtime: bool,
     network: Option<Network>,
     transport: Option<SingleUseTransport>,
 }
@@ -128,8 +134,10 @@ impl Builder {
             initial_instances: Vec::new(),
             initial_key_batches: Vec::new(),
             initial_state_error: None,
-            key_file: None,
+            key_source: None,
             encryption: Encryption::On,
+            has_dedicated_thread: false,
+            warns_of_blocked_runtime: true,
             network: None,
             transport: None,
         }

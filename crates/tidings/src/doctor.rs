@@ -22,6 +22,7 @@ use crate::builder::choose_advertised_address;
 use crate::disk;
 use crate::encryption;
 use crate::error::Error;
+use crate::key_file::KeySource;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
 
@@ -40,7 +41,7 @@ pub(crate) struct NodeSettings {
     pub(crate) advertise: Vec<SocketAddr>,
     pub(crate) seeds: Vec<Seed>,
     pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) key_source: Option<KeySource>,
     pub(crate) accepts_plaintext: bool,
 }
 
@@ -69,7 +70,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
             probe_socket.listen_address
         });
     let encryptor =
-        encryption::load_encryptor(settings.key_file.as_deref(), &mut config).await.unwrap_or_else(|error| {
+        encryption::load_encryptor(settings.key_source.as_ref(), &mut config).await.unwrap_or_else(|error| {
             startup_errors.push(error);
             None
         });

@@ -82,6 +82,8 @@ pub(crate) enum Command {
     /// Sets keys of this node. Replies once the write is visible, which means that it can be read and
     /// gossiped.
     Set(Vec<(Key, Value)>, Lifetime, WriteReplySender),
+    /// Sets keys like `Set`, and deletes this node's other keys with the given prefix.
+    ReplacePrefix(String, Vec<(Key, Value)>, WriteReplySender),
     /// Sets keys, or deletes those whose value is `None`, without waiting for the disk.
     Announce(Vec<(Key, Option<Value>)>, WriteReplySender),
     /// Replies once all writes that can already be read are also saved to disk. Replies earlier if the disk
@@ -166,6 +168,7 @@ impl std::fmt::Debug for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Set(..) => "Set",
+            Self::ReplacePrefix(..) => "ReplacePrefix",
             Self::Announce(..) => "Announce",
             Self::WaitUntilSaved(_) => "WaitUntilSaved",
             Self::ChangeKey(..) => "ChangeKey",
@@ -451,6 +454,12 @@ impl Driver {
         self
     }
 
+    /// Sets whether the node warns when its runtime keeps it from running.
+    pub(crate) fn with_stall_warning(mut self, is_enabled: bool) -> Self {
+        self.stats.runtime_stalls.is_enabled = is_enabled;
+        self
+    }
+
     /// Spawns the driver as a tokio task.
     // An `async fn` is compiled by the crate that polls it. This function is not `async`, so the loop is
     // compiled once, with the optimisation of this crate.
@@ -488,6 +497,7 @@ impl Driver {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
+            self.stats.runtime_stalls.on_wakeup();
             self.flush_core_output().await;
             if self.should_shut_down() {
                 return;
@@ -504,6 +514,7 @@ impl Driver {
                 // at the earlier time.
                 timer.set(sleep_until(wake_at));
             }
+            self.stats.runtime_stalls.expect_wakeup(Some(wake_at));
             tokio::select! {
                 () = &mut timer => self.on_timer().await,
                 readable = await_after_backoff(self.receive_paused_until, self.socket.readable()) => {
@@ -525,6 +536,7 @@ impl Driver {
                         // If the caller has gone, the sender of `resume` is dropped too, so the pause ends at
                         // once.
                         let _ = paused_reply.send(());
+                        self.stats.runtime_stalls.expect_wakeup(None);
                         let _ = resume.await;
                     }
                     Some(Command::SendJoinProbe(probe)) => self.send_join_probe(probe).await,
@@ -939,11 +951,16 @@ impl Driver {
     }
 
     /// Executes a command from a `Node` handle.
+    #[expect(clippy::too_many_lines, reason = "this is a flat table with one arm for each command")]
     fn handle_command(&mut self, command: Command) {
         let now = self.clock.now();
         match self.mask_registrations(command) {
             Command::Set(key_values, lifetime, reply) => {
                 let result = self.core.set_with_lifetime(now, key_values, lifetime);
+                self.reply_when_write_visible(result, reply);
+            }
+            Command::ReplacePrefix(prefix, key_values, reply) => {
+                let result = self.core.replace_prefix(now, &prefix, key_values);
                 self.reply_when_write_visible(result, reply);
             }
             Command::Announce(key_values, reply) => {
@@ -1073,6 +1090,7 @@ impl Driver {
 
     /// Returns the state for a read, after [expiring values](Self::expire_values_and_emit_events).
     fn up_to_date_view(&mut self, now: Time) -> DriverStateView<'_> {
+        self.stats.runtime_stalls.on_wakeup();
         self.expire_values_and_emit_events(now);
         DriverStateView { core: &self.core, now, stats: &self.stats }
     }

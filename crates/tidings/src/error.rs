@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings_core::{
-    ConfigError, KeyError, NameError, NodeName, PublishError, RemoveError, RequestError, TopicError,
+    ConfigError, Key, KeyError, NameError, NodeName, PublishError, RemoveError, RequestError, TopicError,
     WriteError,
 };
 use tidings_services::limit::InvalidLimit;
@@ -224,6 +224,24 @@ pub enum Error {
         /// The message of the panic.
         message: String,
     },
+    /// A key that was passed to [`Node::replace_prefix`](crate::Node::replace_prefix) lacks the prefix. Nothing
+    /// was written.
+    #[error("the key {key} does not start with the prefix {prefix:?} that is being replaced")]
+    OutsidePrefix {
+        /// The rejected key.
+        key: Key,
+        /// The prefix that was to be replaced.
+        prefix: String,
+    },
+    /// The encryption keys of a node without a key file are invalid.
+    #[error("cannot use the encryption keys: {reason}")]
+    InvalidKeys {
+        /// What is wrong with the keys. The text never quotes them.
+        reason: String,
+    },
+    /// The node's [dedicated thread](crate::Builder::dedicated_thread), or its runtime, could not be created.
+    #[error("cannot start the node's thread: {0}")]
+    Thread(#[source] io::Error),
 }
 
 /// Reports an invalid key as a rejected write.
@@ -338,6 +356,9 @@ impl Error {
                  write"
             }
             Self::Stopped => "start the node again",
+            Self::OutsidePrefix { .. } => "pass whole keys, including the prefix",
+            Self::InvalidKeys { .. } => "pass one encryption key per line, each 32 random bytes in base64",
+            Self::Thread(_) => "check this machine's limits on threads, open files and memory",
             Self::Panicked { .. } => "start the node again; if it has a custom transport, look for the cause there",
         };
         Some(fix.to_owned())

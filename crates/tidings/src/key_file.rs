@@ -2,6 +2,9 @@
 //!
 //! The file is read at startup and on each reload, and is rewritten when a command changes the keys.
 
+use std::fmt;
+use std::path::PathBuf;
+
 #[cfg(feature = "encryption")]
 pub use file::{fingerprints, random_key};
 #[cfg(feature = "encryption")]
@@ -9,6 +12,24 @@ pub(crate) use {file::save, reader::KeyFileReader};
 
 #[cfg(feature = "encryption")]
 mod reader;
+
+/// Where a node gets its encryption keys from.
+#[derive(Clone)]
+#[cfg_attr(not(feature = "encryption"), allow(dead_code, reason = "no node has keys then"))]
+pub(crate) enum KeySource {
+    File(PathBuf),
+    /// Text in the format of a key file.
+    Memory(String),
+}
+
+impl fmt::Debug for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => f.debug_tuple("File").field(path).finish(),
+            Self::Memory(_) => f.debug_tuple("Memory").finish_non_exhaustive(),
+        }
+    }
+}
 
 /// A command that changes the encryption keys of a cluster.
 #[derive(Debug)]

@@ -58,8 +58,8 @@
 //!
 //! Neither feature is enabled by default.
 //!
-//! - `encryption` adds `Builder::key_file`, which encrypts and authenticates all traffic between nodes. It
-//!   needs a C compiler.
+//! - `encryption` adds `Builder::key_file` and `Builder::encryption_keys`, which encrypt and authenticate all
+//!   traffic between nodes. It needs a C compiler.
 //! - `serde` implements `Serialize` for members, events, the status, instances, messages and answers.
 
 pub mod config;
@@ -90,6 +90,7 @@ mod gossip_exchange_log;
 mod instance_load_reports;
 mod key_file;
 mod key_record;
+mod live_keys;
 mod live_nodes;
 mod live_service;
 mod maintenance_mask;
@@ -103,6 +104,7 @@ mod port_check;
 mod reader_as_stream;
 mod recent_message_drops;
 mod resource_reservations;
+mod runtime_stalls;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;

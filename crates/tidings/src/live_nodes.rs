@@ -7,6 +7,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync as Map;
@@ -170,12 +171,24 @@ impl LiveNode {
 
     /// Iterates over the keys that start with `prefix` and their values, sorted by key.
     pub fn keys_with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&Key, &Value)> {
-        self.keys().filter(move |(key, _)| key.as_str().starts_with(prefix))
+        let unexpired = self.cached_values(prefix).filter(|(_, cached)| cached.is_unexpired());
+        unexpired.map(|(key, cached)| (key, &cached.value))
     }
 
     /// Iterates over all keys and their values, sorted by key.
     pub fn keys(&self) -> impl Iterator<Item = (&Key, &Value)> {
         self.keys.iter().filter(|(_, cached)| cached.is_unexpired()).map(|(key, cached)| (key, &cached.value))
+    }
+
+    /// Iterates like [`keys_with_prefix`](Self::keys_with_prefix), but includes expired values that the node has
+    /// not removed yet. The result therefore does not depend on when the snapshot is read.
+    pub(crate) fn stored_keys(&self, prefix: &str) -> impl Iterator<Item = (&Key, &Value)> {
+        self.cached_values(prefix).map(|(key, cached)| (key, &cached.value))
+    }
+
+    fn cached_values(&self, prefix: &str) -> impl Iterator<Item = (&Key, &CachedValue)> {
+        let from_prefix = self.keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from_prefix.take_while(move |(key, _)| key.starts_with(prefix))
     }
 }
 

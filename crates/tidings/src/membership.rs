@@ -2,6 +2,7 @@
 //!
 //! [`Node::members`](crate::Node::members) lists every known node as a [`Member`](crate::Member). To read the
 //! live nodes and their keys from any thread, or to wait for a condition on them, use a [`LiveNodesWatcher`].
+//! To follow one key prefix across the live nodes, use [`LiveKeys`].
 //! [`UnresponsiveNodes`] lists the nodes that still count as live although they do not answer.
 
 pub use tidings_core::{
@@ -10,5 +11,6 @@ pub use tidings_core::{
 };
 pub use tidings_services::NodeDescription;
 
+pub use crate::live_keys::{LiveKey, LiveKeys, LiveKeysDiff};
 pub use crate::live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};
 pub use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};

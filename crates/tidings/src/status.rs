@@ -60,6 +60,10 @@ pub struct Status {
     /// A hash of the state that this node holds for all live nodes, excluding heartbeats. Two nodes with the
     /// same digest hold the same state.
     pub digest: String,
+    /// The size of this node's own state, to which the [state limits](crate::Builder::state_limits) apply.
+    pub own_state: StateSize,
+    /// The total size of the state that this node holds for all known nodes, including itself.
+    pub cluster_state: StateSize,
     /// Whether this node appears to hold the same state as its peers.
     ///
     /// This is true if all of the following hold:
@@ -115,6 +119,18 @@ pub struct Status {
     pub received: Traffic,
     /// One message for each current problem, with advice on how to fix it. Empty if the node is healthy.
     pub warnings: Vec<String>,
+}
+
+/// The size of replicated state. It includes topic messages, the protocol's own keys, and the tombstones of
+/// deleted keys that have not been collected yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct StateSize {
+    /// The number of keys.
+    pub keys: usize,
+    /// The total length of the keys and their values, in bytes.
+    pub bytes: usize,
 }
 
 /// A node's counters of sent traffic and dropped messages. Returned by

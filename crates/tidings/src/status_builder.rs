@@ -10,18 +10,19 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidings_core::{ContestedName, Gossiper, MemberState, NodeName, Time, UnresponsiveNodes};
+use tidings_core::{ContestedName, Gossiper, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
 use tidings_services::ContactHistory;
 use tidings_services::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
+use crate::runtime_stalls::StallDetector;
 use crate::seeds::ResolvedSeeds;
 use crate::seeds::contact_attempts::SeedContactAttempts;
 use crate::service_change_log::ServiceChangeLog;
 use crate::socket_errors::SocketErrors;
-use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
+use crate::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::watch_queues::WatchQueues;
 
 /// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the
@@ -54,6 +55,7 @@ pub(crate) struct DriverStats {
     pub(crate) received: Traffic,
     /// The recent events that may affect service instances. Readers are notified of each.
     pub(crate) service_change_log: watch::Sender<ServiceChangeLog>,
+    pub(crate) runtime_stalls: StallDetector,
     pub(crate) watch_queues: WatchQueues,
     /// The queues of the watches that follow members and service keys as lookups see them.
     pub(crate) lookup_watch_queues: WatchQueues,
@@ -191,6 +193,8 @@ impl DriverStateView<'_> {
             unreachable: count_members(MemberState::Unreachable),
             departed: count_members(MemberState::Departed),
             digest: format!("{:016x}", self.core.state_hash()),
+            own_state: self.state_size(&[self.core.name().id()]),
+            cluster_state: self.state_size(self.core.node_ids()),
             converged: self.core.is_converged() && self.has_joined(),
             lag: self.core.lag(self.now.moment),
             joined: self.has_joined(),
@@ -232,6 +236,15 @@ impl DriverStateView<'_> {
         self.core.contact_ages(now).into_iter().map(to_contact).collect()
     }
 
+    fn state_size(&self, owners: &[NodeId]) -> StateSize {
+        let mut size = StateSize::default();
+        for replica in owners.iter().filter_map(|&owner| self.core.replica(owner)) {
+            size.keys += replica.entries().len();
+            size.bytes += replica.bytes();
+        }
+        size
+    }
+
     fn disk_health(&self) -> DiskHealth {
         match (&self.stats.state_save_error, self.stats.quarantined_files.is_empty()) {
             _ if !self.core.config().durable => DiskHealth::None,
@@ -261,6 +274,7 @@ impl DriverStateView<'_> {
             }
             warnings.extend(self.stats.accept_errors.accept_error_warnings());
         }
+        warnings.extend(self.stats.runtime_stalls.warning());
         warnings.extend(self.late_rounds_warning());
         warnings.extend(self.starvation_warning());
         warnings.extend(self.network_link_warnings(unresponsive));

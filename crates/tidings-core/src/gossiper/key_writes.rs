@@ -3,11 +3,13 @@
 //! They reject reserved keys and build a write batch. `own_state.rs` then checks the limits, assigns a
 //! version and makes the write visible.
 
+use std::collections::BTreeMap;
+
 use super::Gossiper;
 use crate::programs::write_request::Request;
 use crate::state::owner::WriteBatch;
 use crate::types::key_value::{Entry, Key, Lifetime, Value, WriteError};
-use crate::types::time::Time;
+use crate::types::time::{Moment, Time};
 use crate::types::version::Version;
 
 /// # Writing keys
@@ -25,7 +27,8 @@ impl Gossiper {
     /// Returns a [`WriteError`], and writes nothing, if:
     /// - `pairs` is empty, repeats a key or contains a reserved key;
     /// - the write would exceed a limit on value size, key count, total bytes or versions;
-    /// - flow control requires a wait ([`WriteError::Busy`]);
+    /// - flow control requires a wait, or the write fits only after the next collection of tombstones
+    ///   ([`WriteError::Busy`]);
     /// - the node is leaving ([`WriteError::Leaving`]).
     pub fn set(
         &mut self,
@@ -58,6 +61,61 @@ impl Gossiper {
     /// Returns [`WriteError::Absent`] if the key does not exist. Otherwise fails like [`set`](Self::set).
     pub fn delete(&mut self, now: Time, key: Key) -> Result<Version, WriteError> {
         self.run_user_write(now, vec![(key, Entry::new_tombstone())])
+    }
+
+    /// Sets `pairs`, and deletes this node's other keys that start with `prefix`, all in one version. Keys that
+    /// already have the given value, without a [`Lifetime`], are not written again. Reserved keys are never
+    /// deleted.
+    ///
+    /// Returns the version from which the state is as requested. If nothing had to be written, that is the
+    /// version of the latest earlier write.
+    ///
+    /// # Errors
+    /// Fails like [`set`](Self::set), except that `pairs` may be empty.
+    pub fn replace_prefix(
+        &mut self,
+        now: Time,
+        prefix: &str,
+        pairs: impl IntoIterator<Item = (Key, Value)>,
+    ) -> Result<Version, WriteError> {
+        let mut values = BTreeMap::new();
+        for (key, value) in pairs {
+            if values.insert(key.clone(), value).is_some() {
+                return Err(WriteError::Repeated { key });
+            }
+        }
+        self.begin_call(now);
+        let result = self.write_prefix(now, prefix, values);
+        self.end_call(now);
+        result
+    }
+
+    /// Writes the difference between `values` and this node's keys that start with `prefix`.
+    fn write_prefix(
+        &mut self,
+        now: Time,
+        prefix: &str,
+        mut values: BTreeMap<Key, Value>,
+    ) -> Result<Version, WriteError> {
+        let own_replica = self.own_state().staged_replica();
+        let mut write = WriteBatch::new();
+        for (key, entry) in own_replica.entries_with_prefix(prefix) {
+            if entry.value.is_none() || key.is_reserved() {
+                continue;
+            }
+            let is_permanent = entry.expires == Moment::NEVER && !entry.is_ephemeral;
+            if is_permanent && values.get(key) == entry.value.as_ref() {
+                values.remove(key);
+            } else if !values.contains_key(key) {
+                write.push((key.clone(), Entry::new_tombstone()));
+            }
+        }
+        let new_entry = |value| Entry::new_unversioned(Some(value), Lifetime::default(), now.moment);
+        write.extend(values.into_iter().map(|(key, value)| (key, new_entry(value))));
+        if write.is_empty() {
+            return Ok(own_replica.max_version());
+        }
+        self.write_user_keys(now, write)
     }
 
     /// Sets or deletes a key of this node only if the key is at the revision [`Request::expected`]

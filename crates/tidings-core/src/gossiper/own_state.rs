@@ -4,6 +4,8 @@
 //! *staged*, which assigns its version, and then *committed*, which makes it visible and starts a rumor.
 //! Durable writes wait for the disk between the two steps.
 
+use std::time::Duration;
+
 use super::Gossiper;
 use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::{Cluster, recent_changes};
@@ -38,7 +40,10 @@ impl Gossiper {
         }
         let is_ephemeral = self.own_state().is_ephemeral(&write) && !planted!(AnnouncementWaitsForDisk);
         let headroom = if is_ephemeral { WriteLimitHeadroom::Ephemeral } else { WriteLimitHeadroom::None };
-        self.ensure_capacity(now, &write, headroom)?;
+        self.ensure_capacity(now, &write, headroom).map_err(|error| {
+            let wait = self.own_state().wait_until_write_fits(now, &write, headroom, &error);
+            wait.filter(|wait| !wait.is_zero()).map_or(error, |wait| WriteError::Busy { wait })
+        })?;
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
         self.flow_control.admit_write(bytes, now.moment).map_err(|wait| WriteError::Busy { wait })?;
@@ -80,10 +85,9 @@ impl Gossiper {
     ) -> Result<(), WriteError> {
         let own_state = self.own_state();
         let Err(error) = own_state.check_write_limits(now, write, headroom, false) else { return Ok(()) };
-        let would_collection_help = own_state.should_collect_tombstones_early(now, &error)
-            && self.leave_state.is_none()
-            && own_state.check_write_limits(now, write, headroom, true).is_ok();
-        if !would_collection_help {
+        if own_state.wait_until_write_fits(now, write, headroom, &error) != Some(Duration::ZERO)
+            || self.leave_state.is_some()
+        {
             return Err(error);
         }
         self.collect_tombstones(now);
@@ -308,11 +312,18 @@ impl<'a> OwnState<'a> {
         self.owner.persistence.staged_state(self.cluster.own_endpoint().replica())
     }
 
-    /// Returns whether `error` says that this node's state is at its size limit, and tombstones may be
-    /// collected early to free space.
-    pub(super) fn should_collect_tombstones_early(&self, now: Time, error: &WriteError) -> bool {
+    /// Returns how long it takes until tombstones may be collected early, if that makes room for a `write` that
+    /// was refused with `error`.
+    fn wait_until_write_fits(
+        &self,
+        now: Time,
+        write: &WriteBatch,
+        headroom: WriteLimitHeadroom,
+        error: &WriteError,
+    ) -> Option<Duration> {
         let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
-        is_full && self.tombstone_collector.can_collect_early(now.moment, 10 * self.config.interval)
+        (is_full && self.check_write_limits(now, write, headroom, true).is_ok())
+            .then(|| self.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval))
     }
 
     /// Returns when the next value expires, whether it is visible or still waits for the disk.

@@ -359,10 +359,10 @@ pub enum WriteError {
          per second since 2025), so other nodes would reject the update"
     )]
     TooManyWrites,
-    /// Flow control is throttling this node, because the cluster produces more updates than gossip can
-    /// spread. Retry after `wait`.
-    #[error("writes are throttled, because the cluster is producing more updates than gossip can spread: \
-             this node can write again in {} ms", wait.as_millis())]
+    /// This node writes faster than gossip can spread its updates, or than it can collect the tombstones that fill
+    /// its state. Retry after `wait`.
+    #[error("writes are throttled, because gossip cannot keep up with the cluster's updates or with this node's \
+             deletions: this node can write again in {} ms", wait.as_millis())]
     Busy {
         /// The estimated time until this node may write again.
         wait: Duration,

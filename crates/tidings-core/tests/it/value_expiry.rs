@@ -290,7 +290,7 @@ fn key_limit_triggers_early_tombstone_collection() {
     delete(&mut node, "b");
     assert_eq!(
         node.set(time_at_millis(9_000, 0), key_value("f", "v")),
-        too_many_keys,
+        Err(WriteError::Busy { wait: Duration::from_secs(1) }),
         "the last early collection is too recent"
     );
     assert_eq!(node.own_version(), Version(8), "the rejected write used no version");

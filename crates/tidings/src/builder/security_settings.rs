@@ -10,6 +10,8 @@ use tidings_core::{IncomingRequest, RequestPolicy};
 
 use super::Builder;
 use crate::change_request_handler::ChangeRequestHandler;
+#[cfg(feature = "encryption")]
+use crate::key_file::KeySource;
 use crate::status::Encryption;
 
 /// # Encryption and access
@@ -26,12 +28,25 @@ impl Builder {
     #[cfg(feature = "encryption")]
     #[must_use]
     pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
-        self.key_file = Some(file.into());
+        self.key_source = Some(KeySource::File(file.into()));
         self
     }
 
-    /// Sets whether a node with a key file encrypts its traffic, and whether it accepts plaintext. The
-    /// default is [`Encryption::On`]. Without a key file, this has no effect.
+    /// Encrypts like [`key_file`](Self::key_file), but with keys from memory, for example from a secret store.
+    /// `keys` has the format of a key file. Of this method and `key_file`, the last call counts.
+    ///
+    /// Such a node cannot save changed keys, so [`rotate_keys`](crate::Node::rotate_keys) stops after its
+    /// first step. Rotate with three rolling restarts instead: add the new key as the second line, make it the
+    /// first, and then remove the old key.
+    #[cfg(feature = "encryption")]
+    #[must_use]
+    pub fn encryption_keys(mut self, keys: impl Into<String>) -> Self {
+        self.key_source = Some(KeySource::Memory(keys.into()));
+        self
+    }
+
+    /// Sets whether a node with keys encrypts its traffic, and whether it accepts plaintext. The
+    /// default is [`Encryption::On`]. Without keys, this has no effect.
     #[must_use]
     pub fn encryption(mut self, encryption: Encryption) -> Self {
         self.encryption = encryption;

@@ -36,7 +36,8 @@ const COMMAND_QUEUE_CAPACITY: usize = 256;
 ///
 /// Start the node, or find out why it cannot join its cluster.
 impl Builder {
-    /// Starts the node on the current tokio runtime, and returns a handle to it.
+    /// Starts the node, and returns a handle to it. The node runs on the current tokio runtime, unless it has a
+    /// [dedicated thread](Self::dedicated_thread).
     ///
     /// The node first resolves its seeds' names, for up to about two seconds. It then asks the seeds whether
     /// another process uses its name, because names must be unique in a cluster. If no seed responds, it
@@ -54,17 +55,26 @@ impl Builder {
     /// - [`Error::Bind`] if the listen address cannot be bound.
     /// - [`Error::DataDir`], [`Error::DataDirInUse`] or [`Error::DataDirOfAnother`] if the data directory
     ///   cannot be used.
-    /// - [`Error::Keys`] if the key file cannot be used.
+    /// - [`Error::Keys`] or [`Error::InvalidKeys`] if the encryption keys cannot be used.
+    /// - [`Error::Thread`] if the dedicated thread cannot be started.
     /// - [`Error::NameTaken`] if another process uses the node's name.
     ///
     /// # Panics
-    /// Panics outside a tokio runtime, or if the runtime's I/O or time driver is disabled. `#[tokio::main]`
-    /// enables both, and so does [`tokio::runtime::Builder::enable_all`].
+    /// Without a dedicated thread, panics outside a tokio runtime, or if the runtime's I/O or time driver is
+    /// disabled. `#[tokio::main]` enables both, and so does [`tokio::runtime::Builder::enable_all`].
     ///
     /// # Cancel safety
     /// If the future is dropped, a node that had already been spawned stops in the background, as when its
     /// last handle is dropped. It may have written to its data directory and contacted its seeds by then.
     pub async fn start(self) -> Result<Node, Error> {
+        if self.has_dedicated_thread {
+            self.start_on_dedicated_thread().await
+        } else {
+            self.start_on_current_runtime().await
+        }
+    }
+
+    pub(super) async fn start_on_current_runtime(self) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
         if let Some(error) = self.initial_state_error.clone() {
             return Err(error.into());
@@ -84,8 +94,8 @@ impl Builder {
         let address_family = seeds::socket_address_family(listen);
         let mut config = Config { durable: self.data_dir.is_some(), reach: address_family, ..self.config };
         config.crash_watch &= matches!(sockets.0, DatagramSocket::Udp(_));
-        let key_file = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
-        let encryption = encryption::load_encryptor(key_file, &mut config).await?;
+        let key_source = self.key_source.as_ref().filter(|_| self.encryption != Encryption::Off);
+        let encryption = encryption::load_encryptor(key_source, &mut config).await?;
         let RecoveredState { saved_state, peer_addresses, member_names, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
@@ -134,7 +144,7 @@ impl Builder {
             .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes);
         let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
         let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
-        driver.with_request_handler(self.request_handler).spawn();
+        driver.with_request_handler(self.request_handler).with_stall_warning(self.warns_of_blocked_runtime).spawn();
         let node =
             Node::new(name, cluster, shared_address, commands, weak_events, runtime, self.network);
         match startup_result.await {
@@ -181,7 +191,7 @@ impl Builder {
             advertise: self.advertise,
             seeds,
             data_dir: self.data_dir,
-            key_file: self.key_file.filter(|_| self.encryption != Encryption::Off),
+            key_source: self.key_source.filter(|_| self.encryption != Encryption::Off),
             accepts_plaintext: self.encryption == Encryption::Accept,
         })
         .await

@@ -102,7 +102,7 @@ impl KeyringManager<'_> {
     }
 
     pub(super) fn begin_key_file_reload(&self) -> Option<KeyFileReload> {
-        self.encryptor.as_ref().map(Encryptor::begin_reload)
+        self.encryptor.as_ref().and_then(Encryptor::begin_reload)
     }
 
     /// Applies the keys that a reload read from the key file. Returns whether the keys changed.
@@ -255,15 +255,14 @@ mod tests {
     use super::*;
     use crate::driver::DriverParams;
     use crate::encryption;
+    use crate::key_file::KeySource;
     use crate::seeds::{ContactPoints, NoLivePeersFlag};
     use crate::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
 
     async fn driver_with_keys(keys: &Keyring) -> Driver {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("keys");
+        let source = KeySource::Memory(keys.to_key_file(0));
         let mut config = Config::new("test");
-        std::fs::write(&path, keys.to_key_file(0)).expect("it is written");
-        let encryptor = encryption::load_encryptor(Some(&path), &mut config).await.expect("a key");
+        let encryptor = encryption::load_encryptor(Some(&source), &mut config).await.expect("a key");
         let listen_address = (Ipv4Addr::LOCALHOST, 0);
         let socket = Udp::bind(listen_address).await.expect("a port");
         let listener = TcpListener::bind(listen_address).await.expect("a port");

@@ -30,7 +30,7 @@ impl Driver {
                 *value = MaintenanceMask::current(&self.core).apply(key, value);
             }
         };
-        if let Command::Set(pairs, ..) = &mut command {
+        if let Command::Set(pairs, ..) | Command::ReplacePrefix(_, pairs, _) = &mut command {
             for (key, value) in pairs {
                 mask(key, Some(value));
             }

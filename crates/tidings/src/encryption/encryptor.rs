@@ -3,8 +3,8 @@
 //! This module loads the cluster's keys, supplies randomness, encrypts and decrypts datagrams, creates the
 //! ciphers of streams, and applies changes to the keyring.
 
+use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use tidings_core::wire::{BARE_SAVED_BYTES, decode_bare_envelope, encode_bare_envelope};
@@ -12,8 +12,9 @@ use tidings_core::{Config, ConfigError, Envelope, Moment};
 pub(crate) use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, StreamCipher};
 use tidings_encryption::{DatagramCipher, Keyring};
 
+use crate::clock::wall_clock_now;
 use crate::error::Error;
-use crate::key_file::{self, KeyChange};
+use crate::key_file::{self, KeyChange, KeySource};
 use crate::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// How long a reload waits for the key file to be read.
@@ -23,7 +24,8 @@ const KEY_FILE_RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// streams.
 #[derive(Debug)]
 pub(crate) struct Encryptor {
-    key_file: key_file::KeyFileReader,
+    /// `None` if the keys were passed from memory.
+    key_file: Option<key_file::KeyFileReader>,
     datagram_cipher: DatagramCipher,
     cipher_factory: StreamCipherFactory,
     /// When the keys last changed, in milliseconds since the Unix epoch.
@@ -69,13 +71,13 @@ pub(crate) struct StreamCipherFactory {
     cluster: String,
 }
 
-/// Creates the encryptor from the key file at `path`, or returns `None` without a path. Reduces
+/// Creates the encryptor with the keys from `source`, or returns `None` without one. Reduces
 /// `config.datagram` by the encryption overhead, so that encrypted datagrams still fit the configured size.
 pub(crate) async fn load_encryptor(
-    path: Option<&Path>,
+    source: Option<&KeySource>,
     config: &mut Config,
 ) -> Result<Option<Encryptor>, Error> {
-    let Some(path) = path else { return Ok(None) };
+    let Some(source) = source else { return Ok(None) };
     let min_size = Config::DATAGRAM_SIZE_RANGE.start() + DATAGRAM_OVERHEAD_BYTES;
     let max_size = *Config::DATAGRAM_SIZE_RANGE.end();
     if !(min_size..=max_size).contains(&config.datagram) {
@@ -87,19 +89,34 @@ pub(crate) async fn load_encryptor(
         }));
     }
     config.datagram -= DATAGRAM_OVERHEAD_BYTES;
-    Encryptor::from_key_file(path, &config.cluster, config.max_nodes).await.map(Some)
+    Encryptor::new(source, &config.cluster, config.max_nodes).await.map(Some)
+}
+
+/// Returns the error for unusable keys, which names the key file if there is one.
+fn key_error(key_file: Option<&key_file::KeyFileReader>, reason: String) -> Error {
+    match key_file {
+        Some(key_file) => Error::Keys { path: key_file.path().to_owned(), reason },
+        None => Error::InvalidKeys { reason },
+    }
 }
 
 impl Encryptor {
-    /// Creates an encryptor from the key file at `path`, for a cluster with up to `max_nodes` nodes.
-    async fn from_key_file(path: &Path, cluster: &str, max_nodes: usize) -> Result<Self, Error> {
-        let key_file = key_file::KeyFileReader::new(path);
-        // There is no timeout, because the file may be a pipe from a program that is slow to fetch the
-        // secret.
-        let (keys, changed_at_ms) = key_file.read(Duration::MAX).await?;
-        let key_error =
-            |error: getrandom::Error| Error::Keys { path: path.to_owned(), reason: error.to_string() };
-        let entropy = random_bytes().map_err(key_error)?;
+    /// Creates an encryptor with the keys from `source`, for a cluster with up to `max_nodes` nodes.
+    async fn new(source: &KeySource, cluster: &str, max_nodes: usize) -> Result<Self, Error> {
+        let (key_file, keys, changed_at_ms) = match source {
+            KeySource::File(path) => {
+                let key_file = key_file::KeyFileReader::new(path);
+                // There is no timeout, because the file may be a pipe from a program that is slow to fetch the
+                // secret.
+                let (keys, changed_at_ms) = key_file.read(Duration::MAX).await?;
+                (Some(key_file), keys, changed_at_ms)
+            }
+            KeySource::Memory(text) => {
+                let keys = Keyring::parse(text).map_err(|error| key_error(None, error.to_string()))?;
+                (None, keys, Keyring::parse_file_timestamp(text).unwrap_or_else(|| wall_clock_now().0))
+            }
+        };
+        let entropy = random_bytes().map_err(|error| key_error(key_file.as_ref(), error.to_string()))?;
         let datagram_cipher = DatagramCipher::new(cluster, &keys, entropy, max_nodes);
         let cipher_factory = StreamCipherFactory { keys, cluster: cluster.to_owned() };
         Ok(Self {
@@ -111,13 +128,13 @@ impl Encryptor {
         })
     }
 
-    /// Starts a reload of the key file. Pass the keys that it reads to
+    /// Starts a reload of the key file, if there is one. Pass the keys that it reads to
     /// [`finish_reload`](Self::finish_reload).
-    pub(crate) fn begin_reload(&self) -> KeyFileReload {
-        KeyFileReload {
-            key_file: self.key_file.clone(),
+    pub(crate) fn begin_reload(&self) -> Option<KeyFileReload> {
+        Some(KeyFileReload {
+            key_file: self.key_file.clone()?,
             encrypted_keyring_at_start: self.encrypted_keyring.clone(),
-        }
+        })
     }
 
     /// Switches to the reloaded keys, and returns whether the keys changed. The reloaded keys are ignored if
@@ -144,7 +161,7 @@ impl Encryptor {
         now_ms: u64,
         latest_change_ms: u64,
     ) -> Result<(), Error> {
-        let key_error = |reason: String| Error::Keys { path: self.key_file.path().to_owned(), reason };
+        let key_error = |reason: String| key_error(self.key_file.as_ref(), reason);
         let current_keys = &self.cipher_factory.keys;
         let parse_fingerprint =
             |key: &String| key.parse().map_err(|_| Error::UnknownKey { key: key.clone() });
@@ -204,10 +221,13 @@ impl Encryptor {
     }
 
     /// Returns a blocking closure that writes the current keys to the key file.
-    pub(crate) fn save_keys_job(&self) -> impl FnOnce() -> std::io::Result<()> + Send + 'static {
-        let path = self.key_file.path().to_owned();
+    pub(crate) fn save_keys_job(&self) -> impl FnOnce() -> io::Result<()> + Send + 'static {
+        let path = self.key_file.as_ref().map(|key_file| key_file.path().to_owned());
         let text = self.cipher_factory.keys.to_key_file(self.keys_changed_at_ms);
-        move || key_file::save(&path, &text)
+        move || match path {
+            Some(path) => key_file::save(&path, &text),
+            None => Err(io::Error::other("the node has none, because its keys were passed from memory")),
+        }
     }
 
     /// Returns the encrypted keyring from the latest key change command, if any, and the time at which the

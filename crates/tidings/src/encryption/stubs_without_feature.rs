@@ -3,12 +3,11 @@
 //! The types are uninhabited, so an `Option` of one is always `None` and their methods can never be called.
 
 use std::net::SocketAddr;
-use std::path::Path;
 
 use tidings_core::{Config, Envelope, Moment};
 
 use crate::error::Error;
-use crate::key_file::KeyChange;
+use crate::key_file::{KeyChange, KeySource};
 
 /// An uninhabited type: a struct that contains it can never be constructed.
 #[derive(Debug, Clone)]
@@ -33,7 +32,7 @@ pub(crate) struct KeyFileReload(Never);
 pub(crate) struct ReloadedKeys(Never);
 
 /// Returns `None`, because a build without the `encryption` feature never has keys.
-pub(crate) async fn load_encryptor(_: Option<&Path>, _: &mut Config) -> Result<Option<Encryptor>, Error> {
+pub(crate) async fn load_encryptor(_: Option<&KeySource>, _: &mut Config) -> Result<Option<Encryptor>, Error> {
     Ok(None)
 }
 
@@ -50,7 +49,7 @@ impl KeyFileReload {
 }
 
 impl Encryptor {
-    pub(crate) fn begin_reload(&self) -> KeyFileReload {
+    pub(crate) fn begin_reload(&self) -> Option<KeyFileReload> {
         match self.0 {}
     }
 

@@ -12,6 +12,7 @@ use super::Node;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::event_reader::Events;
+use crate::live_keys::LiveKeys;
 use crate::live_nodes::LiveNodesWatcher;
 use crate::snapshot_reader::SnapshotReader;
 use crate::state_watch::{Watch, WatchSource};
@@ -48,6 +49,18 @@ impl Node {
     pub async fn live_nodes(&self) -> Result<LiveNodesWatcher, Error> {
         let receiver = self.live_snapshot().await?.clone();
         Ok(LiveNodesWatcher(SnapshotReader::new(receiver, self.runtime().clone())))
+    }
+
+    /// Returns a view of the keys that start with `prefix` on all live nodes, including this one. The view yields
+    /// what was added, changed and removed. See [`LiveKeys`] for an example.
+    ///
+    /// # Errors
+    /// Fails like [`live_nodes`](Self::live_nodes).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn live_keys(&self, prefix: impl Into<String>) -> Result<LiveKeys, Error> {
+        Ok(LiveKeys::new(self.live_nodes().await?, prefix.into()))
     }
 
     /// Returns a reader that yields the current state and then every change, with nothing lost or repeated in

@@ -19,11 +19,12 @@ impl Node {
     /// by then. Other nodes receive it later, by gossip.
     ///
     /// While the cluster produces more updates than it can spread, the write waits for up to three seconds:
-    /// see [`Builder::flow_control`](crate::Builder::flow_control).
+    /// see [`Builder::flow_control`](crate::Builder::flow_control). It waits in the same way while the tombstones
+    /// of deleted keys fill the node's state.
     ///
     /// # Errors
-    /// - [`Error::Write`] if the key is invalid, the write exceeds a limit, or flow control would delay it
-    ///   for longer ([`WriteError::Busy`]). Nothing was written.
+    /// - [`Error::Write`] if the key is invalid, the write exceeds a limit, or it would have to wait for
+    ///   longer ([`WriteError::Busy`]). Nothing was written.
     /// - [`Error::Disk`] if the write could not be saved. It is not visible.
     /// - [`Error::Stopped`] if the node has stopped. The write may have been made just before.
     ///
@@ -81,10 +82,55 @@ impl Node {
         pairs: impl IntoIterator<Item = (K, V)>,
         lifetime: Lifetime,
     ) -> Result<Version, Error> {
-        let parse_pair = |(key, value): (K, V)| Ok((Key::new(key.as_ref())?, value.into()));
-        let pairs = pairs.into_iter().map(parse_pair).collect::<Result<Vec<_>, WriteError>>()?;
+        let pairs = parse_pairs(pairs)?;
         self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
             Command::Set(pairs.clone(), lifetime, reply)
+        })
+        .await
+        .map(|(_, version)| version)
+    }
+
+    /// Replaces all of this node's keys that start with `prefix` by `pairs`, and returns the version from which
+    /// its state is as requested.
+    ///
+    /// Only the difference is written, as one batch: new and changed keys are set, and keys that `pairs` lacks
+    /// are deleted. If there is no difference, nothing is written, so a program can publish its whole list
+    /// whenever it likes. The new values are permanent, like those of [`set`](Self::set).
+    ///
+    /// A reader on any node sees the whole batch or none of it, with one exception. A key that a later write has
+    /// changed no longer travels with its earlier batch. A node that is several batches behind can therefore
+    /// see the rest of a batch before such a key, until it has caught up.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// node.replace_prefix("task/", [("task/1", "running"), ("task/2", "running")]).await?;
+    /// // This deletes `task/1`, leaves `task/2` alone, and sets `task/3`.
+    /// node.replace_prefix("task/", [("task/2", "running"), ("task/3", "queued")]).await?;
+    /// assert_eq!(node.get("api-1", "task/1").await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::OutsidePrefix`] if a key does not start with `prefix`. Otherwise fails like
+    /// [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn replace_prefix<K: AsRef<str>, V: Into<Value>>(
+        &self,
+        prefix: &str,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Version, Error> {
+        let pairs = parse_pairs(pairs)?;
+        if let Some((key, _)) = pairs.iter().find(|(key, _)| !key.starts_with(prefix)) {
+            return Err(Error::OutsidePrefix { key: key.clone(), prefix: prefix.to_owned() });
+        }
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::ReplacePrefix(prefix.to_owned(), pairs.clone(), reply)
         })
         .await
         .map(|(_, version)| version)
@@ -121,4 +167,10 @@ impl Node {
         })
         .await
     }
+}
+
+fn parse_pairs<K: AsRef<str>, V: Into<Value>>(
+    pairs: impl IntoIterator<Item = (K, V)>,
+) -> Result<Vec<(Key, Value)>, WriteError> {
+    pairs.into_iter().map(|(key, value)| Ok((Key::new(key.as_ref())?, value.into()))).collect()
 }

@@ -51,10 +51,10 @@ impl TombstoneCollector {
         age >= grace && has_propagated && has_elapsed(self.last_collection_at, grace / 4)
     }
 
-    /// Returns whether tombstones may be collected before their grace period ends, to free space for a write.
-    /// This is allowed if the last collection was at least `min_interval` ago.
-    pub(crate) fn can_collect_early(&self, now: Moment, min_interval: Duration) -> bool {
-        self.last_collection_at.is_none_or(|collected_at| now.since(collected_at) >= min_interval)
+    /// Returns how long it takes until tombstones may be collected before their grace period ends, to free space
+    /// for a write. Such a collection must follow the last one by at least `min_interval`.
+    pub(crate) fn wait_for_early_collection(&self, now: Moment, min_interval: Duration) -> Duration {
+        self.last_collection_at.map_or(Duration::ZERO, |collected_at| (collected_at + min_interval).since(now))
     }
 }
 
@@ -84,9 +84,9 @@ mod tests {
         assert!(is_due(&collector, 1_500), "the delay is bounded");
         collector.on_collection(at_second(1_500));
         assert!(!is_due(&collector, 9_000));
-        assert!(
-            !collector.can_collect_early(at_second(1_509), PROPAGATION_TIME)
-                && collector.can_collect_early(at_second(1_510), PROPAGATION_TIME)
+        assert_eq!(
+            [1_509, 1_510].map(|second| collector.wait_for_early_collection(at_second(second), PROPAGATION_TIME)),
+            [Duration::from_secs(1), Duration::ZERO]
         );
     }
 }

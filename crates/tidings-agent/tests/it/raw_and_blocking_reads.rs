@@ -64,3 +64,29 @@ fn blocking_query_returns_on_the_next_write() {
         blocking_query.join().expect("an answer").assert_problem_json(404, "no-such-key");
     });
 }
+
+/// The ETags name writes that the owner has not made yet, so the peer is behind the client as if it lagged.
+#[test]
+fn blocking_query_on_a_lagging_agent_never_returns_an_older_state() {
+    let owner = Agent::start("api-1", &[]);
+    let peer = &Agent::start_with_seed("api-2", &owner, &[]);
+    owner.request("PUT", KEY_PATH, b"green");
+    let green = peer.request("GET", "/v1/kv/api-1/config/color?wait=1m", b"");
+    let green_etag = etag(&green);
+    let (generation, version) = green_etag.trim_matches('"').split_once(':').unwrap();
+    let etag_after = |writes: u64| format!("\"{generation}:{}\"", version.parse::<u64>().unwrap() + writes);
+
+    for key in ["config/color", "config/not-here-yet"] {
+        let response = get_if_none_match(peer, &format!("/v1/kv/api-1/{key}?wait=1ms"), &etag_after(1_000));
+        assert_eq!((response.status, etag(&response)), (304, etag_after(1_000)), "{key}");
+    }
+    thread::scope(|scope| {
+        let path = "/v1/kv/api-1/config/color?wait=1m";
+        let blocking_query = scope.spawn(|| get_if_none_match(peer, path, &etag_after(1)));
+        owner.request("PUT", KEY_PATH, b"red");
+        owner.request("PUT", KEY_PATH, b"red");
+        assert_eq!(blocking_query.join().unwrap().json()["value"], "red");
+    });
+    get_if_none_match(peer, "/v1/kv/api-1/config/deleted?wait=1m", &green_etag)
+        .assert_problem_json(404, "no-such-key");
+}

@@ -113,6 +113,31 @@ fn nginx_proxies_requests_and_does_not_buffer_events() {
     assert_eq!(write_response.status, 200, "{}", write_response.body);
 }
 
+/// By default, nginx closes a connection on which the upstream has sent nothing for a minute.
+#[test]
+#[ignore = "needs nginx, and takes three minutes"]
+fn nginx_keeps_a_filtered_stream_open_for_minutes_under_unrelated_writes() {
+    let agent = Agent::start("api-1", &[]);
+    let dir = TempDir::new().expect("a directory");
+    let address = reserve_address();
+    let _nginx = start_nginx(dir.path(), "", &format!("proxy_pass http://{};", agent.api_address), address);
+    let mut events = EventStream::open_at(address, "?prefix=config/", None);
+    while events.next_event().expect("an event")["type"] != "synced" {}
+
+    let started_at = Instant::now();
+    for index in 0..150 * 180 {
+        let due_at = started_at + Duration::from_secs(index) / 150;
+        std::thread::sleep(due_at.saturating_duration_since(Instant::now()));
+        assert_eq!(
+            agent.request("PUT", "/v1/kv/@self/stats/count", index.to_string().as_bytes()).status,
+            200
+        );
+    }
+    agent.request("PUT", "/v1/kv/@self/config/color", b"green");
+    let event = events.next_event().expect("the stream is still open");
+    assert_eq!((&event["type"], &event["key"]), (&"set".into(), &"config/color".into()));
+}
+
 /// HAProxy has a basic configuration: it checks `/readyz`, and forwards the client's `Host` header.
 #[test]
 #[ignore = "needs haproxy"]

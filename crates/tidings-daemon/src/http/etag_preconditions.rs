@@ -117,6 +117,14 @@ impl Preconditions {
         self.if_none_match.is_none()
     }
 
+    /// Returns the latest revision that `If-None-Match` lists.
+    pub(super) fn latest_known_revision(&self) -> Option<Revision> {
+        match self.if_none_match.as_ref()? {
+            ETagList::Any => None,
+            ETagList::Revisions(revisions) => revisions.iter().copied().max(),
+        }
+    }
+
     /// Returns whether `If-None-Match` shows that the client already has the revision `current`.
     pub(super) fn is_not_modified(&self, current: Revision) -> bool {
         self.if_none_match.as_ref().is_some_and(|etags| etags.matches_revision(current))

@@ -19,12 +19,14 @@ use tidings::topics::WallClock;
 use tidings::{Event, Node, Notice, Watch};
 use tidings_api::event::EventBody;
 use tidings_api::json_bodies::KeyEntryBody;
+use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tidings_api::timestamps::format_timestamp;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 use crate::http::event_log::chunked_snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
 use crate::http::event_log::last_writes::LastWrites;
-use crate::http::event_log::ring_buffer::{EventRing, RingEntry};
+use crate::http::event_log::ring_buffer::{EventRing, RingEntry, RingReadResult};
 use crate::http::event_log::sse_frame::SseFrame;
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem_details::Problem;
@@ -41,7 +43,7 @@ pub struct EventLog {
     ring: Mutex<EventRing>,
     /// The sequence number of the newest event in the ring buffer of recent events. The channel closes when
     /// the node stops.
-    pub(super) last_seq: watch::Receiver<u64>,
+    last_seq: watch::Receiver<u64>,
     /// Chunks of the cluster state snapshots that are being sent to event stream clients. Clients share
     /// identical chunks to save memory. The lock also ensures that only one full copy of the state is being
     /// processed at a time.
@@ -124,6 +126,24 @@ impl EventLog {
                 Notice::Gap { missed } => {
                     tracing::warn!(missed, "the agent is overloaded and skipped some cluster events");
                 }
+            }
+        }
+    }
+
+    /// Reads from the ring like [`EventRing::read_next`], but waits for a matching event until a keep-alive is
+    /// due. Returns `None` if the node has stopped.
+    pub(super) async fn wait_for_event(&self, cursor_seq: &mut u64, prefix: &str) -> Option<RingReadResult> {
+        // The client sees nothing of the skipped events, so they must not postpone the keep-alive.
+        let deadline = Instant::now() + KEEP_ALIVE_INTERVAL;
+        let mut last_seq = self.last_seq.clone();
+        loop {
+            let result = self.lock_ring().read_next(cursor_seq, prefix);
+            if result != RingReadResult::UpToDate || Instant::now() >= deadline {
+                return Some(result);
+            }
+            let next_event = last_seq.wait_for(|last_seq| *last_seq > *cursor_seq);
+            if let Ok(Err(_)) = timeout_at(deadline, next_event).await {
+                return None;
             }
         }
     }
@@ -222,7 +242,7 @@ impl EventLog {
         (id_prefix == self.event_id_prefix && seq <= *self.last_seq.borrow()).then_some(seq)
     }
 
-    pub(super) fn lock_ring(&self) -> MutexGuard<'_, EventRing> {
+    fn lock_ring(&self) -> MutexGuard<'_, EventRing> {
         lock(&self.ring)
     }
 }

@@ -16,7 +16,6 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Event;
 use tidings_api::event::EventBody;
-use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::http::app_state::AppState;
@@ -179,8 +178,7 @@ impl FrameSource for EventStreamReader {
             if let Some(frame) = self.next_snapshot_frame() {
                 return Some(frame);
             }
-            let ring_read = self.event_log.lock_ring().read_next(&mut self.cursor_seq, &self.key_prefix);
-            match ring_read {
+            match self.event_log.wait_for_event(&mut self.cursor_seq, &self.key_prefix).await? {
                 RingReadResult::Frame(frame) => {
                     self.last_sent_seq = self.cursor_seq;
                     return Some(frame);
@@ -188,15 +186,7 @@ impl FrameSource for EventStreamReader {
                 RingReadResult::Lagged => {
                     self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?;
                 }
-                RingReadResult::UpToDate => {
-                    let seq = self.cursor_seq;
-                    let mut last_seq = self.event_log.last_seq.clone();
-                    let next_event = last_seq.wait_for(|last_seq| *last_seq > seq);
-                    match tokio::time::timeout(KEEP_ALIVE_INTERVAL, next_event).await {
-                        Ok(result) => drop(result.ok()?),
-                        Err(_) => return Some(self.keep_alive_frame()),
-                    }
-                }
+                RingReadResult::UpToDate => return Some(self.keep_alive_frame()),
             }
         }
     }

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::KeyRecord;
+use tidings::{KeyRecord, Node, Revision};
 use tidings_api::etag::ETag;
 use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
@@ -56,7 +56,13 @@ pub(super) async fn get_key(
     let owner =
         if key_path.is_owned_by(state.node.name()) { state.node.name().as_str() } else { &key_path.owner };
     let preconditions = Preconditions::from_headers(&headers)?;
-    let mut record = wait_for_key_change(&state, owner, &key_path.key, &preconditions, wait).await?;
+    let mut record = match wait_for_key_change(&state, owner, &key_path.key, &preconditions, wait).await? {
+        WaitResult::Current(record) => record,
+        WaitResult::ClientIsAhead(revision) => {
+            let etag_header = [(header::ETAG, ETag(revision).to_header_value())];
+            return Ok((StatusCode::NOT_MODIFIED, etag_header).into_response());
+        }
+    };
     if record.is_none() && owner != state.node.name().as_str() {
         state.require_joined().await?;
         // The node may have joined since the first read.
@@ -86,7 +92,41 @@ pub(super) async fn get_key(
     })
 }
 
-/// Returns the key's record as soon as it differs from what the client has, or after `wait`. A client that
+/// The result of waiting for a key to change.
+enum WaitResult {
+    Current(Option<KeyRecord>),
+    /// The client has this revision from another agent, and this agent has not received it yet.
+    ClientIsAhead(Revision),
+}
+
+/// How this agent's replica of an owner compares with a revision that a client has seen.
+#[derive(PartialEq, Eq)]
+enum ReplicaProgress {
+    UpToDate,
+    Behind,
+    /// This agent has not heard of the owner, possibly because it lags.
+    Missing,
+}
+
+async fn compare_replica(
+    node: &Node,
+    owner: &str,
+    key: &str,
+    seen: Revision,
+) -> Result<ReplicaProgress, Problem> {
+    Ok(match node.state_with_prefix(owner, key).await?.map(|state| state.member) {
+        Some(member) if member.is_self || (member.generation, member.max_version) >= seen => {
+            ReplicaProgress::UpToDate
+        }
+        Some(_) => ReplicaProgress::Behind,
+        None if node.forgotten_nodes().await?.iter().any(|forgotten| forgotten.name.as_str() == owner) => {
+            ReplicaProgress::UpToDate
+        }
+        None => ReplicaProgress::Missing,
+    })
+}
+
+/// Returns the key's record as soon as it is newer than what the client has, or after `wait`. A client that
 /// sends no `If-None-Match` is waiting for the key to exist.
 async fn wait_for_key_change(
     state: &AppState,
@@ -94,17 +134,27 @@ async fn wait_for_key_change(
     key: &str,
     preconditions: &Preconditions,
     wait: Duration,
-) -> Result<Option<KeyRecord>, Problem> {
+) -> Result<WaitResult, Problem> {
     let deadline = Instant::now() + wait;
     let mut subscription = None;
+    let seen_revision = preconditions.latest_known_revision().filter(|_| !wait.is_zero());
     loop {
+        // This comes first, so that the record is at least as new as the replica that was compared.
+        let progress = match seen_revision {
+            Some(seen) => compare_replica(&state.node, owner, key, seen).await?,
+            None => ReplicaProgress::UpToDate,
+        };
         let record = state.node.get(owner, key).await?;
         let is_unchanged = match &record {
             Some(record) => preconditions.is_not_modified(record.stamp()),
             None => preconditions.lacks_if_none_match(),
         };
-        if !is_unchanged || Instant::now() >= deadline {
-            return Ok(record);
+        if (!is_unchanged && progress == ReplicaProgress::UpToDate) || Instant::now() >= deadline {
+            return Ok(match (progress, seen_revision) {
+                (ReplicaProgress::Behind, Some(seen)) => WaitResult::ClientIsAhead(seen),
+                (ReplicaProgress::Missing, Some(seen)) if record.is_some() => WaitResult::ClientIsAhead(seen),
+                _ => WaitResult::Current(record),
+            });
         }
         let Some((_, changes)) = &mut subscription else {
             let permit = state

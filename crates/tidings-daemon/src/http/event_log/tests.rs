@@ -71,3 +71,21 @@ async fn lagging_log_returns_stale_data_after_a_timeout() {
     assert_eq!((count_writes(&event_log).await, started_at.elapsed()), (0, PENDING_EVENTS_TIMEOUT));
     assert_eq!(count_writes(&event_log).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn unrelated_writes_neither_delay_a_keep_alive_nor_cause_a_gap() {
+    let ann = Node::builder("ann").network(&Network::new()).start().await.unwrap();
+    let event_log = EventLog::spawn(&ann, None).await.unwrap();
+    let mut cursor_seq = ann.event_position().await.unwrap();
+    tokio::spawn(async move {
+        ann.set_many((0..5_000).map(|index| (format!("stats/{index}"), "1"))).await.unwrap();
+        for _ in 0..30 {
+            sleep(KEEP_ALIVE_INTERVAL / 7).await;
+            ann.set("stats/0", "2").await.unwrap();
+        }
+    });
+    let started_at = Instant::now();
+    let result = event_log.wait_for_event(&mut cursor_seq, "config/").await;
+    assert_eq!((result, started_at.elapsed()), (Some(RingReadResult::UpToDate), KEEP_ALIVE_INTERVAL));
+    assert!(cursor_seq > 5_000, "{cursor_seq}");
+}

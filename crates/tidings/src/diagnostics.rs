@@ -18,5 +18,6 @@ pub use crate::cluster_queries::{ClusterViews, Trace};
 pub use crate::doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 pub use crate::gossip_exchange_log::Exchange;
 pub use crate::status::{
-    BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, StateSize, Status, Traffic, UnknownEncryption,
+    BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, StateSize, Status, Traffic,
+    UnknownEncryption,
 };

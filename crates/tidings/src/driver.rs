@@ -571,11 +571,7 @@ impl Driver {
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();
         self.contact_points.is_node_isolated.set(live_count <= 1);
-        let view = DriverStateView {
-            core: &self.core,
-            now: self.clock.now(),
-            stats: &self.stats,
-        };
+        let view = DriverStateView { core: &self.core, now: self.clock.now(), stats: &self.stats };
         let warning = view.silent_seeds_warning();
         self.seed_warning_log.log_if_due(warning.as_deref());
     }

@@ -359,7 +359,9 @@ impl Error {
             Self::OutsidePrefix { .. } => "pass whole keys, including the prefix",
             Self::InvalidKeys { .. } => "pass one encryption key per line, each 32 random bytes in base64",
             Self::Thread(_) => "check this machine's limits on threads, open files and memory",
-            Self::Panicked { .. } => "start the node again; if it has a custom transport, look for the cause there",
+            Self::Panicked { .. } => {
+                "start the node again; if it has a custom transport, look for the cause there"
+            }
         };
         Some(fix.to_owned())
     }

@@ -125,7 +125,9 @@ impl LiveKeysDiff {
             for (key, value) in new_node.into_iter().flat_map(|node| node.stored_keys(prefix)) {
                 match old_values.remove(key) {
                     None => diff.added.push(LiveKey::new(name, (key, value))),
-                    Some(old_value) if old_value != value => diff.changed.push(LiveKey::new(name, (key, value))),
+                    Some(old_value) if old_value != value => {
+                        diff.changed.push(LiveKey::new(name, (key, value)))
+                    }
                     Some(_) => {}
                 }
             }

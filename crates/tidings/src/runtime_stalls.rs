@@ -22,7 +22,8 @@ pub(crate) struct StallDetector {
 impl StallDetector {
     /// Records that the driver is about to wait until `deadline` at the latest, or indefinitely.
     pub(crate) fn expect_wakeup(&mut self, deadline: Option<Instant>) {
-        self.wakeup_due_at = deadline.filter(|_| self.is_enabled).map(|deadline| deadline.max(Instant::now()));
+        self.wakeup_due_at =
+            deadline.filter(|_| self.is_enabled).map(|deadline| deadline.max(Instant::now()));
     }
 
     pub(crate) fn on_wakeup(&mut self) {

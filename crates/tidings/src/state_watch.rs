@@ -192,7 +192,10 @@ impl DriverStateView<'_> {
         };
         let initial_events =
             snapshot.nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
-        InitialWatchState { initial_events, changes: queues.subscribe(prefix, self.stats.emitted_event_count) }
+        InitialWatchState {
+            initial_events,
+            changes: queues.subscribe(prefix, self.stats.emitted_event_count),
+        }
     }
 
     /// Returns the synthetic events that describe `node` and its keys with `prefix` to a new watch.

@@ -322,8 +322,9 @@ impl<'a> OwnState<'a> {
         error: &WriteError,
     ) -> Option<Duration> {
         let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
-        (is_full && self.check_write_limits(now, write, headroom, true).is_ok())
-            .then(|| self.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval))
+        (is_full && self.check_write_limits(now, write, headroom, true).is_ok()).then(|| {
+            self.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval)
+        })
     }
 
     /// Returns when the next value expires, whether it is visible or still waits for the disk.

@@ -144,9 +144,11 @@ impl Builder {
             .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes);
         let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
         let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
-        driver.with_request_handler(self.request_handler).with_stall_warning(self.warns_of_blocked_runtime).spawn();
-        let node =
-            Node::new(name, cluster, shared_address, commands, weak_events, runtime, self.network);
+        driver
+            .with_request_handler(self.request_handler)
+            .with_stall_warning(self.warns_of_blocked_runtime)
+            .spawn();
+        let node = Node::new(name, cluster, shared_address, commands, weak_events, runtime, self.network);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),

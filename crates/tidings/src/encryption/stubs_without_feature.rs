@@ -32,7 +32,10 @@ pub(crate) struct KeyFileReload(Never);
 pub(crate) struct ReloadedKeys(Never);
 
 /// Returns `None`, because a build without the `encryption` feature never has keys.
-pub(crate) async fn load_encryptor(_: Option<&KeySource>, _: &mut Config) -> Result<Option<Encryptor>, Error> {
+pub(crate) async fn load_encryptor(
+    _: Option<&KeySource>,
+    _: &mut Config,
+) -> Result<Option<Encryptor>, Error> {
     Ok(None)
 }
 

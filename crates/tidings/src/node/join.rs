@@ -16,8 +16,8 @@ use crate::driver::Command;
 use crate::driver::join_probes::{JoinProbe, JoinProbeReply};
 use crate::driver::local_address::is_local_ip;
 use crate::error::Error;
-use crate::seeds::{self, Seed};
 use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};
+use crate::seeds::{self, Seed};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long each of the three steps may take: identifying the other node, checking the name, and merging.

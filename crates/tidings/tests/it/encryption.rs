@@ -352,3 +352,30 @@ async fn a_diagnosis_reports_which_node_lacks_the_encryption_key() {
     let probed = diagnose_seed(&plaintext_node, Some(&first_key_path)).await;
     assert!(probed.is_plain && probed.answers && probed.other_key.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn keys_from_memory_work_like_a_key_file_but_cannot_be_rotated_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let new_builder = in_memory_node_builder();
+    let key_file = write_key_file(dir.path(), "ann", &[FIRST_KEY]);
+    let ann = new_builder("ann", &[]).key_file(key_file).start().await.unwrap();
+    let builder = new_builder("bob", &[ann.address()]).encryption_keys(format!("\u{feff}{FIRST_KEY}\r\n"));
+    assert!(!format!("{builder:?}").contains(FIRST_KEY));
+    let bob = builder.start().await.unwrap();
+    bob.joined().await.unwrap();
+    assert!(bob.status().await.unwrap().encrypted);
+    assert!(!bob.reload_keys().await.unwrap());
+
+    let result = bob.rotate_keys(SECOND_KEY, Duration::from_secs(10)).await;
+    assert!(
+        matches!(&result, Err(Error::KeysLate { nodes }) if nodes == &[bob.name().clone()]),
+        "{result:?}"
+    );
+    assert_eq!(ann.descriptions().await.unwrap()[ann.name()].keys[0], fingerprints(FIRST_KEY).unwrap()[0]);
+
+    let error = new_builder("cyd", &[]).encryption_keys("hunter2").start().await.unwrap_err();
+    assert!(
+        matches!(error, Error::InvalidKeys { .. }) && !format!("{error:?}").contains("hunter2"),
+        "{error:?}"
+    );
+}

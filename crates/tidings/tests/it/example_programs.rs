@@ -197,3 +197,21 @@ fn the_state_server_example_replicates_a_write() {
 fn the_relay_example_connects_nodes_through_a_relay() {
     assert_eq!(run_example("relay"), "bob has green\nwithout the relay, ann is alone\n");
 }
+
+#[test]
+fn the_tasks_example_follows_the_tasks_of_all_live_nodes() {
+    let expected = [
+        "tasks in the cluster: 0",
+        "added task/logs on indexer-1: running",
+        "added task/traces on indexer-1: starting",
+        "tasks in the cluster: 2",
+        "added task/metrics on indexer-2: running",
+        "tasks in the cluster: 3",
+        "changed task/traces on indexer-1: running",
+        "removed task/logs on indexer-1: running",
+        "tasks in the cluster: 2",
+        "removed task/metrics on indexer-2: running",
+        "tasks in the cluster: 1",
+    ];
+    assert_eq!(run_example("tasks").lines().collect::<Vec<_>>(), expected);
+}

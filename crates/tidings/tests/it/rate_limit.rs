@@ -156,3 +156,29 @@ async fn a_late_node_with_little_demand_gets_a_share() {
     let (admitted, _) = count_admitted_requests(&nodes, [100, 100], 10).await;
     assert_eq!(admitted, [1_000, 1_000]);
 }
+
+/// Whether the published demands add up to exactly the limit depends on the phase of the updates.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_becomes_idle_gives_up_its_share() {
+    for delay_ms in (0..60).step_by(10) {
+        let network = Network::new();
+        let ann = Node::builder("ann").network(&network).start().await.unwrap();
+        let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await.unwrap();
+        if delay_ms > 0 {
+            sleep(Duration::from_millis(delay_ms)).await;
+        }
+        let limits =
+            [ann.rate_limit("api", 100.0).await.unwrap(), bob.rate_limit("api", 100.0).await.unwrap()];
+        for (busy_limits, ticks) in [(&limits[..], 1_500), (&limits[1..], 100)] {
+            for _ in 0..ticks {
+                for limit in busy_limits {
+                    for _ in 0..10 {
+                        let _ = limit.try_acquire(1);
+                    }
+                }
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+        assert!(limits[1].share() > 95.0, "{limits:?} after a delay of {delay_ms} ms");
+    }
+}

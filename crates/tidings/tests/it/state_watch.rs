@@ -131,6 +131,51 @@ async fn a_caught_up_watch_matches_the_node_event_position() {
 }
 
 #[tokio::test]
+async fn a_filtered_watch_catches_up_although_the_last_event_is_unrelated() {
+    let ann = node_builder("ann", &[]).start().await.unwrap();
+    let mut watch = ann.watch("cfg/").await.unwrap();
+    ann.set("cfg/a", "1").await.unwrap();
+    ann.set("other", "1").await.unwrap();
+    let goal = ann.event_position().await.unwrap();
+    assert_eq!(next_event_summaries(&mut watch, 2).await, ["ann joined", "ann live"]);
+    assert!(watch.position() < goal);
+    assert_eq!(next_event_summary(&mut watch).await, "ann cfg/a=1");
+    assert_eq!(watch.position(), goal);
+}
+
+#[tokio::test]
+async fn a_watch_shows_where_the_initial_and_the_repeated_state_end() {
+    let ann = node_builder("ann", &[]).start().await.unwrap();
+    let mut watch = ann.watch("count").await.unwrap();
+    for index in 0..4_097 {
+        ann.set("count", index.to_string()).await.unwrap();
+    }
+    assert!(!watch.is_synced());
+    let mut synced_after = Vec::new();
+    for _ in 0..6 {
+        let summary = next_event_summary(&mut watch).await;
+        synced_after.push(format!("{summary}: {}", watch.is_synced()));
+    }
+    let initial = ["ann joined: false", "ann live: true"];
+    let repeated = ["gap: false", "ann joined: false", "ann live: false", "ann count=4096: true"];
+    assert_eq!(synced_after, [&initial[..], &repeated[..]].concat());
+}
+
+#[tokio::test]
+async fn neither_unrelated_keys_nor_one_large_batch_cause_a_gap() {
+    let ann = node_builder("ann", &[]).start().await.unwrap();
+    let mut watch = ann.watch("cfg/").await.unwrap();
+    watch.take_state();
+    for prefix in ["other", "more", "cfg"] {
+        ann.set_many((0..5_000).map(|index| (format!("{prefix}/{index}"), "1"))).await.unwrap();
+    }
+    assert!(
+        next_event_summaries(&mut watch, 5_000).await.iter().all(|summary| summary.starts_with("ann cfg/"))
+    );
+    assert_eq!(watch.position(), ann.event_position().await.unwrap());
+}
+
+#[tokio::test]
 async fn take_state_returns_the_initial_state_in_one_call() {
     let ann = node_builder("ann", &[]).start().await.unwrap();
     ann.set("color", "green").await.unwrap();

@@ -54,7 +54,8 @@ impl TombstoneCollector {
     /// Returns how long it takes until tombstones may be collected before their grace period ends, to free space
     /// for a write. Such a collection must follow the last one by at least `min_interval`.
     pub(crate) fn wait_for_early_collection(&self, now: Moment, min_interval: Duration) -> Duration {
-        self.last_collection_at.map_or(Duration::ZERO, |collected_at| (collected_at + min_interval).since(now))
+        self.last_collection_at
+            .map_or(Duration::ZERO, |collected_at| (collected_at + min_interval).since(now))
     }
 }
 
@@ -85,7 +86,8 @@ mod tests {
         collector.on_collection(at_second(1_500));
         assert!(!is_due(&collector, 9_000));
         assert_eq!(
-            [1_509, 1_510].map(|second| collector.wait_for_early_collection(at_second(second), PROPAGATION_TIME)),
+            [1_509, 1_510]
+                .map(|second| collector.wait_for_early_collection(at_second(second), PROPAGATION_TIME)),
             [Duration::from_secs(1), Duration::ZERO]
         );
     }

@@ -24,7 +24,7 @@ const LOSSES_PER_MTU_FALLBACK: [u8; 2] = [2, 5];
 const MAX_TRACKED_PATHS: usize = 1_024;
 /// The time after which a reduced datagram size expires, so that the full size is tried again.
 const REDUCED_MTU_LIFETIME: Duration = Duration::from_secs(600);
-/// The maximum number of deltas remembered from the last message to a peer.
+/// The maximum number of owners whose last delta to a peer is remembered.
 const MAX_TRACKED_DELTAS: usize = 8;
 /// The maximum number of requests for pieces of a large delta that are remembered per peer. It equals the
 /// number of deltas that a node reassembles at a time.
@@ -37,20 +37,30 @@ pub(crate) struct PathMtus(BTreeMap<NodeId, PathMtuState>);
 
 #[derive(Debug, Default)]
 struct PathMtuState {
-    /// The owner and base version of each delta in the last tracked message to the peer.
-    last_sent_deltas: Vec<(NodeId, Version)>,
-    /// When `last_sent_deltas` were sent.
+    /// The last delta of each owner that was sent to the peer, oldest first.
+    sent_deltas: Vec<SentDelta>,
+    /// When the latest of `sent_deltas` was sent.
     last_sent_at: Moment,
-    /// The estimated size of the message that carried `last_sent_deltas`, in bytes.
-    last_sent_bytes: usize,
-    /// The number of consecutive times that the same delta had to be sent to the peer again.
+    /// The number of messages whose deltas had to be sent again, since one of their size last seemed to arrive.
     consecutive_losses: u8,
+    /// The estimated size of the smallest of those messages, in bytes.
+    smallest_lost_len: usize,
     /// The reduced datagram size in bytes, and the time at which it expires. `None` if the size was never
     /// reduced.
     reduced_mtu: Option<(usize, Moment)>,
     /// The peer's most recent request for pieces (datagram-sized fragments) of each owner's delta, oldest
     /// first.
     piece_requests: Vec<TrackedPieceRequest>,
+}
+
+#[derive(Debug)]
+struct SentDelta {
+    owner: NodeId,
+    base_version: Version,
+    /// The version that the peer has once the delta has arrived.
+    through: Version,
+    /// The estimated size of the message that carried the delta, in bytes.
+    message_len: usize,
 }
 
 /// A peer's request for pieces (datagram-sized fragments of a large delta), and the number of consecutive
@@ -63,6 +73,36 @@ struct TrackedPieceRequest {
 }
 
 impl PathMtuState {
+    /// Infers from `deltas`, which the peer lacks now, what became of the last deltas of the same owners.
+    fn judge_earlier_deltas(&mut self, deltas: &[Delta], now: Moment) {
+        let mut lost_len = None;
+        let mut arrived_len = None;
+        // If the peer lacks only other owners, the previous message has presumably arrived.
+        let previous_len = self.sent_deltas.last().map_or(0, |sent| sent.message_len);
+        for delta in deltas {
+            let Some(sent) = self.sent_deltas.extract_if(.., |sent| sent.owner == delta.owner).next() else {
+                continue;
+            };
+            // The peer may have received a part of the lost delta from another node.
+            if delta.base_version() == sent.base_version || delta.base_version() < sent.through {
+                lost_len = lost_len.max(Some(sent.message_len));
+            } else {
+                arrived_len = arrived_len.max(Some(sent.message_len));
+            }
+        }
+        if let Some(len) = lost_len {
+            self.smallest_lost_len =
+                if self.consecutive_losses == 0 { len } else { self.smallest_lost_len.min(len) };
+            self.consecutive_losses = self.consecutive_losses.saturating_add(1);
+            if self.reduce_mtu_if_lossy(len, self.consecutive_losses, now) {
+                self.consecutive_losses = 0;
+            }
+        } else if arrived_len.unwrap_or(previous_len) >= self.smallest_lost_len {
+            // A smaller message proves nothing, because it also passes a path that drops the large ones.
+            self.consecutive_losses = 0;
+        }
+    }
+
     /// Falls back to a smaller datagram size if `consecutive_losses` of datagrams with `datagram_len` bytes
     /// justify that. Returns whether the size was reduced.
     fn reduce_mtu_if_lossy(&mut self, datagram_len: usize, consecutive_losses: u8, now: Moment) -> bool {
@@ -87,8 +127,8 @@ impl PathMtus {
         reduced_mtu.filter(|(_, expires_at)| *expires_at > now).map_or(usize::MAX, |(mtu, _)| mtu)
     }
 
-    /// Records that `deltas` are being sent to the node `id`. If one of them repeats a delta of the previous
-    /// message, that message counts as lost. Calls within `min_spacing` of the previous one are ignored,
+    /// Records that `deltas` are being sent to the node `id`. If one of them overlaps its owner's previous
+    /// delta, the earlier message counts as lost. Calls within `min_spacing` of the previous one are ignored,
     /// because that message may still be in transit.
     pub(crate) fn on_deltas_sent(
         &mut self,
@@ -101,17 +141,22 @@ impl PathMtus {
             return;
         }
         let path = self.0.entry(id).or_default();
-        if now.since(path.last_sent_at) < min_spacing && !path.last_sent_deltas.is_empty() {
+        if now.since(path.last_sent_at) < min_spacing && !path.sent_deltas.is_empty() {
             return;
         }
-        let delta_starts = || deltas.iter().map(|delta| (delta.owner, delta.base_version()));
-        let is_lost = delta_starts().any(|delta_start| path.last_sent_deltas.contains(&delta_start));
-        path.consecutive_losses = if is_lost { path.consecutive_losses.saturating_add(1) } else { 0 };
-        if path.reduce_mtu_if_lossy(path.last_sent_bytes, path.consecutive_losses, now) {
-            path.consecutive_losses = 0;
+        path.judge_earlier_deltas(deltas, now);
+        let message_len = size::MESSAGE_OVERHEAD + deltas.iter().map(size::delta_len).sum::<usize>();
+        for delta in deltas.iter().take(MAX_TRACKED_DELTAS) {
+            if path.sent_deltas.len() == MAX_TRACKED_DELTAS {
+                path.sent_deltas.remove(0);
+            }
+            path.sent_deltas.push(SentDelta {
+                owner: delta.owner,
+                base_version: delta.base_version(),
+                through: delta.through,
+                message_len,
+            });
         }
-        path.last_sent_deltas = delta_starts().take(MAX_TRACKED_DELTAS).collect();
-        path.last_sent_bytes = size::MESSAGE_OVERHEAD + deltas.iter().map(size::delta_len).sum::<usize>();
         path.last_sent_at = now;
     }
 

@@ -126,7 +126,7 @@ impl LiveKeysDiff {
                 match old_values.remove(key) {
                     None => diff.added.push(LiveKey::new(name, (key, value))),
                     Some(old_value) if old_value != value => {
-                        diff.changed.push(LiveKey::new(name, (key, value)))
+                        diff.changed.push(LiveKey::new(name, (key, value)));
                     }
                     Some(_) => {}
                 }

@@ -21,6 +21,7 @@ use crate::encryption;
 use crate::error::Error;
 use crate::event_reader;
 use crate::fault_injection::FaultInjector;
+use crate::key_file::KeySource;
 use crate::node::Node;
 use crate::node_runtime::NodeRuntime;
 use crate::resource_reservations::{self, ExclusiveResource};
@@ -91,11 +92,10 @@ impl Builder {
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
-        let address_family = seeds::socket_address_family(listen);
-        let mut config = Config { durable: self.data_dir.is_some(), reach: address_family, ..self.config };
+        let reach = seeds::socket_address_family(listen);
+        let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config.clone() };
         config.crash_watch &= matches!(sockets.0, DatagramSocket::Udp(_));
-        let key_source = self.key_source.as_ref().filter(|_| self.encryption != Encryption::Off);
-        let encryption = encryption::load_encryptor(key_source, &mut config).await?;
+        let encryption = encryption::load_encryptor(self.active_key_source(), &mut config).await?;
         let RecoveredState { saved_state, peer_addresses, member_names, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
@@ -139,12 +139,12 @@ impl Builder {
             startup_result_sender: startup_reply,
             stop_cause,
         });
-        let driver = driver
-            .with_damage_report(damage)
-            .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes);
-        let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
-        let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
         driver
+            .with_damage_report(damage)
+            .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes)
+            .with_fault_injector(fault_injector)
+            .with_local_address(local_address)
+            .with_encryption(encryption, self.encryption == Encryption::Accept, description)
             .with_request_handler(self.request_handler)
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
@@ -186,6 +186,7 @@ impl Builder {
         }
         let seeds = self.parse_seeds_or_neighbours()?;
         doctor::diagnose(doctor::NodeSettings {
+            key_source: self.active_key_source().cloned(),
             name: NodeName::new(&self.name)?,
             former_name: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
             config: self.config,
@@ -193,10 +194,14 @@ impl Builder {
             advertise: self.advertise,
             seeds,
             data_dir: self.data_dir,
-            key_source: self.key_source.filter(|_| self.encryption != Encryption::Off),
             accepts_plaintext: self.encryption == Encryption::Accept,
         })
         .await
+    }
+
+    /// Returns where the encryption keys come from, unless encryption is turned off.
+    fn active_key_source(&self) -> Option<&KeySource> {
+        self.key_source.as_ref().filter(|_| self.encryption != Encryption::Off)
     }
 
     /// Parses the configured seeds or neighbours. It is an error to have both.

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Once, mpsc};
 use std::thread;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tidings::membership::LiveNodes;
+use tidings::requests::Request;
 use tidings::services::{BalancingStrategy, Registration};
 use tidings::testing::Network;
 use tidings::{Error, EventKind, Node, Notice};
@@ -40,11 +42,11 @@ fn record_panics() {
 
 #[derive(Clone, Copy)]
 enum Executor {
-    NodeRuntime,
+    RuntimeOfNodes,
     SecondRuntime,
     /// A new runtime without timers for each operation.
     ShortLivedRuntime,
-    NoRuntime,
+    PlainThread,
 }
 
 struct Cluster {
@@ -100,12 +102,12 @@ impl Cluster {
             let Some(node) = self.nodes.lock().unwrap()[index].clone() else { continue };
             let operation = perform(node, kind, value);
             let result = match executor {
-                Executor::NodeRuntime => block_on(self.node_runtime.spawn(operation)).unwrap(),
+                Executor::RuntimeOfNodes => block_on(self.node_runtime.spawn(operation)).unwrap(),
                 Executor::SecondRuntime => block_on(self.second_runtime.spawn(operation)).unwrap(),
                 Executor::ShortLivedRuntime => {
                     runtime::Builder::new_current_thread().build().unwrap().block_on(operation)
                 }
-                Executor::NoRuntime => block_on(operation),
+                Executor::PlainThread => block_on(operation),
             };
             if result.is_ok() {
                 succeeded.send(kind).unwrap();
@@ -133,9 +135,11 @@ async fn perform(node: Node, kind: u64, number: u64) -> Result<(), Error> {
     let value = number.to_string().repeat(if number.is_multiple_of(5) { 100 } else { 1 });
     let pair = [("pair/x", value.clone()), ("pair/y", value.clone())];
     match kind {
-        0 => drop(node.set_many(pair).await?),
+        0 => {
+            node.set_many(pair).await?;
+        }
         1 => {
-            drop(node.replace_prefix("pair/", pair.into_iter().filter(|_| !number.is_multiple_of(3))).await?)
+            node.replace_prefix("pair/", pair.into_iter().filter(|_| !number.is_multiple_of(3))).await?;
         }
         2 => {
             let mut watcher = node.live_nodes().await?;
@@ -189,8 +193,8 @@ async fn perform(node: Node, kind: u64, number: u64) -> Result<(), Error> {
             node.query("questions", "why", SHORT_WAIT).await?;
         }
         9 => {
-            let request = tidings::requests::Request::set("requested", value)?;
-            node.request_change("node-1", request, 10 * SHORT_WAIT).await?;
+            let request = Request::set("requested", value)?;
+            let _outcome = node.request_change("node-1", request, 10 * SHORT_WAIT).await?;
         }
         _ => {
             node.status().await?;
@@ -246,7 +250,7 @@ fn run(seed: u64, restart_count: usize) {
         data_dir: TempDir::new().unwrap(),
         is_over: AtomicBool::new(false),
     });
-    let control = |step: std::pin::Pin<Box<dyn Future<Output = ()> + '_>>| {
+    let control = |step: Pin<Box<dyn Future<Output = ()> + '_>>| {
         let step = async { tokio::time::timeout(DEADLOCK_TIMEOUT, step).await };
         control_runtime.block_on(step).expect("a node starts or stops without a deadlock");
     };
@@ -255,8 +259,12 @@ fn run(seed: u64, restart_count: usize) {
     }
 
     let (sender, succeeded) = mpsc::channel();
-    let executors =
-        [Executor::NodeRuntime, Executor::SecondRuntime, Executor::ShortLivedRuntime, Executor::NoRuntime];
+    let executors = [
+        Executor::RuntimeOfNodes,
+        Executor::SecondRuntime,
+        Executor::ShortLivedRuntime,
+        Executor::PlainThread,
+    ];
     for executor in [executors, executors].concat() {
         let (cluster, sender, rng) = (Arc::clone(&cluster), sender.clone(), Rng::new(rng.next_u64()));
         let worker = thread::Builder::new().name(THREAD_NAME.to_owned());

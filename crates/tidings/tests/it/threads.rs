@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use tidings::requests::RequestOutcome;
 use tidings::services::{BalancingStrategy, PickedInstance, Registration};
 use tidings::testing::Network;
 use tidings::transport::Transport;
@@ -204,7 +205,8 @@ fn a_node_with_a_dedicated_thread_answers_while_the_runtime_is_blocked() {
         let builder = loopback_builder("bob").seeds([ann.address().to_string()]).dedicated_thread(true);
         let bob = builder.start().await.unwrap();
         bob.joined().await.unwrap();
-        bob.request_set("ann", "color", "green").await.unwrap();
+        let outcome = bob.request_set("ann", "color", "green").await.unwrap();
+        assert!(matches!(outcome, RequestOutcome::Applied(_)), "{outcome:?}");
         assert_eq!(ann.get("ann", "color").await.unwrap().unwrap().value, "green");
         let ended = bob.ended();
         drop(bob);

@@ -81,7 +81,12 @@ impl FailureDetection<'_> {
     /// Returns whether a sign of life that claims to be from `alive_at` was produced after the news.
     fn is_proof(&self, outage: &Outage, alive_at: Moment) -> bool {
         // Another copy of the news looks younger if it has waited longer, most of all under overload.
-        let transit_time = (4 * self.smoothed_rtt.unwrap_or_default()).max(MIN_PROBE_SPACING);
+        // Each round of relaying also hides another transit, so an old sign needs a wider margin.
+        let relay_rounds =
+            self.now.moment.since(alive_at).as_micros() / self.config.interval.as_micros().max(1);
+        let round_trips = u32::try_from(relay_rounds).unwrap_or(u32::MAX).saturating_add(4);
+        let transit_time =
+            self.smoothed_rtt.unwrap_or_default().saturating_mul(round_trips).max(MIN_PROBE_SPACING);
         let margin = self.detector.local_health.scale_delay(transit_time);
         let stalled_relays_until = outage.unanswered_since + STALLED_RELAY_INTERVALS * self.config.interval;
         planted!(RevivesOnOldHeartbeat)

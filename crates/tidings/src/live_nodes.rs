@@ -5,6 +5,7 @@
 //! of each tree and a reader's copy is a pointer. [`LiveNodesWatcher`] exposes the live nodes, and
 //! `Node::get` reads the keys of all nodes.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::Bound;
@@ -187,9 +188,17 @@ impl LiveNode {
     }
 
     fn cached_values(&self, prefix: &str) -> impl Iterator<Item = (&Key, &CachedValue)> {
-        let from_prefix = self.keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from_prefix.take_while(move |(key, _)| key.starts_with(prefix))
+        entries_with_prefix(&self.keys, prefix)
     }
+}
+
+/// Iterates over the entries of `map` whose keys start with `prefix`, without visiting the others.
+fn entries_with_prefix<'a, K: Borrow<str> + Ord, V>(
+    map: &'a Map<K, V>,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a K, &'a V)> {
+    let from_prefix = map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    from_prefix.take_while(move |(key, _)| (*key).borrow().starts_with(prefix))
 }
 
 /// Two snapshots are equal if they have the same nodes, with the same addresses, generations and values.
@@ -353,5 +362,36 @@ impl LiveSnapshot {
         };
         let lifetime = Lifetime { ttl, is_ephemeral };
         Some(KeyRecord { generation: node.generation, version, value, lifetime })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    thread_local! {
+        static KEYS_READ: Cell<usize> = const { Cell::new(0) };
+    }
+
+    #[derive(PartialEq, Eq, PartialOrd, Ord)]
+    struct CountingKey(String);
+
+    impl Borrow<str> for CountingKey {
+        fn borrow(&self) -> &str {
+            KEYS_READ.set(KEYS_READ.get() + 1);
+            &self.0
+        }
+    }
+
+    #[test]
+    fn a_prefix_lookup_does_not_read_unrelated_keys() {
+        let keys = [("a", 5_000), ("b", 10), ("c", 5_000)]
+            .into_iter()
+            .flat_map(|(prefix, count)| (0..count).map(move |index| format!("{prefix}/{index}")));
+        let map: Map<_, _> = keys.map(|key| (CountingKey(key), ())).collect();
+        assert_eq!(entries_with_prefix(&map, "b/").count(), 10);
+        assert!(KEYS_READ.get() < 100, "{} keys were read", KEYS_READ.get());
     }
 }

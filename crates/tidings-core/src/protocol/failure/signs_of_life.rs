@@ -229,6 +229,13 @@ impl FailureDetection<'_> {
             Some(MemberState::Live) => {
                 self.schedule_silence_check(id);
                 self.on_restart_during_outage(id, alive_at);
+                // This node may have missed the whole incarnation. Its own probes would then take long to
+                // confirm the verdict, because it has learned to expect that they fail.
+                let silence = self.now.moment.since(alive_at);
+                if is_unreachable && silence >= SILENCE_THRESHOLD_INTERVALS * self.config.interval {
+                    self.begin_outage(id, alive_at, false);
+                    self.owe_probe(id, self.now.moment);
+                }
             }
             Some(MemberState::Unreachable) if is_unreachable => self.set_unreachable(id, self.now.moment),
             Some(MemberState::Unreachable) => self.on_restart_during_outage(id, alive_at),

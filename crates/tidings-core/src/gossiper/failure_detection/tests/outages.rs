@@ -104,6 +104,21 @@ fn new_incarnation_is_live_at_once_unless_its_heartbeat_is_old() {
 }
 
 #[test]
+fn silent_incarnation_that_a_peer_has_given_up_on_is_dropped_until_it_answers() {
+    for (silence, is_unreachable, is_dropped) in [(10, true, true), (10, false, false), (2, true, false)] {
+        let mut observer = Observer::with_peers(4);
+        let peer = observer.peers[0];
+        observer.wait(silence * SECOND);
+        observer.hear_all_except(&[peer]);
+        observer.detection().evaluate_restarted_node(peer, is_unreachable);
+        assert_eq!(observer.has_dropped(peer), is_dropped);
+        assert_eq!(observer.probes_within(millis(1)).contains(&peer), is_dropped);
+        observer.get_answer(peer, Duration::ZERO);
+        assert!(!observer.has_dropped(peer));
+    }
+}
+
+#[test]
 fn late_state_of_a_new_incarnation_does_not_refute_later_failures() {
     let mut observer = Observer::with_peers(5);
     let peer = observer.peers[0];

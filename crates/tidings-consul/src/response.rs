@@ -5,29 +5,35 @@
 
 mod agent_info;
 mod isolation;
+mod json_array;
 mod local_services;
 mod read_response;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::health_check::Status;
 use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
 use crate::response_items::{CatalogEntry, CheckItem, HealthEntry, NodeItem, ServiceItem};
-use crate::service_catalog::{CatalogInstance, Directory, InstanceRef};
+use crate::service_catalog::{CatalogNode, Directory, InstanceRef, ListedInstance, TagsByName};
+use json_array::JsonArray;
 pub use local_services::LatestCheckOutputs;
 pub use read_response::ReadResponse;
 
-/// The body of a response. The lists that clients poll to discover services borrow from the catalog.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum ResponseBody<'a> {
-    Health(Vec<HealthEntry<'a>>),
-    Catalog(Vec<CatalogEntry<'a>>),
-    Checks(Vec<CheckItem<'a>>),
-    Other(Value),
+/// Something that has health checks.
+enum CheckOwner<'a> {
+    Node(&'a str, &'a CatalogNode),
+    Instance(ListedInstance<'a>),
+}
+
+impl CheckOwner<'_> {
+    fn node(&self) -> &str {
+        match self {
+            Self::Node(node, _) => node,
+            Self::Instance(listed) => listed.node,
+        }
+    }
 }
 
 impl Directory {
@@ -35,7 +41,7 @@ impl Directory {
     /// exist.
     #[must_use]
     pub fn answer(&self, request: &ReadRequest) -> Option<Value> {
-        self.response_body(request, &LatestCheckOutputs::default()).map(|body| json!(body))
+        serde_json::from_str(&self.answer_text(request)?).ok()
     }
 
     /// Returns the same response as [`answer`](Self::answer), as compact JSON text. This is much faster than
@@ -90,14 +96,6 @@ impl Directory {
     }
 
     fn response_text(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Option<String> {
-        if let ReadEndpoint::HealthService(name) = &request.endpoint {
-            return Some(self.health_entries_text(request, name));
-        }
-        let body = self.response_body(request, outputs)?;
-        Some(serde_json::to_string(&body).expect("text and numbers are JSON"))
-    }
-
-    fn response_body(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Option<ResponseBody<'_>> {
         let response = match &request.endpoint {
             ReadEndpoint::AgentSelf => self.agent_self_json(),
             ReadEndpoint::AgentHost => json!({}),
@@ -121,42 +119,40 @@ impl Directory {
                 }
                 None => json!({"Node": null, "Services": null}),
             },
-            ReadEndpoint::CatalogServices => self.service_names_json(request),
-            ReadEndpoint::CatalogService(name) => {
-                return Some(ResponseBody::Catalog(self.catalog_entries(request, name)));
-            }
-            ReadEndpoint::HealthService(name) => {
-                return Some(ResponseBody::Health(self.health_entries(request, name)));
-            }
-            ReadEndpoint::HealthChecks(selector) => {
-                return Some(ResponseBody::Checks(self.checks(request, selector)));
-            }
+            ReadEndpoint::CatalogServices => return Some(self.service_names_text(request)),
+            ReadEndpoint::CatalogService(name) => return Some(self.catalog_entries_text(request, name)),
+            ReadEndpoint::HealthService(name) => return Some(self.health_entries_text(request, name)),
+            ReadEndpoint::HealthChecks(selector) => return Some(self.checks_text(request, selector)),
             ReadEndpoint::AlwaysEmptyList => json!([]),
             ReadEndpoint::MissingKvKey => return None,
         };
-        Some(ResponseBody::Other(response))
+        Some(response.to_string())
     }
 
-    fn local_instances(&self) -> impl Iterator<Item = InstanceRef<'_>> {
-        self.instances_on_node(&self.local_node).into_iter()
+    fn local_instances(&self) -> impl Iterator<Item = ListedInstance<'_>> {
+        self.instances_on_node(&self.local_node)
     }
 
-    /// Returns those of `instances` that have the tags that `request` requires. Instances on the node named
-    /// by `?near` come first.
-    fn matching_instances<'a>(
+    /// Calls `visit` with those of `instances` that have the tags that `request` requires. Instances on the
+    /// node named by `?near` come first.
+    fn for_each_match(
         &self,
         request: &ReadRequest,
-        mut instances: Vec<InstanceRef<'a>>,
-    ) -> Vec<InstanceRef<'a>> {
+        mut instances: Vec<ListedInstance<'_>>,
+        mut visit: impl FnMut(InstanceRef<'_>),
+    ) {
         if request.excludes_all_nodes {
-            return Vec::new();
+            return;
         }
-        let has_tag = |instance: &CatalogInstance, tag: &str| {
-            instance.service.tags.iter().any(|instance_tag| eq_ignore_case(instance_tag, tag))
-        };
-        instances.retain(|(_, _, instance)| request.required_tags.iter().all(|tag| has_tag(instance, tag)));
-        self.move_near_node_first(request, &mut instances, |(node, ..)| node);
-        instances
+        self.move_near_node_first(request, &mut instances, |listed| listed.node);
+        for listed in instances {
+            listed.read(|instance_ref @ (_, _, instance)| {
+                let has_tag = |tag: &String| instance.service.tags.iter().any(|own| eq_ignore_case(own, tag));
+                if request.required_tags.iter().all(has_tag) {
+                    visit(instance_ref);
+                }
+            });
+        }
     }
 
     /// Moves the items of the node that `?near` names to the front.
@@ -186,104 +182,145 @@ impl Directory {
         &self,
         request: &ReadRequest,
         name_or_id: &str,
-    ) -> Option<(NodeItem<'_>, Vec<(&str, ServiceItem<'_>)>)> {
+    ) -> Option<(NodeItem<'_>, Vec<(String, Value)>)> {
         let (name, host) = self.find_host_by_name_or_id(name_or_id)?;
+        let to_item = |instance_ref: InstanceRef<'_>| {
+            (instance_ref.2.service.id.clone(), json!(ServiceItem::new(instance_ref)))
+        };
         let services = self
             .instances_on_node(name)
-            .into_iter()
-            .map(|instance_ref @ (_, _, instance)| {
-                (instance.service.id.as_str(), ServiceItem::new(instance_ref))
-            })
+            .map(|listed| listed.read(to_item))
             .filter(|(_, service)| request.matches_filter(service));
         Some((NodeItem::new(name, host, &self.datacenter), services.collect()))
     }
 
     /// Builds the response to `catalog/services`: each service's name, with the tags of all its instances.
-    fn service_names_json(&self, request: &ReadRequest) -> Value {
-        let mut tags_by_service = BTreeMap::<&str, BTreeSet<&str>>::new();
-        let instances = self.instances_on_known_hosts(None);
-        for instance_ref @ (_, _, instance) in self.matching_instances(request, instances) {
-            if request.has_filter()
-                && !request.matches_filter(&CatalogEntry::new(instance_ref, &self.datacenter))
-            {
-                continue;
-            }
-            tags_by_service
-                .entry(&instance.service.name)
-                .or_default()
-                .extend(instance.service.tags.iter().map(String::as_str));
-        }
-        json!(tags_by_service)
+    fn service_names_text(&self, request: &ReadRequest) -> String {
+        let selects_instances =
+            request.has_filter() || !request.required_tags.is_empty() || request.excludes_all_nodes;
+        let selected_tags;
+        let tags_by_name: BTreeMap<_, _> = if selects_instances {
+            selected_tags = self.collect_tags(request, self.all_instances().collect());
+            selected_tags.iter().map(|(name, tags)| (name, tags)).collect()
+        } else {
+            let cached_tags = self.cached_service_tags(|instances| self.collect_tags(request, instances));
+            cached_tags.map(|(name, tags)| (name, tags)).collect()
+        };
+        serde_json::to_string(&tags_by_name).expect("text is JSON")
     }
 
-    /// Returns the instances that a request for `health/service/NAME` selects.
-    fn health_instances(&self, request: &ReadRequest, service: &str) -> Vec<InstanceRef<'_>> {
-        let mut instances = self.matching_instances(request, self.instances_on_known_hosts(Some(service)));
+    fn collect_tags(&self, request: &ReadRequest, instances: Vec<ListedInstance<'_>>) -> TagsByName {
+        let mut tags_by_name = BTreeMap::<String, BTreeSet<String>>::new();
+        self.for_each_match(request, instances, |instance_ref @ (_, _, instance)| {
+            if request.matches_filter(&CatalogEntry::new(instance_ref, &self.datacenter)) {
+                let service = &instance.service;
+                tags_by_name.entry(service.name.clone()).or_default().extend(service.tags.iter().cloned());
+            }
+        });
+        let mut tags: TagsByName =
+            tags_by_name.into_iter().map(|(name, tags)| (name, Vec::from_iter(tags))).collect();
+        tags.shrink_to_fit();
+        tags
+    }
+
+    /// Calls `visit` with the instances that a request for `health/service/NAME` selects.
+    fn for_each_health_entry(
+        &self,
+        request: &ReadRequest,
+        service: &str,
+        mut visit: impl FnMut(InstanceRef<'_>),
+    ) {
+        let mut instances: Vec<_> = self.instances_of_service(service).collect();
         if request.passing_only {
-            instances.retain(|(_, host, instance)| host.is_passing() && instance.status() == Status::Passing);
+            instances.retain(|listed| listed.host.is_passing() && listed.status() == Status::Passing);
         }
-        if request.has_filter() {
-            instances.retain(|instance_ref| {
-                request.matches_filter(&HealthEntry::new(*instance_ref, &self.datacenter))
-            });
-        }
-        instances
-    }
-
-    fn health_entries(&self, request: &ReadRequest, service: &str) -> Vec<HealthEntry<'_>> {
-        let instances = self.health_instances(request, service).into_iter();
-        instances.map(|instance_ref| HealthEntry::new(instance_ref, &self.datacenter)).collect()
-    }
-
-    /// Returns the JSON text of [`Self::health_entries`], joined from the cached text of each entry.
-    fn health_entries_text(&self, request: &ReadRequest, service: &str) -> String {
-        let mut text = String::from("[");
-        for instance_ref @ (_, _, instance) in self.health_instances(request, service) {
-            if text.len() > 1 {
-                text.push(',');
+        self.for_each_match(request, instances, |instance_ref| {
+            if !request.has_filter()
+                || request.matches_filter(&HealthEntry::new(instance_ref, &self.datacenter))
+            {
+                visit(instance_ref);
             }
-            instance
-                .health_entry_json
-                .append_to(&mut text, || HealthEntry::new(instance_ref, &self.datacenter));
-        }
-        text.push(']');
-        text
+        });
     }
 
-    fn catalog_entries(&self, request: &ReadRequest, service: &str) -> Vec<CatalogEntry<'_>> {
-        self.matching_instances(request, self.instances_on_known_hosts(Some(service)))
-            .into_iter()
-            .map(|instance_ref| CatalogEntry::new(instance_ref, &self.datacenter))
-            .filter(|entry| request.matches_filter(entry))
-            .collect()
+    fn health_entries_text(&self, request: &ReadRequest, service: &str) -> String {
+        let mut entries = JsonArray::new();
+        self.for_each_health_entry(request, service, |instance_ref @ (_, _, instance)| {
+            let build_entry = || HealthEntry::new(instance_ref, &self.datacenter);
+            instance.health_entry_json.append_to(entries.begin_item(), build_entry);
+        });
+        entries.finish()
     }
 
-    fn checks(&self, request: &ReadRequest, selector: &HealthCheckSelector) -> Vec<CheckItem<'_>> {
+    fn catalog_entries_text(&self, request: &ReadRequest, service: &str) -> String {
+        let mut entries = JsonArray::new();
+        self.for_each_match(request, self.instances_of_service(service).collect(), |instance_ref| {
+            let entry = CatalogEntry::new(instance_ref, &self.datacenter);
+            if request.matches_filter(&entry) {
+                entries.push(&entry);
+            }
+        });
+        entries.finish()
+    }
+
+    fn checks_text(&self, request: &ReadRequest, selector: &HealthCheckSelector) -> String {
+        let mut checks = JsonArray::new();
+        self.for_each_check(request, selector, |check, _| checks.push(check));
+        checks.finish()
+    }
+
+    /// Calls `visit` with each check that the request selects, and with its instance unless it checks a node.
+    fn for_each_check(
+        &self,
+        request: &ReadRequest,
+        selector: &HealthCheckSelector,
+        mut visit: impl FnMut(&CheckItem<'_>, Option<InstanceRef<'_>>),
+    ) {
         if request.excludes_all_nodes {
-            return Vec::new();
+            return;
         }
-        let mut checks = Vec::new();
-        let instances = match selector {
-            HealthCheckSelector::ByService(name) => self.instances_on_known_hosts(Some(name)),
+        let mut owners = self.check_owners(selector);
+        self.move_near_node_first(request, &mut owners, CheckOwner::node);
+        let is_selected = |check: &CheckItem<'_>| {
+            !matches!(selector, HealthCheckSelector::ByStatus(status) if check.status != *status)
+                && request.matches_filter(check)
+        };
+        for owner in owners {
+            match owner {
+                CheckOwner::Node(node, host) => {
+                    for check in CheckItem::of_node(node, host).filter(is_selected) {
+                        visit(&check, None);
+                    }
+                }
+                CheckOwner::Instance(listed) => listed.read(|instance_ref @ (node, _, instance)| {
+                    let checks =
+                        instance.checks.iter().map(|check| CheckItem::new(node, check, &instance.service));
+                    for check in checks.filter(is_selected) {
+                        visit(&check, Some(instance_ref));
+                    }
+                }),
+            }
+        }
+    }
+
+    /// Returns the nodes and then the instances that may have a check that `selector` selects.
+    fn check_owners(&self, selector: &HealthCheckSelector) -> Vec<CheckOwner<'_>> {
+        let nodes = self.hosts.iter().map(|(node, host)| CheckOwner::Node(node, host));
+        match selector {
+            HealthCheckSelector::ByService(name) => {
+                self.instances_of_service(name).map(CheckOwner::Instance).collect()
+            }
             HealthCheckSelector::ByNode(name) => {
                 let Some((node, host)) = self.find_host(name) else { return Vec::new() };
-                checks.extend(CheckItem::of_node(node, host));
-                self.instances_on_node(node)
+                let instances = self.instances_on_node(node).map(CheckOwner::Instance);
+                std::iter::once(CheckOwner::Node(node, host)).chain(instances).collect()
             }
-            HealthCheckSelector::ByStatus(_) | HealthCheckSelector::All => {
-                checks.extend(self.hosts.iter().flat_map(|(node, host)| CheckItem::of_node(node, host)));
-                self.instances_on_known_hosts(None)
+            HealthCheckSelector::ByStatus(status) => {
+                let instances = self.all_instances().filter(|listed| listed.status() >= *status);
+                nodes.chain(instances.map(CheckOwner::Instance)).collect()
             }
-        };
-        for (node, _, instance) in instances {
-            checks.extend(instance.checks.iter().map(|check| CheckItem::new(node, check, &instance.service)));
+            HealthCheckSelector::All => nodes.chain(self.all_instances().map(CheckOwner::Instance)).collect(),
         }
-        if let HealthCheckSelector::ByStatus(status) = selector {
-            checks.retain(|check| check.status == *status);
-        }
-        checks.retain(|check| request.matches_filter(check));
-        self.move_near_node_first(request, &mut checks, |check| check.node);
-        checks
     }
 }
 

@@ -9,9 +9,12 @@ mod endpoints;
 mod instance;
 mod json_cache;
 mod node;
+mod stored_instance;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
+use tidings_core::{Key, Value};
 use tidings_services::Registration;
 
 pub use endpoints::ServiceEndpoint;
@@ -19,6 +22,8 @@ pub(crate) use instance::{CatalogInstance, GossipedHealthCheckResult, MAINTENANC
 pub(crate) use node::CatalogNode;
 pub use node::Host;
 use node::NodeMaintenance;
+pub(crate) use stored_instance::ListedInstance;
+use stored_instance::{InstanceCache, StoredInstance};
 
 /// The key that a node has while it is in maintenance. Its value is the reason.
 const NODE_MAINTENANCE_KEY: &str = "service/_maintenance";
@@ -27,7 +32,14 @@ const NODE_MAINTENANCE_KEY: &str = "service/_maintenance";
 pub(crate) type InstanceRef<'a> = (&'a str, &'a CatalogNode, &'a CatalogInstance);
 
 /// The identity of a service instance: its node's name, and the gossip state key that holds its registration.
-type NodeAndRegistrationKey = (String, String);
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct InstanceId {
+    node: Arc<str>,
+    key: Key,
+}
+
+/// Each spelling of a service's name, with the tags of the instances that use it.
+pub(crate) type TagsByName = Vec<(String, Vec<String>)>;
 
 /// Returns the lower-case form under which a service's name is looked up. Consul ignores case in lookups, but
 /// shows each instance with the spelling that it was registered with.
@@ -42,7 +54,9 @@ struct IndexedService {
     modify_index: u64,
     /// The service's instances. A service stays listed after its last instance is gone, so that its
     /// blocking-query index is remembered.
-    instance_keys: BTreeSet<NodeAndRegistrationKey>,
+    instance_ids: BTreeSet<InstanceId>,
+    /// The service's part of `catalog/services`, once that has been requested.
+    tags_by_name: OnceLock<TagsByName>,
 }
 
 /// An agent's view of all nodes and their service instances, from which it answers Consul's read requests.
@@ -55,10 +69,14 @@ pub struct Directory {
     pub(crate) hosts_lost_in_isolation: BTreeSet<String>,
     /// The nodes in maintenance. `hosts` has copies, but a node's keys may arrive before it is listed there.
     node_maintenance: BTreeMap<String, NodeMaintenance>,
-    /// Each instance, with the version of the write that it was parsed from.
-    instances: BTreeMap<NodeAndRegistrationKey, (u64, CatalogInstance)>,
+    /// The instances, by node and key.
+    instances: BTreeMap<Arc<str>, BTreeMap<Key, StoredInstance>>,
+    instance_count: usize,
+    instance_cache: InstanceCache,
+    /// The keys of the local node's instances, by Consul service ID.
+    local_keys_by_id: BTreeMap<String, BTreeSet<Key>>,
     /// The services, keyed by their names in lower case.
-    services: BTreeMap<String, IndexedService>,
+    services: BTreeMap<Arc<str>, IndexedService>,
     /// The blocking-query index that is reported for a service with no entry in `services`.
     unknown_service_index: u64,
     /// The blocking-query index of the most recent change to any service or node.
@@ -99,6 +117,9 @@ impl Directory {
             hosts_lost_in_isolation: BTreeSet::new(),
             node_maintenance: BTreeMap::new(),
             instances: BTreeMap::new(),
+            instance_count: 0,
+            instance_cache: InstanceCache::default(),
+            local_keys_by_id: BTreeMap::new(),
             services: BTreeMap::new(),
             unknown_service_index: now_ms.max(1),
             latest_index: now_ms.max(1),
@@ -145,42 +166,90 @@ impl Directory {
         value: Option<&[u8]>,
         now_ms: u64,
     ) {
-        if key == NODE_MAINTENANCE_KEY {
-            self.apply_maintenance_update(node, version, value, now_ms);
+        if let Ok(key) = Key::new(key) {
+            self.apply_write(node, &key, version, value.map(Value::from).as_ref(), now_ms);
+        }
+    }
+
+    /// Applies a write like [`apply_key_update`](Self::apply_key_update), but shares `key` and `value` with the
+    /// caller instead of copying them.
+    pub fn apply_write(&mut self, node: &str, key: &Key, version: u64, value: Option<&Value>, now_ms: u64) {
+        if key.as_str() == NODE_MAINTENANCE_KEY {
+            self.apply_maintenance_update(node, version, value.map(Value::as_bytes), now_ms);
             return;
         }
         if Registration::parse_key(key).is_none() {
             return;
         }
-        let instance_key = (node.to_owned(), key.to_owned());
+        let stored = self.instances.get_mut(node).and_then(|instances| instances.get_mut(key));
+        let previous = match (stored, value) {
+            (Some(stored), Some(value)) if stored.value == *value => {
+                stored.version = version;
+                stored.value = value.clone();
+                return;
+            }
+            (stored, _) => stored.map(|stored| stored.parse(key)),
+        };
         let index = self.next_index(now_ms);
         let mut instance = value.and_then(|value| CatalogInstance::from_key_value(key, value));
         if let Some(instance) = &mut instance {
-            instance.assign_indexes(self.instances.get(&instance_key).map(|(_, previous)| previous), index);
+            instance.assign_indexes(previous.as_ref(), index);
         }
-        let previous = match &instance {
-            Some(instance) => self.instances.insert(instance_key.clone(), (version, instance.clone())),
-            None => self.instances.remove(&instance_key),
-        };
-        let previous = previous.map(|(_, instance)| instance);
-        if previous == instance {
-            return;
+        if previous != instance {
+            self.latest_index = index;
+            if instance.as_ref().is_none_or(|instance| instance.indexes.modify == index) {
+                self.definitions_index = index;
+            }
+            for changed in previous.iter().chain(&instance) {
+                self.mark_service_changed(&lowercase_service_name(&changed.service.name));
+            }
         }
-        self.latest_index = index;
-        if instance.as_ref().is_none_or(|instance| instance.indexes.modify == index) {
-            self.definitions_index = index;
+        let node =
+            self.instances.get_key_value(node).map_or_else(|| node.into(), |(node, _)| Arc::clone(node));
+        let id = InstanceId { node, key: key.clone() };
+        if let Some(previous) = &previous {
+            self.remove_instance(&id, previous);
         }
-        if let Some(previous) = previous {
-            self.mark_service_changed(&previous.service.name).instance_keys.remove(&instance_key);
+        if let Some((instance, value)) = instance.as_ref().zip(value) {
+            self.insert_instance(id, version, value, instance);
         }
-        if let Some(instance) = instance {
-            self.mark_service_changed(&instance.service.name).instance_keys.insert(instance_key);
-        }
-        if self.services.len() > MAX_SERVICES_WITHOUT_INSTANCES + self.instances.len() {
+        if self.services.len() > MAX_SERVICES_WITHOUT_INSTANCES + self.instance_count {
             // Unknown services get the latest index from now on, so that no dropped service's index
             // decreases.
-            self.services.retain(|_, service_index| !service_index.instance_keys.is_empty());
+            self.services.retain(|_, service_index| !service_index.instance_ids.is_empty());
             self.unknown_service_index = self.latest_index;
+        }
+    }
+
+    fn insert_instance(&mut self, id: InstanceId, version: u64, value: &Value, instance: &CatalogInstance) {
+        let service = self.services.entry(lowercase_service_name(&instance.service.name).into());
+        let stored = StoredInstance::new(version, value.clone(), Arc::clone(service.key()), instance);
+        service.or_default().instance_ids.insert(id.clone());
+        if *id.node == self.local_node {
+            self.local_keys_by_id.entry(instance.service.id.clone()).or_default().insert(id.key.clone());
+        }
+        self.instances.entry(id.node).or_default().insert(id.key, stored);
+        self.instance_count += 1;
+    }
+
+    fn remove_instance(&mut self, id: &InstanceId, instance: &CatalogInstance) {
+        let Some(node_instances) = self.instances.get_mut(&id.node) else { return };
+        let Some(stored) = node_instances.remove(&id.key) else { return };
+        if node_instances.is_empty() {
+            self.instances.remove(&id.node);
+        }
+        self.instance_count -= 1;
+        self.instance_cache.remove(id);
+        if let Some(service) = self.services.get_mut(&stored.service) {
+            service.instance_ids.remove(id);
+        }
+        if *id.node == self.local_node
+            && let Some(keys) = self.local_keys_by_id.get_mut(&instance.service.id)
+        {
+            keys.remove(&id.key);
+            if keys.is_empty() {
+                self.local_keys_by_id.remove(&instance.service.id);
+            }
         }
     }
 
@@ -204,21 +273,32 @@ impl Directory {
     /// Removes everything whose node and key are not in `keys_to_keep`. Use this to resynchronise the catalog
     /// with the gossip state after some key updates were missed.
     pub fn retain_keys(&mut self, keys_to_keep: &BTreeSet<(String, String)>, now_ms: u64) {
-        self.remove_keys(|key| !keys_to_keep.contains(key), now_ms);
+        self.retain(|node, key| keys_to_keep.contains(&(node.to_owned(), key.to_owned())), now_ms);
+    }
+
+    /// Removes everything like [`retain_keys`](Self::retain_keys), unless `keep` accepts its node and key.
+    pub fn retain(&mut self, keep: impl Fn(&str, &str) -> bool, now_ms: u64) {
+        let owners = self.instances.keys().map(|node| &**node);
+        let nodes: BTreeSet<_> =
+            owners.chain(self.node_maintenance.keys().map(String::as_str)).map(str::to_owned).collect();
+        for node in nodes {
+            self.retain_on_node(&node, |key| keep(&node, key), now_ms);
+        }
     }
 
     /// Removes the instances and the maintenance mode of a node that the cluster has forgotten.
     pub fn forget_node(&mut self, node: &str, now_ms: u64) {
-        self.remove_keys(|(owner, _)| owner == node, now_ms);
+        self.retain_on_node(node, |_| false, now_ms);
     }
 
-    fn remove_keys(&mut self, is_stale: impl Fn(&(String, String)) -> bool, now_ms: u64) {
-        let maintenance_keys =
-            self.node_maintenance.keys().map(|node| (node.clone(), NODE_MAINTENANCE_KEY.to_owned()));
-        let stale_keys: Vec<_> =
-            self.instances.keys().cloned().chain(maintenance_keys).filter(is_stale).collect();
-        for (node, key) in stale_keys {
-            self.apply_key_update(&node, &key, 0, None, now_ms);
+    fn retain_on_node(&mut self, node: &str, keep: impl Fn(&str) -> bool, now_ms: u64) {
+        let keys = self.instances.get(node).into_iter().flat_map(BTreeMap::keys);
+        let stale_keys: Vec<_> = keys.filter(|key| !keep(key)).cloned().collect();
+        for key in stale_keys {
+            self.apply_write(node, &key, 0, None, now_ms);
+        }
+        if !keep(NODE_MAINTENANCE_KEY) {
+            self.apply_maintenance_update(node, 0, None, now_ms);
         }
     }
 
@@ -227,30 +307,22 @@ impl Directory {
     }
 
     fn mark_services_on_node_changed(&mut self, node: &str) {
-        let mut names = Vec::new();
-        let instances = self.instances.range_mut((node.to_owned(), String::new())..);
-        for (_, (_, instance)) in instances.take_while(|((owner, _), _)| owner == node) {
-            instance.health_entry_json.clear();
-            names.push(instance.service.name.clone());
+        let Some((node, instances)) = self.instances.get_key_value(node) else { return };
+        let mut names = BTreeSet::new();
+        for (key, stored) in instances {
+            self.instance_cache.remove(&InstanceId { node: Arc::clone(node), key: key.clone() });
+            names.insert(Arc::clone(&stored.service));
         }
         for name in names {
             self.mark_service_changed(&name);
         }
     }
 
-    fn instances_owned_by<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a CatalogInstance> {
-        self.instances
-            .range((node.to_owned(), String::new())..)
-            .take_while(move |((owner, _), _)| owner == node)
-            .map(|(_, (_, instance))| instance)
-    }
-
-    fn mark_service_changed(&mut self, name: &str) -> &mut IndexedService {
-        let name = lowercase_service_name(name);
-        self.changed_services.insert(name.clone());
-        let service_index = self.services.entry(name).or_default();
+    fn mark_service_changed(&mut self, lowercase_name: &str) {
+        self.changed_services.insert(lowercase_name.to_owned());
+        let service_index = self.services.entry(lowercase_name.into()).or_default();
         service_index.modify_index = self.latest_index;
-        service_index
+        service_index.tags_by_name.take();
     }
 
     /// Returns and clears the lower-case names of the services that have changed since the last call.
@@ -267,7 +339,7 @@ impl Directory {
         match scope {
             WatchScope::Service(name) => self
                 .services
-                .get(&lowercase_service_name(name))
+                .get(lowercase_service_name(name).as_str())
                 .map_or(self.unknown_service_index, |service_index| service_index.modify_index),
             WatchScope::All => self.latest_index,
             WatchScope::Nothing => 1,
@@ -281,18 +353,14 @@ impl Directory {
         if key == NODE_MAINTENANCE_KEY {
             return self.node_maintenance.get(node).map(|maintenance| maintenance.version);
         }
-        self.instances.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
+        Some(self.instances.get(node)?.get(key)?.version)
     }
 
     /// Returns the gossip key that holds the registration of the local node's instance with the Consul
     /// service ID `id`, or `None` if there is no such instance.
     #[must_use]
     pub fn local_instance_key(&self, id: &str) -> Option<&str> {
-        let local_instances = self.instances.iter().filter(|((node, _), _)| *node == self.local_node);
-        local_instances
-            .filter(|(_, (_, instance))| instance.service.id == id)
-            .map(|((_, key), _)| key.as_str())
-            .next()
+        self.local_keys_by_id.get(id)?.first().map(Key::as_str)
     }
 
     /// Finds a node by name, ignoring case. An exact match wins, because Tidings node names may differ only
@@ -311,31 +379,50 @@ impl Directory {
         })
     }
 
-    /// Returns the instances of all services on `node`, or none if that node has left.
-    pub(crate) fn instances_on_node(&self, node: &str) -> Vec<InstanceRef<'_>> {
-        let Some((node, host)) = self.hosts.get_key_value(node) else { return Vec::new() };
-        self.instances_owned_by(node).map(|instance| (node.as_str(), host, instance)).collect()
+    /// Returns the instance under `node`'s `key`, unless that node has left.
+    pub(crate) fn instance(&self, node: &str, key: &str) -> Option<ListedInstance<'_>> {
+        let host = self.hosts.get(node)?;
+        let (node, instances) = self.instances.get_key_value(node)?;
+        let (key, stored) = instances.get_key_value(key)?;
+        Some(ListedInstance { node, host, key, stored, cache: &self.instance_cache })
     }
 
-    /// Returns the instances of the service `service_name`, or of all services if it is `None`. Each instance
-    /// comes with its node's name and record. Instances on nodes that have left are omitted.
-    pub(crate) fn instances_on_known_hosts<'a>(&'a self, service_name: Option<&str>) -> Vec<InstanceRef<'a>> {
-        let with_host =
-            |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
-                Some((node.as_str(), self.hosts.get(node)?, instance))
-            };
-        match service_name {
-            None => self.instances.iter().filter_map(with_host).collect(),
-            Some(service_name) => {
-                let Some(service_index) = self.services.get(&lowercase_service_name(service_name)) else {
-                    return Vec::new();
-                };
-                let instance_keys = service_index.instance_keys.iter();
-                instance_keys
-                    .filter_map(|instance_key| with_host(self.instances.get_key_value(instance_key)?))
-                    .collect()
-            }
-        }
+    /// Iterates over the instances of all services on `node`, which are none if that node has left.
+    pub(crate) fn instances_on_node<'a>(
+        &'a self,
+        node: &str,
+    ) -> impl Iterator<Item = ListedInstance<'a>> + use<'a> {
+        let cache = &self.instance_cache;
+        let owner = self.instances.get_key_value(node).zip(self.hosts.get(node));
+        owner.into_iter().flat_map(move |((node, instances), host)| {
+            instances.iter().map(move |(key, stored)| ListedInstance { node, host, key, stored, cache })
+        })
+    }
+
+    /// Iterates over the instances on all nodes that have not left.
+    pub(crate) fn all_instances(&self) -> impl Iterator<Item = ListedInstance<'_>> {
+        self.hosts.keys().flat_map(|node| self.instances_on_node(node))
+    }
+
+    /// Iterates over the instances of the service `name`, except those on nodes that have left.
+    pub(crate) fn instances_of_service<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = ListedInstance<'a>> + use<'a> {
+        let service = self.services.get(lowercase_service_name(name).as_str());
+        let ids = service.into_iter().flat_map(|service| &service.instance_ids);
+        ids.filter_map(|id| self.instance(&id.node, &id.key))
+    }
+
+    /// Iterates over the names and tags of all services. `collect_tags` receives the instances of each service
+    /// that has changed since the last call.
+    pub(crate) fn cached_service_tags<'a>(
+        &'a self,
+        collect_tags: impl Fn(Vec<ListedInstance<'a>>) -> TagsByName,
+    ) -> impl Iterator<Item = &'a (String, Vec<String>)> {
+        self.services.iter().flat_map(move |(name, service)| {
+            service.tags_by_name.get_or_init(|| collect_tags(self.instances_of_service(name).collect()))
+        })
     }
 }
 
@@ -406,6 +493,32 @@ mod tests {
             Some(4),
             "two node checks and two service checks"
         );
+    }
+
+    #[test]
+    fn reading_a_large_catalog_caches_only_a_part_of_it() {
+        let mut directory = directory_with_two_hosts();
+        for number in 0..6_000 {
+            let key = format!("service/web-{}/{number}", number / 10);
+            directory.apply_key_update("b", &key, number, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        }
+        assert_eq!(directory.instance_cache.len(), 0);
+        let first_answer = response_json(&directory, "health/service/web-0");
+        assert_eq!(directory.instance_cache.len(), 10);
+        assert_eq!(response_json(&directory, "health/state/any").as_array().map(Vec::len), Some(6_002));
+        assert!(directory.instance_cache.len() < 5_000);
+        assert_eq!(response_json(&directory, "health/service/web-0"), first_answer);
+    }
+
+    #[test]
+    fn service_list_follows_changes_and_sorts_names_as_written() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update("b", "service/api/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        assert_eq!(response_json(&directory, "catalog/services"), json!({"api": ["primary", "version=2"]}));
+        let upper_case = br#"{"port": 90, "consul": {"ID": "w", "Service": "Web", "Tags": ["b", "a"]}}"#;
+        directory.apply_key_update("a", "service/web/w", 1, Some(upper_case), 1_200);
+        directory.apply_key_update("b", "service/api/80", 2, Some(br#"{"port": 80}"#), 1_200);
+        assert_eq!(response_json(&directory, "catalog/services"), json!({"Web": ["a", "b"], "api": []}));
     }
 
     #[test]

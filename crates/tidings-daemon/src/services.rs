@@ -4,6 +4,7 @@
 //! saves them for the next start. [`ServiceCatalog`] answers lookups about the instances of all nodes.
 
 mod background_saver;
+mod balancer_cache;
 pub(crate) mod catalog;
 mod definition;
 mod detached_tasks;

@@ -1,98 +1,123 @@
-//! The instances of a [`Directory`](crate::Directory), grouped by service, so that reading or replacing one
-//! service does not touch the others.
+//! The services of a [`Directory`](crate::Directory), indexed by name and by node.
+//!
+//! Both indexes are persistent trees, so a copy with one changed service shares all others with the original.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use tidings_core::{MemberState, NodeName, NodeState, UnresponsiveNodes};
+use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
+use tidings_core::{Key, NodeName, NodeState, UnresponsiveNodes};
 
+use crate::address_reuse::displaced_nodes;
 use crate::dns_label::Label;
 use crate::registration::Registration;
-use crate::service_instance::{Instance, collect_instances};
+use crate::service_entry::{Contribution, EMPTY_ENTRY, ServiceEntry, ServiceKey};
+use crate::service_instance::{Instance, OwnerStatus};
 
-/// Everything that the nodes have published about one service.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct ServiceEntry {
-    /// The service's instances, sorted by ID and node.
-    pub(crate) instances: Vec<Instance>,
-    /// The nodes that are still discovering the service's instances, excluding departed nodes.
-    pub(crate) pending_nodes: BTreeSet<NodeName>,
-}
-
-static EMPTY_ENTRY: ServiceEntry = ServiceEntry { instances: Vec::new(), pending_nodes: BTreeSet::new() };
-
-impl ServiceEntry {
-    /// Returns a copy of this entry in which the part that `owners` have published is taken from `newer`.
-    pub(crate) fn merged_with(&self, newer: &Self, owners: &BTreeSet<NodeName>) -> Self {
-        let kept = self.instances.iter().filter(|instance| !owners.contains(&instance.node));
-        let updated = newer.instances.iter().filter(|instance| owners.contains(&instance.node));
-        let mut instances: Vec<_> = kept.chain(updated).cloned().collect();
-        instances.sort_by(|a, b| (&a.id, &a.node).cmp(&(&b.id, &b.node)));
-        let pending_nodes =
-            self.pending_nodes.difference(owners).chain(newer.pending_nodes.intersection(owners));
-        Self { instances, pending_nodes: pending_nodes.cloned().collect() }
-    }
-
-    fn has_same_instances(&self, other: &Self) -> bool {
-        std::ptr::eq(self, other)
-            || self.instances.len() == other.instances.len()
-                && self.instances.iter().zip(&other.instances).all(|(a, b)| a.eq_ignoring_load(b))
-    }
-}
-
-/// The entries of all services, by name. Clones share the entries.
+/// The entries of all services. Clones share the entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct InstanceIndex {
-    services: BTreeMap<Label, Arc<ServiceEntry>>,
+    services: Map<Label, ServiceEntry>,
+    /// The services to which each node contributes.
+    services_by_owner: Map<NodeName, Set<Label>>,
     /// All instances in one list. The list is built on demand, because lookups do not need it.
     flattened: OnceLock<Arc<[Instance]>>,
 }
 
 impl PartialEq for InstanceIndex {
     fn eq(&self, other: &Self) -> bool {
-        self.services == other.services
+        self.all_entries_match(other, ServiceEntry::eq)
     }
 }
 
 impl InstanceIndex {
     pub(crate) fn new(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> Self {
-        let mut entries = BTreeMap::<Label, ServiceEntry>::new();
-        for instance in collect_instances(nodes, unresponsive) {
-            entries.entry(instance.service.clone()).or_default().instances.push(instance);
-        }
-        for state in nodes.iter().filter(|state| state.member.standing != MemberState::Departed) {
-            for service in
-                state.entries.keys().filter_map(|key| Registration::parse_pending_key(key.as_str()))
-            {
-                entries.entry(service).or_default().pending_nodes.insert(state.member.name.clone());
+        let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
+        let mut contributions = BTreeMap::<Label, Vec<Contribution>>::new();
+        let mut index = Self::default();
+        for NodeState { member, entries, .. } in nodes {
+            let status = OwnerStatus::new(member, unresponsive, &displaced);
+            let keys: Vec<_> = entries
+                .iter()
+                .map(|(key, entry)| ServiceKey {
+                    key: key.clone(),
+                    value: entry.value.clone(),
+                    version: entry.version,
+                })
+                .collect();
+            for group in keys.chunk_by(|a, b| service_name(&a.key) == service_name(&b.key)) {
+                let Some(service) = service_label(&group[0].key) else { continue };
+                index.set_ownership(&member.name, &service, true);
+                let contribution =
+                    Contribution { owner: member.name.clone(), status: status.clone(), keys: group.into() };
+                contributions.entry(service).or_default().push(contribution);
             }
         }
-        let mut index = Self::default();
-        for (service, entry) in entries {
-            index.set(service, entry);
+        for (service, contributions) in contributions {
+            index.services.insert_mut(service, ServiceEntry::new(contributions));
         }
         index
     }
 
     /// Returns the entry of `service`, which is empty if the service is unknown.
     pub(crate) fn get(&self, service: &Label) -> &ServiceEntry {
-        self.services.get(service).map_or(&EMPTY_ENTRY, Arc::as_ref)
+        self.services.get(service).unwrap_or(&EMPTY_ENTRY)
     }
 
-    /// Replaces the entry of `service`. An empty entry removes the service.
-    pub(crate) fn set(&mut self, service: Label, mut entry: ServiceEntry) {
-        self.flattened.take();
-        if entry == EMPTY_ENTRY {
-            self.services.remove(&service);
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Label> {
+        self.services.keys()
+    }
+
+    /// Iterates over the services of which `owner` has any key.
+    pub(crate) fn services_of(&self, owner: &NodeName) -> impl Iterator<Item = &Label> {
+        self.services_by_owner.get(owner).into_iter().flatten()
+    }
+
+    /// Replaces what `owners` contribute to `service` with the results of `new_contribution`. Returns whether
+    /// that changed anything.
+    pub(crate) fn replace_contributions(
+        &mut self,
+        service: &Label,
+        owners: &BTreeSet<NodeName>,
+        new_contribution: impl Fn(&NodeName) -> Option<Contribution>,
+    ) -> bool {
+        let old_entry = self.get(service);
+        let kept = old_entry.contributions().iter().filter(|kept| !owners.contains(&kept.owner)).cloned();
+        let entry = ServiceEntry::new(kept.chain(owners.iter().filter_map(new_contribution)).collect());
+        if entry.contributions() == old_entry.contributions() {
+            return false;
+        }
+        for owner in owners {
+            self.set_ownership(owner, service, entry.contribution_of(owner).is_some());
+        }
+        if entry.contributions().is_empty() {
+            self.services.remove_mut(service);
         } else {
-            entry.instances.shrink_to_fit();
-            self.services.insert(service, Arc::new(entry));
+            self.services.insert_mut(service.clone(), entry);
+        }
+        self.flattened.take();
+        true
+    }
+
+    fn set_ownership(&mut self, owner: &NodeName, service: &Label, is_owner: bool) {
+        if self.services_by_owner.get(owner).is_some_and(|services| services.contains(service)) == is_owner {
+            return;
+        }
+        match self.services_by_owner.get_mut(owner) {
+            Some(services) if is_owner => services.insert_mut(service.clone()),
+            Some(services) => {
+                services.remove_mut(service);
+                if services.is_empty() {
+                    self.services_by_owner.remove_mut(owner);
+                }
+            }
+            None => self.services_by_owner.insert_mut(owner.clone(), Set::from_iter([service.clone()])),
         }
     }
 
     /// Iterates over all instances, sorted by service, ID and node.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Instance> {
-        self.services.values().flat_map(|entry| &entry.instances)
+        self.services.values().flat_map(ServiceEntry::instances)
     }
 
     pub(crate) fn flattened(&self) -> &Arc<[Instance]> {
@@ -101,7 +126,23 @@ impl InstanceIndex {
 
     /// Returns whether both indexes have the same instances, apart from their loads.
     pub(crate) fn has_same_instances(&self, other: &Self) -> bool {
-        self.iter().count() == other.iter().count()
-            && self.services.iter().all(|(service, entry)| entry.has_same_instances(other.get(service)))
+        self.all_entries_match(other, ServiceEntry::has_same_instances)
     }
+
+    fn all_entries_match(&self, other: &Self, matches: fn(&ServiceEntry, &ServiceEntry) -> bool) -> bool {
+        let mut only_in_other = other.services.iter().filter(|(name, _)| !self.services.contains_key(*name));
+        self.services.iter().all(|(name, entry)| matches(entry, other.get(name)))
+            && only_in_other.all(|(_, entry)| matches(&EMPTY_ENTRY, entry))
+    }
+}
+
+/// Returns `NAME` if `key` starts with `service/NAME/`.
+fn service_name(key: &Key) -> Option<&str> {
+    Some(key.strip_prefix(Registration::PREFIX)?.split_once('/')?.0)
+}
+
+/// Returns the service that `key` belongs to. The name must be in the form in which a label is written.
+fn service_label(key: &Key) -> Option<Label> {
+    let name = service_name(key)?;
+    Label::new(name).ok().filter(|label| label.as_str() == name)
 }

@@ -28,6 +28,7 @@ mod node_description;
 mod registration;
 mod rendezvous_ring;
 mod service_directory;
+mod service_entry;
 mod service_instance;
 pub mod spread_model;
 mod zone_aware_balancer;

@@ -66,8 +66,8 @@ pub struct MemberStatus {
     pub is_lost_in_isolation: bool,
     pub(crate) zone: Option<String>,
     weight: Option<u16>,
-    /// Kept so that two snapshots differ whenever the node's instances would.
-    owner: OwnerStatus,
+    /// What the node's instances depend on, besides its keys.
+    pub(crate) owner: OwnerStatus,
 }
 
 impl Membership {
@@ -154,6 +154,13 @@ impl Membership {
             running.map(|(name, status)| (name.clone(), node_spec(name, status.weight, status.zone.clone()))),
         )
         .with_completeness(self.has_joined)
+    }
+
+    /// Returns the nodes whose status differs in `other`, or that only one of the snapshots has.
+    pub(crate) fn differing_nodes<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a NodeName> {
+        let changed = self.nodes.iter().filter(|(name, status)| other.nodes.get(*name) != Some(status));
+        let added = other.nodes.keys().filter(|name| !self.nodes.contains_key(*name));
+        changed.map(|(name, _)| name).chain(added)
     }
 
     pub(crate) fn is_cut_off_from(&self, node: &NodeName) -> bool {

@@ -252,10 +252,11 @@ impl Registration {
             .expect("a label is a short text")
     }
 
-    /// Extracts the service name from a [`pending_key`](Self::pending_key). Returns `None` for any other key.
-    pub(crate) fn parse_pending_key(key: &str) -> Option<Label> {
-        let service = key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SERVICE_KEY_SUFFIX)?;
-        Label::new(service).ok().filter(|label| label.as_str() == service)
+    /// Returns whether `key` has the form of a [`pending_key`](Self::pending_key).
+    pub(crate) fn is_pending_key(key: &Key) -> bool {
+        let service =
+            key.strip_prefix(Self::PREFIX).and_then(|rest| rest.strip_suffix(PENDING_SERVICE_KEY_SUFFIX));
+        service.is_some_and(|service| !service.contains('/'))
     }
 
     /// Serialises the registration as the JSON value of its key.

@@ -14,6 +14,7 @@ use crate::isolation::Isolation;
 use crate::membership::{LookupState, Membership};
 use crate::node_description::NodeDescription;
 use crate::rendezvous_ring::Ring;
+use crate::service_entry::Contribution;
 use crate::service_instance::Instance;
 use crate::zone_routing::{TrafficShare, ZonePreference, single_traffic_share, split_by_zone};
 
@@ -119,8 +120,8 @@ impl Directory {
     /// service. `partial` must be built from all current nodes, but only needs the keys that the listed nodes
     /// have for the listed services.
     ///
-    /// Returns `false`, and changes nothing, if the nodes themselves have changed. That can affect any
-    /// service, so the caller must build a [new](Self::new) directory instead.
+    /// Returns `false`, and changes nothing, if the nodes themselves have changed. Use
+    /// [`update`](Self::update) in that case.
     #[must_use]
     pub fn try_update(
         self: &mut Arc<Self>,
@@ -130,14 +131,63 @@ impl Directory {
         if self.membership != partial.membership {
             return false;
         }
-        for (service, owners) in changes {
-            let current = self.services.get(service);
-            let merged = current.merged_with(partial.services.get(service), owners);
-            if merged != *current {
-                Arc::make_mut(self).services.set(service.clone(), merged);
+        self.update(changes.clone(), &BTreeSet::new(), partial.clone());
+        true
+    }
+
+    /// Brings the directory up to date like [`try_update`](Self::try_update), even if nodes have changed.
+    /// `partial` must also have all service keys of `changed_nodes`, which must include the new nodes.
+    ///
+    /// Returns the services whose instances, or the nodes of whose instances, have changed. A change of the
+    /// [`LookupState`] affects the lookups of all other services too.
+    pub fn update(
+        self: &mut Arc<Self>,
+        mut changes: BTreeMap<Label, BTreeSet<NodeName>>,
+        changed_nodes: &BTreeSet<NodeName>,
+        partial: Self,
+    ) -> BTreeSet<Label> {
+        let mut services = self.services.clone();
+        let mut affected = BTreeSet::new();
+        for node in changed_nodes {
+            for service in self.services.services_of(node).chain(partial.services.services_of(node)) {
+                changes.entry(service.clone()).or_default().insert(node.clone());
             }
         }
-        true
+        for (service, owners) in changes {
+            let entry = partial.services.get(&service);
+            if services.replace_contributions(&service, &owners, |node| entry.contribution_of(node).cloned())
+            {
+                affected.insert(service);
+            }
+        }
+        // A node's status can change without any of its keys, for example when it falls silent.
+        let mut status_changes = BTreeMap::<Label, BTreeSet<NodeName>>::new();
+        for node in self.membership.differing_nodes(&partial.membership) {
+            for service in services.services_of(node) {
+                status_changes.entry(service.clone()).or_default().insert(node.clone());
+            }
+        }
+        let with_old_statuses = services.clone();
+        for (service, owners) in status_changes {
+            services.replace_contributions(&service, &owners, |node| {
+                let status = partial.membership.nodes().get(node)?.owner.clone();
+                Some(Contribution {
+                    status,
+                    ..with_old_statuses.get(&service).contribution_of(node)?.clone()
+                })
+            });
+            affected.insert(service);
+        }
+        if !affected.is_empty() || self.membership != partial.membership {
+            *self = Arc::new(Self { services, membership: partial.membership });
+        }
+        affected
+    }
+
+    /// Iterates over the services of which any node has a key, sorted by name. Unlike
+    /// [`instances`](Self::instances), this parses no registration.
+    pub fn service_names(&self) -> impl Iterator<Item = &Label> {
+        self.services.names()
     }
 
     /// Returns the instances of all services, live or not, sorted by service, ID and node.
@@ -149,7 +199,7 @@ impl Directory {
     /// Returns the instances of `service`, live or not, sorted by ID and node.
     #[must_use]
     pub fn instances_of(&self, service: &Label) -> &[Instance] {
-        &self.services.get(service).instances
+        self.services.get(service).instances()
     }
 
     /// Returns whether `other` has the same instances as this directory, apart from their loads.
@@ -180,8 +230,8 @@ impl Directory {
     #[must_use]
     pub fn is_pending(&self, service: &Label) -> bool {
         let entry = self.services.get(service);
-        !entry.pending_nodes.is_empty()
-            && entry.instances.iter().all(|instance| self.has_left(&instance.node))
+        entry.pending_nodes().next().is_some()
+            && entry.instances().iter().all(|instance| self.has_left(&instance.node))
     }
 
     fn has_left(&self, node: &NodeName) -> bool {

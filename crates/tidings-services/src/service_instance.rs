@@ -9,9 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
-use tidings_core::{
-    Key, Member, MemberState, NodeName, NodeState, UnresponsiveNodes, Value, Version, VersionedValue,
-};
+use tidings_core::{Key, Member, MemberState, NodeName, NodeState, UnresponsiveNodes, Value, Version};
 
 use crate::address_reuse::displaced_nodes;
 use crate::dns_label::Label;
@@ -83,7 +81,7 @@ impl Load {
 
     /// Parses a gossiped load report: the number of requests, optionally followed by the report's maximum
     /// assumed age (`holds`) in milliseconds.
-    fn from_value(value: &Value, version: Version) -> Option<Self> {
+    pub(crate) fn from_value(value: &Value, version: Version) -> Option<Self> {
         let mut numbers = value.as_str()?.split_whitespace();
         let requests: f64 = numbers.next()?.parse().ok()?;
         let max_report_age = numbers.next().and_then(|text| text.parse().ok()).map(Duration::from_millis);
@@ -217,15 +215,11 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
     let mut instances = Vec::new();
     for state in nodes {
         let owner = OwnerStatus::new(&state.member, unresponsive, &displaced);
-        for mut instance in
-            state.entries.iter().filter_map(|(key, entry)| parse_instance(state, key, entry, &owner))
-        {
-            if owner.is_displaced && instance.address.ip() == owner.ip {
-                instance.is_doubtful = false;
-                instance.is_node_address_reused = true;
-                instance.reason = Some("another node has taken over its node's address".to_owned());
-            }
-            instances.push(instance);
+        for (key, entry) in &state.entries {
+            let read_load = |load_key: &Key| {
+                state.entries.get(load_key).and_then(|entry| Load::from_value(&entry.value, entry.version))
+            };
+            instances.extend(parse_instance(&state.member.name, &owner, key, &entry.value, read_load));
         }
     }
     instances.sort_by(|a, b| (&a.service, &a.id, &a.node).cmp(&(&b.service, &b.id, &b.node)));
@@ -259,19 +253,19 @@ fn unavailability_reason(member: &Member, unresponsive: &UnresponsiveNodes) -> O
     }
 }
 
-/// Builds the instance that the node with this `state` registers under `key`. Returns `None` if the entry is
-/// not a valid registration.
-fn parse_instance(
-    state: &NodeState,
-    key: &Key,
-    entry: &VersionedValue,
+/// Builds the instance that `node` registers under `key`. Returns `None` if `value` is not a valid
+/// registration. `read_load` returns the node's load report under a given key.
+pub(crate) fn parse_instance(
+    node: &NodeName,
     owner: &OwnerStatus,
+    key: &Key,
+    value: &Value,
+    read_load: impl FnOnce(&Key) -> Option<Load>,
 ) -> Option<Instance> {
     let (service, id) = Registration::parse_key(key.as_str())?;
     let Registration { address, port, tags, weight, zone, health, doubtful, reason, checked, .. } =
-        Registration::from_value(&entry.value)?;
-    let load_entry = state.entries.get(&load_key(&service, &id));
-    let load = load_entry.and_then(|entry| Load::from_value(&entry.value, entry.version));
+        Registration::from_value(value)?;
+    let load = read_load(&load_key(&service, &id));
     let ip = address.unwrap_or(owner.ip);
     let reason = owner.unavailability_reason.map(str::to_owned).or(match health {
         Health::Passing if owner.is_rejected => Some(
@@ -293,10 +287,10 @@ fn parse_instance(
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
     let is_unobserved = (doubtful || owner.is_stale) && owner.unavailability_reason.is_none();
-    Some(Instance {
+    let mut instance = Instance {
         service,
         id,
-        node: state.member.name.clone(),
+        node: node.clone(),
         address: (ip, port).into(),
         tags,
         weight,
@@ -309,5 +303,11 @@ fn parse_instance(
         checked,
         is_node_address_reused: false,
         is_doubted_by_owner: doubtful,
-    })
+    };
+    if owner.is_displaced && ip == owner.ip {
+        instance.is_doubtful = false;
+        instance.is_node_address_reused = true;
+        instance.reason = Some("another node has taken over its node's address".to_owned());
+    }
+    Some(instance)
 }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tidings_core::Moment;
 use tidings_services::{
@@ -14,9 +14,9 @@ use tidings_services::{
 };
 use tokio::time::Instant;
 
+use crate::directory_reader::DirectoryReader;
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard};
-use crate::services::Services;
 
 /// A client-side load balancer, which picks an instance of one service for each request. Created by
 /// [`Node::balancer`].
@@ -48,8 +48,7 @@ use crate::services::Services;
 /// [`Error::NoInstance`] with the reason. Both return [`Error::Stopped`] once the node has stopped.
 ///
 /// # Cancel safety
-/// `pick` and `choose` are cancel safe: a dropped future counts no request. After a cancelled call, the
-/// balancer may use the previous instances for up to half a second.
+/// `pick` and `choose` are cancel safe: a dropped future counts no request.
 #[derive(Debug, Clone)]
 pub struct Balancer {
     inner: Arc<SharedBalancer>,
@@ -61,7 +60,7 @@ pub struct Balancer {
 struct SharedBalancer {
     service: Label,
     filter: InstanceFilter,
-    services: tokio::sync::Mutex<Services>,
+    reader: DirectoryReader,
     state: Mutex<BalancerState>,
     created_at: Instant,
 }
@@ -83,9 +82,9 @@ impl fmt::Debug for InstanceFilter {
 struct BalancerState {
     zone_preference: ZonePreference,
     picker: ZoneAwarePicker,
-    /// The service directory (the list of all instances) from which the balancer last took its candidate
-    /// instances. `None` forces an update at the next pick.
-    last_service_directory: Option<Arc<Directory>>,
+    /// The directory from which the balancer last took its candidates. The pointer is weak, so that an idle
+    /// balancer keeps no outdated directory in memory. An empty one forces an update at the next pick.
+    last_service_directory: Weak<Directory>,
     /// The reason why the last lookup of the service returned no instances, or `None` if it returned some.
     lookup_error: Option<LookupError>,
 }
@@ -108,17 +107,17 @@ impl Balancer {
         strategy: BalancingStrategy,
         filter: Box<FilterFn>,
     ) -> Result<Self, Error> {
-        let services = tokio::sync::Mutex::new(node.services().await?.detached());
+        let reader = DirectoryReader::new(node).await?;
         // Balancers with the same seed would all pick the same instances.
         let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
         let state = Mutex::new(BalancerState {
             zone_preference: ZonePreference::default(),
             picker: ZoneAwarePicker::new(strategy, rng_seed),
-            last_service_directory: None,
+            last_service_directory: Weak::new(),
             lookup_error: None,
         });
         let filter = InstanceFilter(AssertUnwindSafe(filter));
-        let inner = Arc::new(SharedBalancer { service, filter, services, state, created_at: Instant::now() });
+        let inner = Arc::new(SharedBalancer { service, filter, reader, state, created_at: Instant::now() });
         Ok(Self { inner, _keep_alive: Some(node.keep_alive()) })
     }
 
@@ -148,7 +147,7 @@ impl Balancer {
         {
             let mut state = self.lock_state();
             state.zone_preference = preference;
-            state.last_service_directory = None;
+            state.last_service_directory = Weak::new();
         }
         self
     }
@@ -179,19 +178,19 @@ impl Balancer {
     /// # Cancel safety
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn choose(&self) -> Result<PickedInstance, Error> {
-        let directory = self.inner.services.lock().await.directory().await?;
+        let directory = self.inner.reader.directory().await?;
         let now = Moment::default() + self.inner.created_at.elapsed();
-        let mut state = self.lock_updated_state(directory, now);
+        let mut state = self.lock_updated_state(&directory, now);
         let picked = state.picker.pick(now);
         let picked = picked.ok_or(Error::NoInstance(state.lookup_error.unwrap_or(LookupError::NoneLive)))?;
         Ok(PickedInstance { instance: picked, balancer: self.clone() })
     }
 
     /// Locks the state, after bringing its candidate instances in line with `directory`.
-    fn lock_updated_state(&self, directory: Arc<Directory>, now: Moment) -> MutexGuard<'_, BalancerState> {
+    fn lock_updated_state(&self, directory: &Arc<Directory>, now: Moment) -> MutexGuard<'_, BalancerState> {
         let SharedBalancer { service, filter, .. } = &*self.inner;
         let state = self.lock_state();
-        if state.last_service_directory.as_ref().is_some_and(|last| Arc::ptr_eq(last, &directory)) {
+        if state.last_service_directory.as_ptr() == Arc::as_ptr(directory) {
             return state;
         }
         let zone_preference = state.zone_preference.clone();
@@ -201,7 +200,8 @@ impl Balancer {
         let mut state = self.lock_state();
         state.lookup_error = shares.as_ref().err().copied();
         state.picker.update(&shares.unwrap_or_default(), now);
-        state.last_service_directory = (state.zone_preference == zone_preference).then_some(directory);
+        state.last_service_directory =
+            if state.zone_preference == zone_preference { Arc::downgrade(directory) } else { Weak::new() };
         state
     }
 

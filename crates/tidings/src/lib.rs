@@ -79,6 +79,7 @@ mod change_request_handler;
 mod clock;
 mod cluster_queries;
 mod compat;
+mod directory_reader;
 mod disk;
 mod doctor;
 mod driver;
@@ -108,8 +109,8 @@ mod runtime_stalls;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
-mod service_change_log;
 mod service_drain;
+mod shared_directory;
 mod simulated_packet_loss;
 mod snapshot_reader;
 mod socket;

@@ -1,6 +1,6 @@
 //! [`LiveService`], the live instances of one service, readable from any thread.
 //!
-//! A background task follows a [`Services`] reader, and publishes the lookup result on a tokio watch channel
+//! A background task follows the service in the node's directory, and publishes the lookup result on a tokio watch channel
 //! whenever it changes. Reading therefore needs no call to the driver.
 
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use std::sync::Arc;
 use tidings_services::{ClientKind, Directory, Instance, Label, LookupError};
 use tokio::sync::watch;
 
+use crate::directory_reader::DirectoryReader;
 use crate::error::Error;
 use crate::node::Node;
-use crate::services::Services;
 use crate::snapshot_reader::SnapshotReader;
 
 /// An always up-to-date list of the live instances of one service. Created by [`Node::live_service`].
@@ -53,10 +53,10 @@ type LookupResult = Result<Arc<[Instance]>, LookupError>;
 impl LiveService {
     /// Looks up `service`, and spawns the task that keeps the result up to date.
     pub(crate) async fn new(node: &Node, service: Label) -> Result<Self, Error> {
-        let mut services = node.services().await?.detached();
-        let initial = lookup_without_loads(&*services.directory().await?, &service);
+        let reader = DirectoryReader::new(node).await?;
+        let initial = lookup_without_loads(&*reader.directory().await?, &service);
         let (sender, receiver) = watch::channel(initial);
-        node.runtime().spawn(publish_lookup_changes(services, service, sender));
+        node.runtime().spawn(publish_lookup_changes(reader, service, sender));
         Ok(Self(SnapshotReader::new(receiver, node.runtime().clone())))
     }
 
@@ -123,17 +123,24 @@ fn lookup_without_loads(directory: &Directory, service: &Label) -> LookupResult 
 
 /// Publishes each new lookup result for `service` on `sender`, until all receivers are dropped or the node
 /// stops.
-async fn publish_lookup_changes(mut services: Services, service: Label, sender: watch::Sender<LookupResult>) {
+async fn publish_lookup_changes(
+    reader: DirectoryReader,
+    service: Label,
+    sender: watch::Sender<LookupResult>,
+) {
+    let mut subscription = reader.subscribe(Some(service.clone()));
     loop {
-        let changed_result = |directory: &Directory| {
-            let result = lookup_without_loads(directory, &service);
-            if result == *sender.borrow() { None } else { Some(result) }
+        let result = match reader.directory().await {
+            Ok(directory) => lookup_without_loads(&directory, &service),
+            Err(_) => return,
         };
-        let change = tokio::select! {
-        change = services.wait_for_directory(changed_result) => change,
-        () = sender.closed() => return,
-        };
-        let Ok(result) = change else { return };
-        let _ = sender.send_replace(result);
+        if result != *sender.borrow() {
+            let _ = sender.send_replace(result);
+        }
+        tokio::select! {
+            // If the node has stopped, the next read says so.
+            _ = subscription.changed() => {}
+            () = sender.closed() => return,
+        }
     }
 }

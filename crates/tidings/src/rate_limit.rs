@@ -118,7 +118,7 @@ impl RateLimit {
             return Ok(existing);
         }
         // Before it has joined, a node cannot tell whether it is the only one.
-        let status = node.status().await?;
+        let status = node.status_without_digest().await?;
         let is_alone = status.joined && status.live + status.unreachable == 1;
         let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
         let task_signal = node.rate_limits().ensure_sync_task(node);

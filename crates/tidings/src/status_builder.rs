@@ -8,6 +8,7 @@ mod state_transfer_warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{ContestedName, Gossiper, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
@@ -20,7 +21,7 @@ use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessage
 use crate::runtime_stalls::StallDetector;
 use crate::seeds::ResolvedSeeds;
 use crate::seeds::contact_attempts::SeedContactAttempts;
-use crate::service_change_log::ServiceChangeLog;
+use crate::shared_directory::SharedDirectory;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::watch_queues::WatchQueues;
@@ -53,8 +54,7 @@ pub(crate) struct DriverStateView<'a> {
 pub(crate) struct DriverStats {
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
-    /// The recent events that may affect service instances. Readers are notified of each.
-    pub(crate) service_change_log: watch::Sender<ServiceChangeLog>,
+    pub(crate) shared_directory: Arc<SharedDirectory>,
     pub(crate) runtime_stalls: StallDetector,
     pub(crate) watch_queues: WatchQueues,
     /// The queues of the watches that follow members and service keys as lookups see them.
@@ -171,6 +171,10 @@ impl DriverStats {
 
 impl DriverStateView<'_> {
     pub(crate) fn status(&self) -> Status {
+        Status { digest: format!("{:016x}", self.core.state_hash()), ..self.status_without_digest() }
+    }
+
+    pub(crate) fn status_without_digest(&self) -> Status {
         let count_members = |wanted_state| {
             let counts = self.core.member_counts();
             counts.into_iter().find(|(state, _)| *state == wanted_state).map_or(0, |(_, count)| count)
@@ -192,7 +196,7 @@ impl DriverStateView<'_> {
             silent: unresponsive.nodes.len(),
             unreachable: count_members(MemberState::Unreachable),
             departed: count_members(MemberState::Departed),
-            digest: format!("{:016x}", self.core.state_hash()),
+            digest: String::new(),
             own_state: self.state_size(&[self.core.name().id()]),
             cluster_state: self.state_size(self.core.node_ids()),
             converged: self.core.is_converged() && self.has_joined(),

@@ -84,7 +84,8 @@ fn tags_select_instances() {
         ("version.db.service.tidings A", "NXDOMAIN"),
         ("_db._primary.service.tidings SRV", "SRV 1 1 80 7f000001.addr.tidings"),
         ("_primary.service.tidings A", "NODATA"),
-        ("_standby.service.tidings A", "NXDOMAIN"),
+        ("_standby.service.tidings A", "NODATA"),
+        ("_db._standby.service.tidings A", "NXDOMAIN"),
         ("_db._udp.service.tidings A", "A 127.0.0.1, A 127.0.0.2"),
     ] {
         assert_eq!(answer_summary(server, question), expected, "{question}");

@@ -45,7 +45,7 @@ impl Directory {
     /// Builds the statistics that `consul info` prints. Consul gives every value as a string.
     fn stats_json(&self) -> Value {
         let services = self.local_instances().count();
-        let checks: usize = self.local_instances().map(|(_, _, instance)| instance.checks.len()).sum();
+        let checks: usize = self.local_instances().map(|listed| listed.check_count()).sum();
         let failed_members = self.hosts.values().filter(|host| !host.is_up).count();
         json!({
             "agent": {"checks": checks.to_string(), "services": services.to_string()},

@@ -53,36 +53,24 @@ impl Directory {
     /// Rates the response to `request`. Returns `None` unless it is a request under `health/`, because the
     /// other lists include a node whether or not it is up.
     fn offer(&self, request: &ReadRequest) -> Option<Offer> {
-        let is_usable = |(_, host, instance): &InstanceRef<'_>| {
-            host.is_passing() && instance.status() != Status::Critical
+        let is_usable =
+            |(_, host, instance): InstanceRef<'_>| host.is_passing() && instance.status() != Status::Critical;
+        let mut offer = Offer::Empty;
+        let mut add_item = |is_usable: bool| {
+            offer = offer.max(if is_usable { Offer::UsableInstance } else { Offer::NoUsableInstance });
         };
-        let (is_empty, has_usable_instance) = if let ReadEndpoint::HealthService(name) = &request.endpoint {
-            let instances = self.health_instances(request, name);
-            (instances.is_empty(), instances.iter().any(is_usable))
+        if let ReadEndpoint::HealthService(name) = &request.endpoint {
+            self.for_each_health_entry(request, name, |instance| add_item(is_usable(instance)));
         } else if let ReadEndpoint::HealthChecks(selector) = &request.endpoint {
-            let checks = self.checks(request, selector);
             // Proxies such as Fabio derive their backends from the checks of the whole cluster.
             let is_cluster_wide =
                 matches!(selector, HealthCheckSelector::All | HealthCheckSelector::ByStatus(_));
-            let listed: BTreeSet<_> = checks.iter().map(|check| (check.node, check.service_id)).collect();
-            let is_listed = |(node, _, instance): &InstanceRef<'_>| {
-                listed.contains(&(*node, instance.service.id.as_str()))
-            };
-            let has_usable_instance = is_cluster_wide
-                && self
-                    .instances_on_known_hosts(None)
-                    .iter()
-                    .any(|instance| is_usable(instance) && is_listed(instance));
-            (checks.is_empty(), has_usable_instance)
+            self.for_each_check(request, selector, |_, instance| {
+                add_item(is_cluster_wide && instance.is_some_and(is_usable));
+            });
         } else {
             return None;
-        };
-        Some(if is_empty {
-            Offer::Empty
-        } else if has_usable_instance {
-            Offer::UsableInstance
-        } else {
-            Offer::NoUsableInstance
-        })
+        }
+        Some(offer)
     }
 }

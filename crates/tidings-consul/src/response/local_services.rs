@@ -9,7 +9,7 @@ use super::read_response::ReadResponse;
 use crate::health_check::Status;
 use crate::request::{LocalServiceSelector, ReadRequest};
 use crate::response_items::{CheckItem, ServiceItem};
-use crate::service_catalog::{Directory, InstanceRef, MAINTENANCE_CHECK_TYPE};
+use crate::service_catalog::{Directory, InstanceRef, ListedInstance, MAINTENANCE_CHECK_TYPE};
 
 /// The latest outputs of this agent's checks. The catalog may lack them, because not every output is
 /// gossiped.
@@ -92,12 +92,17 @@ impl LocalHealth {
 
 impl Directory {
     pub(super) fn local_services_json(&self, request: &ReadRequest) -> Value {
+        let to_item = |instance_ref: InstanceRef<'_>| {
+            (instance_ref.2.service.id.clone(), self.local_service_json(instance_ref))
+        };
         self.local_instances()
-            .map(|instance_ref @ (_, _, instance)| {
-                (&instance.service.id, self.local_service_json(instance_ref))
-            })
+            .map(|listed| listed.read(to_item))
             .filter(|(_, service)| request.matches_filter(service))
             .collect()
+    }
+
+    fn local_instance(&self, id: &str) -> Option<ListedInstance<'_>> {
+        self.instance(&self.local_node, self.local_instance_key(id)?)
     }
 
     fn local_service_json(&self, instance_ref: InstanceRef<'_>) -> Value {
@@ -113,8 +118,7 @@ impl Directory {
 
     /// Returns the body of `agent/service/ID`, and the hash on which a client can block with `?hash`.
     pub(super) fn local_service_with_hash(&self, id: &str) -> Option<(Value, String)> {
-        let instance_ref = self.local_instances().find(|(_, _, instance)| instance.service.id == id)?;
-        let mut service = self.local_service_json(instance_ref);
+        let mut service = self.local_instance(id)?.read(|instance_ref| self.local_service_json(instance_ref));
         let mut definition = service.clone();
         definition["CreateIndex"].take();
         definition["ModifyIndex"].take();
@@ -138,12 +142,19 @@ impl Directory {
     }
 
     pub(super) fn local_checks_json(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Value {
-        self.local_instances()
-            .flat_map(|instance_ref| outputs.checks_of(instance_ref))
-            .chain(self.local_maintenance_check())
-            .filter(|check| request.matches_filter(check))
-            .map(|check| (check.check_id, json!(check)))
-            .collect()
+        let mut checks = serde_json::Map::new();
+        let mut add = |check: CheckItem<'_>| {
+            if request.matches_filter(&check) {
+                checks.insert(check.check_id.to_owned(), json!(check));
+            }
+        };
+        for listed in self.local_instances() {
+            listed.read(|instance_ref| outputs.checks_of(instance_ref).for_each(&mut add));
+        }
+        if let Some(check) = self.local_maintenance_check() {
+            add(check);
+        }
+        checks.into()
     }
 
     pub(super) fn local_health(
@@ -151,20 +162,26 @@ impl Directory {
         selector: &LocalServiceSelector,
         outputs: &LatestCheckOutputs,
     ) -> LocalHealth {
-        // Unlike its catalog, Consul's agent compares names case-sensitively.
-        let instances = self.local_instances().filter(|(_, _, instance)| match selector {
-            LocalServiceSelector::Id(id) => instance.service.id == *id,
-            LocalServiceSelector::Name(name) => instance.service.name == *name,
-        });
+        let instances: Vec<_> = match selector {
+            LocalServiceSelector::Id(id) => self.local_instance(id).into_iter().collect(),
+            LocalServiceSelector::Name(name) => self
+                .instances_of_service(name)
+                .filter(|listed| **listed.node == self.local_node)
+                // Unlike its catalog, Consul's agent compares names case-sensitively.
+                .filter(|listed| listed.read(|(_, _, instance)| instance.service.name == *name))
+                .collect(),
+        };
         let mut worst_status = None;
         let mut entries = Vec::new();
-        for instance_ref in instances {
-            let checks: Vec<_> =
-                outputs.checks_of(instance_ref).chain(self.local_maintenance_check()).collect();
-            let status = AggregatedStatus::of(&checks);
-            worst_status = worst_status.max(Some(status));
-            let service = self.local_service_json(instance_ref);
-            entries.push(json!({"AggregatedStatus": status.as_str(), "Service": service, "Checks": checks}));
+        for listed in instances {
+            entries.push(listed.read(|instance_ref| {
+                let checks: Vec<_> =
+                    outputs.checks_of(instance_ref).chain(self.local_maintenance_check()).collect();
+                let status = AggregatedStatus::of(&checks);
+                worst_status = worst_status.max(Some(status));
+                let service = self.local_service_json(instance_ref);
+                json!({"AggregatedStatus": status.as_str(), "Service": service, "Checks": checks})
+            }));
         }
         match selector {
             LocalServiceSelector::Id(id) => {

@@ -63,8 +63,8 @@ impl Directory {
     /// Returns all instances of the service `name`, whatever their health. The name's case is ignored.
     #[must_use]
     pub fn service_endpoints(&self, name: &str) -> Vec<ServiceEndpoint> {
-        let instances = self.instances_on_known_hosts(Some(name)).into_iter();
-        instances.map(|instance| ServiceEndpoint::new(instance, self)).collect()
+        let instances = self.instances_of_service(name);
+        instances.map(|listed| listed.read(|instance| ServiceEndpoint::new(instance, self))).collect()
     }
 
     /// Finds a node by name, ignoring case. Returns the node's own spelling of its name, and its address.

@@ -40,7 +40,7 @@ pub(crate) struct CatalogInstance {
     pub(crate) checks: Vec<GossipedHealthCheckResult>,
     /// The indexes of the service definition. Each check has its own.
     pub(crate) indexes: ItemIndexes,
-    /// The instance's item in `health/service/NAME`. It must be cleared when the instance's node changes.
+    /// The instance's item in `health/service/NAME`. It also describes the instance's node.
     pub(crate) health_entry_json: JsonCache,
 }
 
@@ -82,8 +82,8 @@ impl CatalogInstance {
     ///
     /// If a Consul client registered the instance, the registration's `consul` field reproduces it exactly.
     /// Otherwise the native Tidings registration is translated to Consul's form.
-    pub(super) fn from_key_value(key: &str, value: &[u8]) -> Option<Self> {
-        let mut registration = Registration::from_value(&value.into())?;
+    pub(super) fn from_key_value(key: &str, value: &tidings_core::Value) -> Option<Self> {
+        let mut registration = Registration::from_value(value)?;
         let extra_fields = serde_json::from_slice::<ExtraFields>(value).ok()?;
         // Consul shows node maintenance as one check of the node, and leaves the instances as they are.
         if let Ok(own) = OwnHealth::deserialize(&extra_fields.own) {

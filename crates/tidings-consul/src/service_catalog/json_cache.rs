@@ -31,8 +31,4 @@ impl JsonCache {
             self.0.get_or_init(|| text.into());
         }
     }
-
-    pub(super) fn clear(&mut self) {
-        self.0.take();
-    }
 }

@@ -216,13 +216,13 @@ impl CatalogView {
     fn replace_directory_from_snapshot(&self, events: Vec<Event>) {
         self.update_directory(|directory, now_ms| {
             let mut present_keys = BTreeSet::new();
-            for event in events {
+            for event in &events {
                 if let EventKind::Set { key, .. } = &event.kind {
-                    present_keys.insert((event.node.to_string(), key.to_string()));
+                    present_keys.insert((event.node.as_str(), key.as_str()));
                 }
-                apply_event(directory, &event, now_ms);
+                apply_event(directory, event, now_ms);
             }
-            directory.retain_keys(&present_keys, now_ms);
+            directory.retain(|node, key| present_keys.contains(&(node, key)), now_ms);
         });
     }
 
@@ -250,10 +250,10 @@ fn apply_event(directory: &mut Directory, event: &Event, now_ms: u64) {
     let node = event.node.as_str();
     match &event.kind {
         EventKind::Set { key, value, version } => {
-            directory.apply_key_update(node, key.as_str(), version.0, Some(value.as_bytes()), now_ms);
+            directory.apply_write(node, key, version.0, Some(value), now_ms);
         }
         EventKind::Deleted { key, version } => {
-            directory.apply_key_update(node, key.as_str(), version.0, None, now_ms);
+            directory.apply_write(node, key, version.0, None, now_ms);
         }
         EventKind::Forgotten { .. } => directory.forget_node(node, now_ms),
         EventKind::Joined

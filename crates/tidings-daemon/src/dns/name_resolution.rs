@@ -24,8 +24,9 @@ impl DnsServer {
         match subdomain {
             [] => DnsLookupResult::Records(vec![DnsRecord::Soa, DnsRecord::Ns]),
             // These names have no records but do have subdomains, whose existence NXDOMAIN would also deny.
-            ["service" | "node" | "addr"] | ["_tcp" | "_udp", "service"] => DnsLookupResult::NO_DATA,
-            [tag, "service"] if tag.starts_with('_') => self.resolve_tag_parent(&tag[1..]).await,
+            ["service" | "node" | "addr"] => DnsLookupResult::NO_DATA,
+            // Whether any instance has this tag is not checked, because that would read every service.
+            [tag, "service"] if tag.starts_with('_') => DnsLookupResult::NO_DATA,
             [name, "service"] => self.resolve_service(name, None, query_type).await,
             [name, protocol, "service"] if name.starts_with('_') && protocol.starts_with('_') => {
                 let tag = Some(&protocol[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
@@ -37,15 +38,6 @@ impl DnsServer {
             }
             [label, "addr"] => resolve_hex_address(label),
             _ => DnsLookupResult::NoSuchName,
-        }
-    }
-
-    /// Resolves `_TAG.service.tidings`, which exists only as the parent of `_SERVICE._TAG.service.tidings`.
-    async fn resolve_tag_parent(&self, tag: &str) -> DnsLookupResult {
-        let Ok(directory) = self.catalog.directory_if_ready().await else { return DnsLookupResult::NotReady };
-        match directory.lookup(ClientKind::Reader, None, |instance| has_tag(instance, tag)) {
-            Err(LookupError::Unknown) => DnsLookupResult::NotReady,
-            lookup => DnsLookupResult::without_records(lookup.is_ok()),
         }
     }
 

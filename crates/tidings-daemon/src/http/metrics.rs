@@ -94,7 +94,7 @@ pub(super) async fn get_metrics(
     let is_openmetrics =
         accept_values.into_iter().any(|accept| accept.contains("application/openmetrics-text"));
     let mut writer = MetricsWriter { text: String::new(), is_openmetrics };
-    let mut status = state.node.status().await?;
+    let mut status = state.node.status_without_digest().await?;
     status.disk = state.registry.disk_health(status.disk);
     let key_count = state.node.members().await?.iter().map(|member| member.keys as u64).sum();
     add_membership_metrics(

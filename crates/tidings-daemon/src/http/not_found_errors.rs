@@ -54,11 +54,9 @@ impl AppState {
 
     /// Builds the error response for a service that no node has registered.
     pub(super) async fn service_not_found(&self, name: &Label) -> Problem {
-        let instances = self.catalog.known_instances().await.unwrap_or_default();
-        let fix = format_suggestion(
-            closest_match(name.as_str(), instances.iter().map(|instance| instance.service.as_str())),
-            "tidings services",
-        );
+        let directory = self.catalog.current_directory().await.unwrap_or_default();
+        let others = directory.service_names().filter(|other| *other != name).map(Label::as_str);
+        let fix = format_suggestion(closest_match(name.as_str(), others), "tidings services");
         Problem::new(ProblemKind::NoSuchService, format!("no service named {name} is registered"), fix)
     }
 }

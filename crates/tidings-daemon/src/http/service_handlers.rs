@@ -4,7 +4,7 @@
 //! an instance for load balancing. Lookups are answered from the local catalog; only `?checks=true` contacts
 //! other nodes.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
+use serde::{Serialize, Serializer as _};
 use tidings::Error;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
@@ -232,8 +233,7 @@ async fn list_instances(
                 },
                 check: checks.next(),
             };
-            let bodies: Vec<_> = instances.into_iter().map(to_body).collect();
-            let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
+            let json = to_json_array(instances.into_iter().map(to_body));
             let response_headers =
                 [(header::ETAG, etag), (header::CONTENT_TYPE, "application/json".to_owned())];
             return Ok((response_headers, json).into_response());
@@ -249,7 +249,7 @@ async fn list_instances(
                 .watcher_permits
                 .try_acquire()
                 .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
-            subscription = Some((permit, state.catalog.subscribe_to_changes()));
+            subscription = Some((permit, state.catalog.subscribe(service).await?));
             // The list may have changed before the subscription started, so it is read once more.
             continue;
         }
@@ -271,14 +271,21 @@ fn instance_body(directory: &Directory, instance: &Instance) -> InstanceBody {
     InstanceBody { zone, ..InstanceBody::from(instance) }
 }
 
+/// Serialises `items` one at a time, because a list of their bodies would be several times as large as the text.
+fn to_json_array(items: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
+    let mut json = Vec::new();
+    serde_json::Serializer::new(&mut json).collect_seq(items).expect("text and numbers are JSON");
+    json
+}
+
 /// Computes the `ETag` of a list of instances. Agents that run the same release compute the same ETag for
 /// equal lists. The `since` field (when an instance's health last changed) is not hashed, because agents see
 /// a change at different times.
 fn compute_etag(directory: &Directory, instances: &[&Instance]) -> String {
-    let bodies: Vec<_> = instances.iter().map(|instance| instance_body(directory, instance)).collect();
-    let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
     let mut hasher = DefaultHasher::new();
-    json.hash(&mut hasher);
+    hasher.write(&to_json_array(instances.iter().map(|instance| instance_body(directory, instance))));
+    // This terminator keeps the ETags equal to those of earlier releases.
+    hasher.write_u8(0xff);
     format!("\"{:016x}\"", hasher.finish())
 }
 
@@ -307,9 +314,10 @@ async fn pick_instance(
 ) -> Result<Json<InstanceBody>, Problem> {
     let directory = state.service_directory().await?;
     let filter = params.instance_filter(state.node.name().as_str());
-    let choice = state.catalog.cached_balancer(service, params.by, filter.clone()).await?.choose().await;
+    let choice =
+        state.catalog.cached_balancer(&directory, service, params.by, filter.clone()).await?.choose().await;
     if choice.is_err() {
-        // The balancer has its own directory, which a leave may have emptied since the one above was read.
+        // The balancer reads the directory again, and a leave may have emptied it in the meantime.
         state.catalog.directory_unless_stopping().await?;
     }
     match choice {

@@ -5,17 +5,17 @@
 //! the agent refuses lookups, because it is starting or stopping. It also notifies blocking queries of
 //! changes, and caches load balancers.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use tidings::services::{
-    Balancer, BalancingStrategy, Directory, Instance, Label, LookupState, Membership, Services,
-    ZonePreference,
+    Balancer, BalancingStrategy, Directory, DirectoryReader, DirectorySubscription, Instance, Label,
+    LookupState, Membership, ZonePreference,
 };
 use tidings::{Error, Node};
-use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::sync::{Mutex, OnceCell, watch};
+
+use crate::services::balancer_cache::BalancerCache;
 
 /// The tags, node and zone that restrict which instances of a service a lookup may return.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -71,33 +71,18 @@ pub struct ServiceCatalog {
     /// Whether the node has been asked to leave. This is set before the node drains its instances, and so
     /// before the [`LookupState`] shows it.
     is_leaving: watch::Sender<bool>,
-    services: tokio::sync::Mutex<Option<Services>>,
-    /// Notifies subscribers whenever instances change.
-    instance_change_sender: watch::Sender<()>,
-    is_change_notifier_running: Mutex<bool>,
-    balancers: tokio::sync::Mutex<BTreeMap<(Label, BalancingStrategy, InstanceFilter), Balancer>>,
+    reader: OnceCell<DirectoryReader>,
+    balancers: Mutex<BalancerCache<(Label, BalancingStrategy, InstanceFilter), Balancer>>,
 }
-
-/// The maximum number of cached balancers. When the cache is full, it is cleared.
-const MAX_CACHED_BALANCERS: usize = 1_000;
-/// How often blocking queries look for changes that no event reports, such as a node that falls silent.
-const SILENT_CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ServiceCatalog {
     pub fn new(node: Node) -> Arc<Self> {
-        let services = tokio::sync::Mutex::default();
-        let balancers = tokio::sync::Mutex::default();
-        let change_sender = watch::Sender::new(());
-        let is_watcher_running = Mutex::new(false);
-        let ready_alone_at = OnceLock::new();
         Arc::new(Self {
             node,
-            ready_without_join_at: ready_alone_at,
+            ready_without_join_at: OnceLock::new(),
             is_leaving: watch::Sender::new(false),
-            services,
-            instance_change_sender: change_sender,
-            is_change_notifier_running: is_watcher_running,
-            balancers,
+            reader: OnceCell::new(),
+            balancers: Mutex::new(BalancerCache::new()),
         })
     }
 
@@ -125,7 +110,7 @@ impl ServiceCatalog {
     /// after `ready_without_join_at`, unless it has found its cluster and is still joining.
     pub(crate) async fn is_ready(&self) -> Result<bool, Error> {
         let has_waited = self.ready_without_join_at.get().is_some_and(|ready_at| Instant::now() >= *ready_at);
-        let status = self.node.status().await?;
+        let status = self.node.status_without_digest().await?;
         Ok(status.joined || has_waited && !status.joining)
     }
 
@@ -176,67 +161,18 @@ impl ServiceCatalog {
         Ok(())
     }
 
-    /// Returns the instances that the node knows, including its own. The list may be incomplete until the
-    /// node has joined.
-    pub(crate) async fn known_instances(&self) -> Result<Arc<[Instance]>, Error> {
-        Ok(Arc::clone(self.current_directory().await?.instances()))
+    async fn reader(&self) -> Result<&DirectoryReader, Error> {
+        self.reader.get_or_try_init(|| DirectoryReader::new(&self.node)).await
     }
 
     /// Returns the current service directory whatever the agent's state, so it is not fit for lookups.
     pub(crate) async fn current_directory(&self) -> Result<Arc<Directory>, Error> {
-        let mut services = self.services.lock().await;
-        let services = match &mut *services {
-            Some(services) => services,
-            none => none.insert(self.node.services().await?),
-        };
-        services.directory().await
+        self.reader().await?.directory().await
     }
 
-    /// Returns a receiver that is notified whenever instances change. The task that watches for changes runs
-    /// only while there are receivers.
-    pub(crate) fn subscribe_to_changes(self: &Arc<Self>) -> watch::Receiver<()> {
-        let receiver = self.instance_change_sender.subscribe();
-        let mut is_watcher_running =
-            self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner);
-        if !*is_watcher_running {
-            *is_watcher_running = true;
-            tokio::spawn(Arc::clone(self).notify_subscribers_of_changes());
-        }
-        receiver
-    }
-
-    async fn notify_subscribers_of_changes(self: Arc<Self>) {
-        let mut services = self.node.services().await.ok();
-        let mut announced: Option<Arc<Directory>> = None;
-        while let Some(subscription) = &mut services {
-            // Subscribers read the shared directory, so that is the one whose changes they must hear of. The
-            // first notification covers changes from before this task began.
-            let directory = self.current_directory().await.ok();
-            let is_unchanged = directory.as_ref().zip(announced.as_ref()).is_some_and(|(new, old)| {
-                Arc::ptr_eq(new, old) || new.membership() == old.membership() && new.has_same_instances(old)
-            });
-            if !is_unchanged {
-                self.instance_change_sender.send_replace(());
-            }
-            announced = directory;
-            tokio::select! {
-                changed = subscription.changed() => {
-                    if changed.is_err() {
-                        services = None;
-                    }
-                }
-                () = sleep(SILENT_CHANGE_POLL_INTERVAL) => {}
-                () = self.instance_change_sender.closed() => {
-                    let mut is_watcher_running = self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner);
-                    if self.instance_change_sender.receiver_count() == 0 {
-                        *is_watcher_running = false;
-                        return;
-                    }
-                }
-            }
-        }
-        *self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner) = false;
-        self.instance_change_sender.send_replace(());
+    /// Subscribes to the changes of `service`, or of all services if it is `None`.
+    pub(crate) async fn subscribe(&self, service: Option<&Label>) -> Result<DirectorySubscription, Error> {
+        Ok(self.reader().await?.subscribe(service.cloned()))
     }
 
     /// Returns the load balancer for a service, strategy and filter, and creates it if necessary.
@@ -245,17 +181,17 @@ impl ServiceCatalog {
     /// choices.
     pub(crate) async fn cached_balancer(
         &self,
+        directory: &Directory,
         service: &Label,
         strategy: BalancingStrategy,
         filter: InstanceFilter,
     ) -> Result<Balancer, Error> {
         let mut balancers = self.balancers.lock().await;
         let cache_key = (service.clone(), strategy, filter.clone());
-        if let Some(balancer) = balancers.get(&cache_key) {
-            return Ok(balancer.clone());
-        }
-        if balancers.len() >= MAX_CACHED_BALANCERS {
-            balancers.clear();
+        let instance_count = directory.instances_of(service).len();
+        if let Some(balancer) = balancers.remove(&cache_key) {
+            balancers.insert(cache_key, balancer.clone(), instance_count);
+            return Ok(balancer);
         }
         let zone_preference = filter.zone_preference.clone();
         let matches_filter = move |instance: &Instance| filter.matches(instance);
@@ -264,7 +200,7 @@ impl ServiceCatalog {
             .balancer_with_filter(service.as_str(), strategy, matches_filter)
             .await?
             .with_zone_preference(zone_preference);
-        balancers.insert(cache_key, balancer.clone());
+        balancers.insert(cache_key, balancer.clone(), instance_count);
         Ok(balancer)
     }
 }

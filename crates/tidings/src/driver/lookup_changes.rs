@@ -19,7 +19,7 @@ impl Driver {
     }
 
     pub(super) fn notify_lookup_readers(&mut self, event: &Event) {
-        self.stats.service_change_log.send_if_modified(|log| log.record(event));
+        self.stats.shared_directory.record(event);
         if self.stats.lookup_watch_queues.is_empty() {
             return;
         }

@@ -29,6 +29,13 @@ impl Node {
         self.inspect_state(|view| view.status()).await
     }
 
+    /// Returns the [status](Self::status) with an empty digest. Computing the digest reads every value in the
+    /// cluster after each change, which the agent's probes and metrics must avoid.
+    #[doc(hidden)]
+    pub async fn status_without_digest(&self) -> Result<Status, Error> {
+        self.inspect_state(|view| view.status_without_digest()).await
+    }
+
     /// Adds the application's own `warnings` to the [status](Self::status), so that operators find all
     /// problems in one place.
     ///

@@ -12,13 +12,14 @@ use tidings_services::{
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::balancer::Balancer;
+use crate::directory_reader::MembershipInputs;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::live_service::LiveService;
 use crate::maintenance_mask::{MaintenanceMask, unmask};
 use crate::rate_limit::RateLimit;
 use crate::service_drain::DrainReport;
-use crate::services::{Membership, MembershipInputs, Services};
+use crate::services::{Membership, Services};
 
 /// # Services
 ///
@@ -200,8 +201,7 @@ impl Node {
         LiveService::new(self, Label::new(service)?).await
     }
 
-    /// Returns a reader of the instances of all services. Keep the reader, because it caches them. See
-    /// [`Services`] for an example.
+    /// Returns a reader of the instances of all services. See [`Services`] for an example.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.

@@ -123,7 +123,7 @@ impl RateLimitSyncTask {
         limits: &RateLimitRegistry,
     ) -> Result<NodeCountForNewLimits, Error> {
         if !self.has_joined {
-            self.has_joined = self.upgrade_node()?.status().await?.joined;
+            self.has_joined = self.upgrade_node()?.status_without_digest().await?.joined;
         }
         if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_initial_share) {
             return Ok(NodeCountForNewLimits::NotNeeded);

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use tidings::services::{BalancingStrategy, Directory, Instance, Label, Registration, Services};
+use tidings::services::{
+    BalancingStrategy, Directory, DirectoryReader, Instance, Label, Registration, Services,
+};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Lifetime, Node};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 fn web_node_builder(network: &Network, name: &str) -> Builder {
     Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))
@@ -103,12 +105,14 @@ async fn start_reports_the_first_invalid_builder_setting() {
     assert_eq!(node.live_nodes().await.unwrap().nodes().get("ann").unwrap().keys_with_prefix("b").count(), 1);
 }
 
-/// Lets virtual time pass until the reader's cache has expired, and compares the reader with a new one.
-async fn assert_matches_new_reader(services: &mut Services, node: &Node) {
+/// Lets virtual time pass until the reader's cache has expired, and compares its directory with a new one.
+async fn assert_matches_new_directory(services: &mut Services, node: &Node) {
     sleep(Duration::from_secs(1)).await;
     let updated = services.directory().await.unwrap();
-    let rebuilt = node.services().await.unwrap().directory().await.unwrap();
-    assert_eq!(updated, rebuilt);
+    let nodes = node.snapshot().await.unwrap().nodes;
+    let unresponsive = node.unresponsive_nodes().await.unwrap();
+    let rebuilt = Directory::with_membership(&nodes, &unresponsive, node.membership().await.unwrap());
+    assert_eq!(*updated, rebuilt);
     assert_eq!(updated.instances(), rebuilt.instances());
 }
 
@@ -129,20 +133,25 @@ async fn updated_directory_equals_a_rebuilt_one() {
     for (key, value) in writes {
         for owner in [&ann, &bob] {
             owner.set(key, value).await.unwrap();
-            assert_matches_new_reader(&mut services, &ann).await;
+            assert_matches_new_directory(&mut services, &ann).await;
         }
     }
     for (key, _) in writes {
         for owner in [&ann, &bob] {
             owner.delete(key).await.unwrap();
-            assert_matches_new_reader(&mut services, &ann).await;
+            assert_matches_new_directory(&mut services, &ann).await;
         }
     }
+    bob.register("db", "2", &Registration::new(83)).await.unwrap();
     bob.stop().await;
-    let _restarted = web_node_builder(&network, "bob").start().await.unwrap();
+    let restarted = web_node_builder(&network, "bob").start().await.unwrap();
     for _ in 0..10 {
-        assert_matches_new_reader(&mut services, &ann).await;
+        assert_matches_new_directory(&mut services, &ann).await;
     }
+    restarted.leave().await.unwrap();
+    assert_matches_new_directory(&mut services, &ann).await;
+    ann.remove("bob").await.unwrap();
+    assert_matches_new_directory(&mut services, &ann).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,7 +170,7 @@ async fn partial_update_is_refused_when_a_node_becomes_stale() {
 async fn change_of_one_service_does_not_rebuild_the_others() {
     let ann = web_node_builder(&Network::new(), "ann").start().await.unwrap();
     let mut services = ann.services().await.unwrap();
-    assert_matches_new_reader(&mut services, &ann).await;
+    assert_matches_new_directory(&mut services, &ann).await;
     let before = services.directory().await.unwrap();
     ann.register("db", "1", &Registration::new(81)).await.unwrap();
     let after = services.directory().await.unwrap();
@@ -171,12 +180,41 @@ async fn change_of_one_service_does_not_rebuild_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reader_catches_up_after_the_change_log_overflows() {
+async fn reader_catches_up_after_very_many_changes() {
     let ann = web_node_builder(&Network::new(), "ann").start().await.unwrap();
     let mut services = ann.services().await.unwrap();
-    assert_matches_new_reader(&mut services, &ann).await;
-    for number in 0..1_100 {
+    assert_matches_new_directory(&mut services, &ann).await;
+    for number in 0..4_200 {
         ann.register(&format!("db-{number}"), "1", &Registration::new(81)).await.unwrap();
     }
-    assert_eq!(services.current().await.unwrap().len(), 1_101);
+    assert_eq!(services.current().await.unwrap().len(), 4_201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_wakes_only_the_subscribers_of_its_service() {
+    let network = Network::new();
+    let ann = web_node_builder(&network, "ann").start().await.unwrap();
+    let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await.unwrap();
+    let cid = Node::builder("cid").network(&network).seeds(["ann"]).start().await.unwrap();
+    let _dan = Node::builder("dan").network(&network).seeds(["ann"]).start().await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let reader = DirectoryReader::new(&ann).await.unwrap();
+    reader.directory().await.unwrap();
+    let mut subscriptions = [Some("web"), Some("db"), None]
+        .map(|service| reader.subscribe(service.map(|name| Label::new(name).unwrap())));
+    let mut woken = async || {
+        sleep(Duration::from_secs(30)).await;
+        let mut woken = Vec::new();
+        for subscription in &mut subscriptions {
+            woken.push(timeout(Duration::ZERO, subscription.changed()).await.is_ok());
+        }
+        woken
+    };
+
+    bob.register("db", "1", &Registration::new(81)).await.unwrap();
+    assert_eq!(woken().await, [false, true, true]);
+    cid.stop().await;
+    assert_eq!(woken().await, [false, false, false], "the node had no instances");
+    bob.stop().await;
+    assert_eq!(woken().await, [false, true, true]);
 }

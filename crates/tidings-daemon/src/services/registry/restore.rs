@@ -51,7 +51,7 @@ impl ServiceRegistry {
         } = startup;
         report_damaged_files(&node, disk_health, &damage_reports).await?;
         // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
-        if disk_health != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
+        if disk_health != DiskHealth::Well && node.status_without_digest().await?.disk == DiskHealth::Well {
             instances = reconcile_with_published_registrations(&node, instances).await?;
         }
         for instance in removed_from_config {

@@ -16,7 +16,7 @@ use tidings_api::etag::ETag;
 use tidings_api::json_bodies::ProblemBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
-use ureq::http::header::AUTHORIZATION;
+use ureq::http::header::{AUTHORIZATION, RETRY_AFTER};
 use ureq::http::{HeaderValue, Request, Response};
 use ureq::middleware::{Middleware, MiddlewareNext};
 use ureq::unversioned::resolver::DefaultResolver;
@@ -207,8 +207,33 @@ impl AgentClient {
 
     /// Sends `POST path` with `content` and returns the response body.
     pub(crate) fn post_bytes(&self, path: &str, content: &[u8]) -> Result<String, RequestError> {
+        self.read_response(self.send_post(path, content))
+    }
+
+    /// Sends `POST path` like [`post_bytes`](Self::post_bytes), but repeats it for as long as the agent refuses
+    /// it because of a rate limit. Calls `on_wait` with each refusal and the delay that the agent asks for.
+    pub(crate) fn post_bytes_patiently(
+        &self,
+        path: &str,
+        content: &[u8],
+        mut on_wait: impl FnMut(&ProblemBody, Duration),
+    ) -> Result<String, RequestError> {
+        loop {
+            let response = self.send_post(path, content);
+            let delay = response.as_ref().ok().and_then(retry_after);
+            match (self.read_response(response), delay) {
+                (Err(RequestError::ErrorResponse(problem)), Some(delay)) if problem.status == 429 => {
+                    on_wait(&problem, delay);
+                    std::thread::sleep(delay);
+                }
+                (result, _) => return result,
+            }
+        }
+    }
+
+    fn send_post(&self, path: &str, content: &[u8]) -> Result<Response<Body>, ureq::Error> {
         let request = self.http_agent.post(self.url(path)).header("content-type", "application/octet-stream");
-        self.read_response(request.config().timeout_global(Some(self.timeout)).build().send(content))
+        request.config().timeout_global(Some(self.timeout)).build().send(content)
     }
 
     /// Opens the stream of server-sent events at `path`, resuming after `last_event_id` if given.
@@ -291,6 +316,12 @@ impl AgentClient {
         let cause = if let ureq::Error::Io(error) = error { error.to_string() } else { error.to_string() };
         RequestError::Unreachable { endpoint, cause }
     }
+}
+
+/// Returns the delay in the `Retry-After` header of `response`, if it has one.
+fn retry_after(response: &Response<Body>) -> Option<Duration> {
+    let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds))
 }
 
 /// Middleware that adds the bearer token to each request. The header is marked as sensitive, so that neither

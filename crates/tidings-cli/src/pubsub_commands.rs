@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::ValueBody;
+use tidings_api::json_bodies::{ProblemBody, ValueBody};
 use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timestamps::elapsed_since;
@@ -33,7 +33,7 @@ pub struct PublishArgs {
     /// The message to publish. If omitted or `-`, the message is read from stdin
     #[arg(allow_negative_numbers = true)]
     message: Option<String>,
-    /// Publish each line of stdin as a separate message
+    /// Publish each line of stdin as a separate message, and wait whenever the node has no room for more
     #[arg(long, conflicts_with = "message")]
     lines: bool,
     #[command(flatten)]
@@ -122,8 +122,17 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
             Some(message) if message != "-" => message.into_bytes(),
             _ => read_value_from_stdin()?,
         };
-        return publish_message(&client, &topic, &message, &client_args);
+        return print_receipt(&client.post_bytes(&topic_url_path(&topic), &message)?, &client_args);
     }
+    let mut has_explained_wait = false;
+    let mut report_wait = |problem: &ProblemBody, delay: Duration| {
+        let mut note = format!("waiting {} for the agent to accept more messages", format_duration(delay));
+        if !std::mem::replace(&mut has_explained_wait, true) {
+            note = format!("{note}, because {}\nto avoid this: {}", problem.detail, problem.fix);
+        }
+        // The note is best effort, because stderr may be closed.
+        let _ = writeln!(io::stderr(), "{note}");
+    };
     let mut stdin = io::stdin().lock();
     loop {
         let mut line = Vec::new();
@@ -138,18 +147,14 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
             return Ok(());
         }
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        publish_message(&client, &topic, line.strip_suffix(b"\r").unwrap_or(line), &client_args)?;
+        let message = line.strip_suffix(b"\r").unwrap_or(line);
+        let receipt = client.post_bytes_patiently(&topic_url_path(&topic), message, &mut report_wait)?;
+        print_receipt(&receipt, &client_args)?;
     }
 }
 
-fn publish_message(
-    client: &AgentClient,
-    topic: &str,
-    message: &[u8],
-    client_args: &ClientArgs,
-) -> Result<(), CliError> {
-    let body = client.post_bytes(&topic_url_path(topic), message)?;
-    output::print_object(client_args.output_args.output, &body, |receipt: PublishReceiptBody| {
+fn print_receipt(body: &str, client_args: &ClientArgs) -> Result<(), CliError> {
+    output::print_object(client_args.output_args.output, body, |receipt: PublishReceiptBody| {
         Ok(format!("published to topic {}", escape_for_terminal(&receipt.topic)))
     })
 }

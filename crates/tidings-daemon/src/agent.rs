@@ -321,6 +321,7 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         .fanout(config.fanout)
         .mongering(config.rumor_spread)
         .hold(config.write_batch_delay)
+        .push_budget(config.push_datagrams_per_second)
         .rumor_budget(config.rumor_datagrams_per_second, config.rumor_bytes_per_second)
         .retention(config.topic_retention)
         .topic_limits(config.max_topic_keys, config.max_topic_bytes)

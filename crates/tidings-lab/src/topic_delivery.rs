@@ -153,9 +153,9 @@ fn measure_max_sustained_rate(lab: &Lab<'_>) -> Row {
     };
     let rates = (2..).map(|steps| steps * RATE_STEP);
     let max_rate = rates.take_while(is_sustained).last().unwrap_or(0);
-    // The expected rate follows from each node retaining at most 4,096 messages, for one minute each.
+    // The expected rate follows from each node retaining at most 8,192 messages, for one minute each.
     result_row("all that is sustained", "tidings", "messages_per_second", max_rate as f64)
-        .with_expected(4_096.0 / 60.0 * NODE_COUNT as f64)
+        .with_expected(8_192.0 / 60.0 * NODE_COUNT as f64)
         .at_least(1_000.0)
 }
 

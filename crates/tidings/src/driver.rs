@@ -923,9 +923,11 @@ impl Driver {
                 let source = MessageSource::Datagram { from, len };
                 let answered_exchange = contact_attempts::answered_exchange_id(message);
                 let sender = message.sender.id;
-                // A health notice travels on an ACK2, but may be unsolicited.
+                // Direct pushes and health notices travel on an ACK2, but may be unsolicited.
+                let is_direct_push = matches!(message.body, Body::Ack2(_)) && message.exchange == 0;
                 let is_reply = matches!(message.body, Body::Ack(_) | Body::Ack2(_) | Body::Report(_))
-                    && envelope.health_notice.is_none();
+                    && envelope.health_notice.is_none()
+                    && !is_direct_push;
                 let now = self.clock.now();
                 if let Err(rejected) = self.core.handle_envelope(now, source, envelope) {
                     self.stats.record_rejected_sender(rejected.reason(), from);

@@ -135,6 +135,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("fanout", "5"),
         ("rumors", "blind-coin-2x3"),
         ("hold", "5ms"),
+        ("push_datagrams", "6"),
         ("rumor_datagrams", "7"),
         ("rumor_bytes", "8KiB"),
         ("retention", "30s"),
@@ -191,7 +192,8 @@ fn show_config_per_source(settings: &[(&str, &str)]) -> [(&'static str, CommandO
             _ if key.starts_with("cassandra_") => format!("{} = \"{value}\"\n", key.replace('_', ".")),
             // A TOML table extends to the end of the file, so this setting must come last.
             "allow_requests" => format!("[requests]\nallow = [\"{value}\"]\n"),
-            "fanout" | "patience" | "max_keys" | "rumor_datagrams" | "topic_keys" | "topic_datagrams" => {
+            "fanout" | "patience" | "max_keys" | "push_datagrams" | "rumor_datagrams" | "topic_keys"
+            | "topic_datagrams" => {
                 format!("{key} = {value}\n")
             }
             _ => format!("{key} = \"{value}\"\n"),
@@ -246,10 +248,11 @@ fn config_table_shows_the_origin_of_each_value() {
         fanout                 1                   default
         rumors                 ring                default
         hold                   20ms                default
+        push_datagrams         2500                default
         rumor_datagrams        512                 default
         rumor_bytes            512KiB              default
         retention              1m                  default
-        topic_keys             4096                default
+        topic_keys             8192                default
         topic_bytes            2MiB                default
         topic_overflow         refuse              default
         topic_datagrams        2048                default

@@ -170,3 +170,33 @@ fn full_topic_storage_names_the_setting_that_drops_old_messages() {
     let mut events = EventStream::open_route(dropping.api_address, "/v1/topics/news?since=1m", None);
     assert_eq!(events.next_event().expect("a message")["value"], "new");
 }
+
+/// Runs `tidings publish log --lines` with the numbers below `count`, and returns its stderr.
+fn publish_numbers(agent: &Agent, count: u32) -> String {
+    let mut command = tidings_command();
+    command.args(["publish", "log", "--lines", "--api", &agent.api_endpoint]);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    let lines: String = (0..count).map(|number| format!("{number}\n")).collect();
+    child.stdin.take().expect("it is piped").write_all(lines.as_bytes()).expect("it reads");
+    let output = child.wait_with_output().expect("it ends");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{stderr}");
+    stderr
+}
+
+#[test]
+fn publishing_lines_waits_for_room_and_says_so() {
+    // The agent itself waits for up to three seconds, so the retention has to be longer.
+    let ann = Agent::start("ann", &["--topic-keys", "3", "--retention", "6s"]);
+    let mut events = EventStream::open_route(ann.api_address, "/v1/topics/log", None);
+    let stderr = publish_numbers(&ann, 4);
+    assert!(stderr.starts_with("waiting ") && stderr.contains("--topic-overflow drop-oldest"), "{stderr}");
+    for number in 0..4 {
+        assert_eq!(events.next_event().expect("a message")["value"], number.to_string());
+    }
+}

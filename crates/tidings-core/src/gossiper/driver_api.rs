@@ -108,7 +108,7 @@ impl Gossiper {
             rtt_estimator: RttEstimator::default(),
             path_mtus: PathMtus::default(),
             address_book: AddressBook::default(),
-            rumors: Rumors::new(&config),
+            rumors: Rumors::new(&config, &extended_config),
             health: HealthState::default(),
             programs: ProgramStates {
                 requests,

@@ -418,7 +418,9 @@ impl Gossiper {
         let owner = batch.deltas.first().map(|delta| delta.owner);
         let is_offered = owner.is_some_and(|id| self.needs.is_update_awaited_from_rumor(id, exchange_id));
         self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.has_caught_up);
-        let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
+        // Only a direct push belongs to no exchange.
+        let is_rumor = is_offered || exchange_id == 0;
+        let arrival_path = if is_rumor { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
         for digest_entry in &batch.large {
             self.needs.stop_awaiting_update(digest_entry.id);

@@ -1,11 +1,13 @@
 //! Spreads updates immediately by rumor mongering, instead of waiting for the next gossip round.
 //!
 //! An owner is *hot* while this node still has to spread its updates. In the ring mode, the updates go to
-//! fixed targets on the ring of node ids. An idle node pushes the deltas at once (see [`immediate_push`]).
+//! fixed targets on the ring of node ids. An idle node pushes the deltas at once (see [`immediate_push`]),
+//! and so does a busy writer in a small cluster (see [`direct_push`]).
 //! Otherwise the targets get batches of digest entries, called *offers*, and pull what they lack (lazy push).
 //! The random mode follows Demers et al., and stops spreading a rumor after a fixed count or by a coin toss.
 //! Gossip rounds repair whatever rumors miss.
 
+mod direct_push;
 mod immediate_push;
 
 use std::time::Duration;
@@ -105,6 +107,7 @@ impl Gossiper {
             self.receive_crash_report(received, crashed);
         }
         self.check_own_digest_entry(now, &rumor.lines);
+        self.rumor_handler().record_push_receipt(sender.id, &rumor.lines);
         let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
         let delivered: Vec<DigestEntry> = rumor.deltas.iter().map(digest_entry_of).collect();
@@ -157,6 +160,7 @@ impl Gossiper {
         self.address_validator.validate_with_rumor_token(from, offer_token, now.moment);
         self.on_direct_contact(now, sender);
         self.check_own_digest_entry(now, digest_entries);
+        self.rumor_handler().record_push_receipt(sender.id, digest_entries);
         let reply_allowance = self.max_reply_bytes(received);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
         let max_bytes = payload_capacity(datagram_size.min(reply_allowance));

@@ -7,6 +7,7 @@
 //! only add speed: if one is lost or dropped, anti-entropy delivers the update.
 
 pub(crate) mod broadcast_tree;
+pub(crate) mod direct_pushes;
 pub(crate) mod ring_overlay;
 
 use std::collections::BTreeMap;
@@ -14,10 +15,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::types::config::Config;
+use crate::types::config::extended::ExtendedConfig;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
+use direct_pushes::DirectPushes;
 
 /// The maximum number of nodes whose updates one queue holds for spreading. The same limit applies to the
 /// nodes whose updates this node has requested and is waiting for.
@@ -61,6 +64,7 @@ pub(crate) struct Rumors {
     topic_pull_budgets: BTreeMap<SocketAddr, SendBudget>,
     /// The peers that are waiting for a large transfer, and until when that is assumed.
     fetching_peers: BTreeMap<NodeId, Moment>,
+    pub direct_pushes: DirectPushes,
 }
 
 /// The rumors still to be spread, the send schedule and the rate limits for one [`RumorClass`].
@@ -181,12 +185,13 @@ impl RumorQueue {
 }
 
 impl Rumors {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, extended_config: &ExtendedConfig) -> Self {
         Self {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
             topic_pull_budgets: BTreeMap::new(),
             fetching_peers: BTreeMap::new(),
+            direct_pushes: DirectPushes::new(extended_config.push_datagrams),
         }
     }
 
@@ -313,7 +318,8 @@ impl Rumors {
 
     /// Returns the time of the next scheduled rumor, or `Moment::NEVER` if there is none.
     pub(crate) fn next_deadline(&self) -> Moment {
-        self.state_queue.next_send_at().min(self.topic_queue.next_send_at())
+        let next_batch_at = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
+        next_batch_at.min(self.direct_pushes.next_send_at())
     }
 
     /// Returns the number of queued rumors.
@@ -380,7 +386,8 @@ mod tests {
     use super::*;
 
     fn new_rumors() -> Rumors {
-        Rumors::new(&Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") })
+        let config = Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") };
+        Rumors::new(&config, &ExtendedConfig::default())
     }
 
     fn at_millis(millis: u64) -> Moment {

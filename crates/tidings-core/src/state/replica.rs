@@ -146,9 +146,7 @@ impl Replica {
     /// Returns the number of non-reserved keys that have a value. This does not scan all entries of a large
     /// replica.
     pub(crate) fn user_key_count(&self) -> usize {
-        let reserved_entries =
-            self.entries_with_prefix(Key::RESERVED_PREFIX).filter(|(_, entry)| entry.value.is_some());
-        self.entries.len() - self.entries.tombstone_count() - reserved_entries.count()
+        self.entries.user_value_count()
     }
 
     /// Returns the total length of all keys and values, in bytes.

@@ -310,7 +310,7 @@ impl Config {
             forget_after: Duration::from_secs(24 * 3_600),
             max_nodes: 65_536,
             retention: Duration::from_secs(60),
-            topic_keys: 4_096,
+            topic_keys: 8_192,
             topic_bytes: 2 << 20,
             topic_overflow: TopicOverflow::default(),
             durable: false,

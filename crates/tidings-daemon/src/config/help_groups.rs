@@ -52,6 +52,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
             "hold",
             "flow_control",
             "rumors",
+            "push_datagrams",
             "rumor_datagrams",
             "rumor_bytes",
             "topic_keys",

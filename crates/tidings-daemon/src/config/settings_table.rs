@@ -589,6 +589,21 @@ pub const SETTINGS: &[SettingSpec] = &[
         to_json: |config| json!(format_duration(config.write_batch_delay)),
     },
     SettingSpec {
+        key: "push_datagrams",
+        value_name: "NUMBER",
+        help: "The maximum number of datagrams per second in which a busy node pushes each of its writes \
+               straight to all peers, in a cluster of up to 17 nodes. With 0, such writes wait for --hold",
+        valid_values_hint: "a number from 0 to 100000",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.push_datagrams_per_second,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &(0..=100_000))?,
+            )
+        },
+        to_json: |config| json!(config.push_datagrams_per_second),
+    },
+    SettingSpec {
         key: "rumor_datagrams",
         value_name: "NUMBER",
         help: "The maximum number of datagrams per second that this node sends to forward new updates \

@@ -171,10 +171,9 @@ fn write_is_persisted_before_being_gossiped() {
         });
         sim.crash(nodes[2]);
         sim.run(10 * SECOND);
-        assert!(
-            nodes[..2].iter().all(|&node| value_text(&sim, node, nodes[2], &key).is_none()),
-            "no peer has the write yet"
-        );
+        let has_reached_a_peer =
+            nodes[..2].iter().any(|&node| value_text(&sim, node, nodes[2], &key).is_some());
+        assert!(crash_after_micros > 2_000 || !has_reached_a_peer, "no peer has an unsaved write");
         sim.restart(nodes[2], DiskAfterCrash::Kept);
         sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes) && sim.has_converged())
             .expect("the node is live again");

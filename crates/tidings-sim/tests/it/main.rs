@@ -10,6 +10,7 @@ mod cpu_overload;
 mod crash_watch;
 mod deletion_and_expiry;
 mod detection_under_stress;
+mod direct_pushes;
 mod disk_bypassing_writes;
 mod encryption;
 mod failure_detection;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, Delta, DigestEntry, EventKind, Generation, Heartbeat, HeartbeatState, Key, MemberState,
-    Message, MessageCodec, Moment, NodeId, Rumor, RumorSpread, Sender, Version,
+    Body, Config, Delta, DigestEntry, EventKind, ExtendedConfig, Generation, Heartbeat, HeartbeatState, Key,
+    MemberState, Message, MessageCodec, Moment, NodeId, Rumor, RumorSpread, Sender, Version,
 };
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
@@ -74,9 +74,14 @@ fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
 }
 
 #[test]
-fn first_write_is_sent_at_once_and_later_ones_wait_at_most_the_hold() {
+fn without_direct_pushes_only_the_first_write_is_sent_at_once() {
     let config = Config { hold: 50 * MILLISECOND, interval: MINUTE, ..config() };
-    let (mut sim, nodes) = lan_cluster(1, 3, &config);
+    let mut extended_config = ExtendedConfig::default();
+    extended_config.push_datagrams = 0;
+    let mut sim = Simulation::new(1);
+    sim.set_extended_config(extended_config);
+    let nodes = sim.start_with_known_members(3, &config);
+    sim.run(3 * SECOND);
     let spread_time = |sim: &mut Simulation, key: &str| {
         sim.set(nodes[0], key, "value");
         let has_spread =

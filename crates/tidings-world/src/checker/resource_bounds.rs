@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidings_core::{Body, Config, Generation, Gossiper, Message, Moment, Rumor, Version};
+use tidings_core::{Body, Config, Generation, Gossiper, Message, Moment, Rumor, RumorSpread, Version};
 
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
@@ -25,6 +25,8 @@ pub(super) struct SendRateCounters {
     rumors_sent: WindowedCounter,
     /// Counts the RUMOR messages sent in the current second that are flagged as topic (pub/sub) traffic.
     topic_rumors_sent: WindowedCounter,
+    /// Counts the direct pushes, and the requests for their receipts, sent in the current second.
+    direct_pushes_sent: WindowedCounter,
     /// Counts the ASK messages sent in the current second. An ASK requests the updates that a RUMOR
     /// advertised.
     update_requests_sent: WindowedCounter,
@@ -131,6 +133,13 @@ const MAX_INCOMING_STREAMS: usize = 16;
 /// four nodes that have connected to it.
 const MAX_WATCHED_NODES: usize = 5;
 
+/// Returns whether `message` is an ACK2 that answers no request, or asks for the receipt of such messages.
+fn is_part_of_direct_push(config: &Config, message: &Message) -> bool {
+    let is_ring = matches!(config.mongering, RumorSpread::Ring { .. });
+    matches!(&message.body, Body::Ack2(batch) if message.exchange == 0 && !batch.deltas.is_empty())
+        || matches!(&message.body, Body::Rumor(rumor) if is_ring && rumor.wants_feedback)
+}
+
 impl Checker {
     /// Checks the size, content and rate of a datagram of `len` bytes that a node sends.
     pub(crate) fn on_datagram_sent(
@@ -154,6 +163,8 @@ impl Checker {
             self.check_failure_broadcast_rate(now, node_index, node);
         } else if matches!(&message.body, Body::Rumor(rumor) if rumor.crashed.is_some()) {
             self.check_crash_report_rate(now, node_index);
+        } else if is_part_of_direct_push(&node.config, message) {
+            self.check_direct_push_rate(now, node_index, node);
         } else if matches!(message.body, Body::Rumor(_) | Body::Ask(_)) {
             self.check_rumor_rate_limits(now, node_index, node, message);
         }
@@ -174,6 +185,21 @@ impl Checker {
                 );
                 self.record_violation(Promise::B3, now, node_index, description);
             }
+        }
+    }
+
+    /// Checks that a node's direct pushes stay within their budget, plus the fiftieth that it may spend in advance
+    /// (promise B3).
+    fn check_direct_push_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
+        let budget = node.extended_config.push_datagrams;
+        let max_datagrams = if budget == 0 { 0 } else { budget + budget / 50 + RUMOR_BURST_ALLOWANCE };
+        let rates = &mut self.node_observations_mut(node_index).send_rates;
+        let sent_count = rates.direct_pushes_sent.increment(now, Duration::from_secs(1));
+        if sent_count > max_datagrams {
+            let description = format_args!(
+                "the node sent {sent_count} direct pushes in one second, but the limit is {max_datagrams}"
+            );
+            self.record_violation(Promise::B3, now, node_index, description);
         }
     }
 

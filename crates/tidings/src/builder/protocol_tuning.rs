@@ -151,11 +151,23 @@ impl Builder {
 
     /// Sets how long this node batches its own writes. The default is 20 ms.
     ///
-    /// A write that follows at least this long after the previous one is sent at once. Any other write waits
-    /// up to this long, or for the next batch if the node is busy relaying other nodes' updates.
+    /// A write that follows at least this long after the previous one is sent at once, and so are others within
+    /// the [`push_budget`](Self::push_budget). Any other write waits up to this long, or for the next batch if
+    /// the node is busy relaying other nodes' updates.
     #[must_use]
     pub fn hold(mut self, hold: Duration) -> Self {
         self.config.hold = hold;
+        self
+    }
+
+    /// Limits the datagrams per second in which this node, while it is busy, pushes each of its writes straight
+    /// to all peers. The default is 2,500, and 0 turns these pushes off.
+    ///
+    /// Writes beyond the budget share a datagram. In a cluster of more than 17 nodes, a busy node always
+    /// batches its writes for [`hold`](Self::hold).
+    #[must_use]
+    pub fn push_budget(mut self, datagrams_per_second: u32) -> Self {
+        self.extended_config.push_datagrams = datagrams_per_second;
         self
     }
 
@@ -183,7 +195,7 @@ impl Builder {
     /// [`state_limits`](Self::state_limits).
     ///
     /// Messages are stored as keys of the node's state: one key per message, plus one per topic. The default
-    /// is 4,096 keys and 2 MiB, and the limits are capped at half of the state limits.
+    /// is 8,192 keys and 2 MiB, and the limits are capped at half of the state limits.
     #[must_use]
     pub fn topic_limits(mut self, max_keys: usize, max_bytes: usize) -> Self {
         self.config.topic_keys = max_keys;

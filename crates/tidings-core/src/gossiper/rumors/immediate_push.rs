@@ -56,11 +56,20 @@ impl RumorHandler<'_> {
             queue.last_received_update_at = Some(now);
         }
 
+        let is_idle = !is_relaying && !follows_own_write;
+        if may_push && is_idle {
+            queue.pending_push.get_or_insert(*previous);
+        }
+        if may_push && is_own && class == RumorClass::MembershipAndKeys {
+            if is_idle {
+                self.rumors.direct_pushes.on_tree_push(*previous);
+            } else {
+                self.rumors.direct_pushes.schedule(*previous, follows_own_write);
+            }
+        }
+
         if !may_push || is_relaying {
             return next_batch_at;
-        }
-        if !follows_own_write {
-            queue.pending_push.get_or_insert(*previous);
         }
         if is_own {
             now + hold
@@ -80,6 +89,7 @@ impl RumorHandler<'_> {
                 self.push_update(now, class, previous);
             }
         }
+        self.send_direct_push(now);
     }
 
     fn push_update(&mut self, now: Time, class: RumorClass, previous: DigestEntry) {

@@ -33,6 +33,8 @@ pub(super) struct IndexedEntries {
     by_version: BTreeSet<(Version, Key)>,
     tombstones: BTreeSet<(Version, Key)>,
     by_expiry: BTreeSet<(Moment, Key)>,
+    /// The number of entries for which [`is_user_value`] holds.
+    user_value_count: usize,
 }
 
 /// An iterator over the entries of an [`EntryStore`], in key order.
@@ -166,6 +168,14 @@ impl EntryStore {
             .chain(self.filter_list_in_version_order(|entry| entry.value.is_none()))
     }
 
+    /// Returns the number of non-reserved keys that have a value.
+    pub(super) fn user_value_count(&self) -> usize {
+        match self {
+            Self::SortedList(list) => list.iter().filter(|(key, entry)| is_user_value(key, entry)).count(),
+            Self::Indexed(indexed) => indexed.user_value_count,
+        }
+    }
+
     /// Returns the number of tombstones.
     pub(super) fn tombstone_count(&self) -> usize {
         match self {
@@ -211,6 +221,10 @@ impl EntryStore {
     }
 }
 
+fn is_user_value(key: &Key, entry: &Entry) -> bool {
+    entry.value.is_some() && !key.is_reserved()
+}
+
 /// Searches a sorted list for `key`, like `binary_search`. The last key is compared first, because keys often
 /// arrive in order and reserved keys sort after most others.
 fn search_key(list: &[(Key, Entry)], key: &str) -> Result<usize, usize> {
@@ -226,6 +240,7 @@ impl IndexedEntries {
     fn insert(&mut self, key: Key, entry: Entry) -> Option<Entry> {
         let Entry { version, expires, .. } = entry;
         let is_tombstone = entry.value.is_none();
+        self.user_value_count += usize::from(is_user_value(&key, &entry));
         // The indexes share the stored key, so that an overwritten entry does not hold two copies of it.
         let (key, old_entry) = match self.by_key.entry(key) {
             btree_map::Entry::Occupied(mut slot) => (slot.key().clone(), Some(slot.insert(entry))),
@@ -255,6 +270,7 @@ impl IndexedEntries {
     }
 
     fn remove_from_indexes(&mut self, key: &Key, old_entry: &Entry) {
+        self.user_value_count -= usize::from(is_user_value(key, old_entry));
         if old_entry.value.is_none() {
             self.tombstones.remove(&(old_entry.version, key.clone()));
         }

@@ -13,10 +13,13 @@ pub struct ExtendedConfig {
     /// Whether [health keys](crate::Key::is_health_key) overtake their owner's other writes on the way to and
     /// from this node. The default is `true`. See [`Gossiper::lookup_value`](crate::Gossiper::lookup_value).
     pub health_notices: bool,
+    /// The maximum number of datagrams per second in which a busy node of a small cluster pushes its own writes
+    /// straight to all peers. The default is 2,500. With 0, such writes wait for [`hold`](crate::Config::hold).
+    pub push_datagrams: u32,
 }
 
 impl Default for ExtendedConfig {
     fn default() -> Self {
-        Self { compression: true, health_notices: true }
+        Self { compression: true, health_notices: true, push_datagrams: 2_500 }
     }
 }

@@ -62,7 +62,7 @@ fn lagging_node_gets_exact_gaps_without_slowing_or_flooding_the_publisher() {
     let (received, _) = received_and_missed(&sim, subscriber);
     assert!(received > 5_000, "only {received} messages were delivered while the node lagged");
     assert!(sim.counts().asks < 8 * 150, "{} requests", sim.counts().asks);
-    sim.run(10 * SECOND);
+    sim.run(20 * SECOND);
     let (received, missed) = received_and_missed(&sim, subscriber);
     assert!(missed > 0);
     assert_eq!(received + missed, 40_000);
@@ -135,4 +135,13 @@ fn sequence_numbers_keep_rising_across_a_restart_without_a_disk() {
     sim.run(20 * SECOND);
     let deliveries = deliveries_as_text(&sim, subscriber);
     assert_eq!(deliveries[deliveries.len() - 2..], ["-?", "after"]);
+}
+
+#[test]
+fn default_limits_hold_a_burst_of_8000_small_messages() {
+    let (mut sim, nodes) = converged_cluster(63, 3, &config(), MILLISECOND);
+    let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
+    publish_steadily(&mut sim, nodes[0], 8_000, 1);
+    sim.run(SECOND);
+    assert_eq!(received_and_missed(&sim, subscriber), (8_000, 0));
 }

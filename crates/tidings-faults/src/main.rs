@@ -50,6 +50,7 @@ mod stalls;
 mod test_run;
 mod time_set;
 mod workload;
+mod write_storm;
 
 /// The exit code of a run that could neither confirm nor refute the guarantees. A run that finds a violation
 /// exits with 1.
@@ -106,6 +107,8 @@ enum Command {
     Restarts(restart_trials::RestartArgs),
     /// Time the detection of failures under stress, and exit with 1 if a trial misses its goal
     Detection(detection_trials::DetectionArgs),
+    /// Overwrite keys faster than bad links can carry, and exit with 1 after a wrong verdict or a lost write
+    Storm(write_storm::StormArgs),
 }
 
 fn main() -> ExitCode {
@@ -116,6 +119,8 @@ fn main() -> ExitCode {
         restart_trials::run(args)
     } else if let Some(Command::Detection(args)) = &args.command {
         detection_trials::run(args)
+    } else if let Some(Command::Storm(args)) = &args.command {
+        write_storm::run(args)
     } else if let Some(port) = args.serve {
         child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {

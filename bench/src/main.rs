@@ -10,6 +10,7 @@ mod false_positives_chart;
 mod library_versions;
 mod markdown_report;
 mod peer_libraries;
+mod process_usage;
 mod real_systems;
 mod result_row;
 mod simulated_cluster;

@@ -13,6 +13,7 @@ mod idle_cluster;
 mod idle_exchange;
 mod largest_cluster;
 mod memory_per_member;
+mod real_catalog;
 mod real_crash_detection;
 mod real_health_query;
 mod real_message_throughput;
@@ -105,7 +106,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
 pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
-pub(crate) const ALL_WORKLOADS: [Workload; 21] = [
+pub(crate) const ALL_WORKLOADS: [Workload; 22] = [
     idle_exchange::WORKLOAD,
     change_reconciliation::WORKLOAD,
     cpu_instruction_count::WORKLOAD,
@@ -126,6 +127,7 @@ pub(crate) const ALL_WORKLOADS: [Workload; 21] = [
     real_crash_detection::WORKLOAD,
     real_message_throughput::WORKLOAD,
     real_health_query::WORKLOAD,
+    real_catalog::WORKLOAD,
     real_write_cost::WORKLOAD,
 ];
 

@@ -9,10 +9,11 @@ use anyhow::Result;
 use super::http_client::HttpConnection;
 use super::poll_until;
 use super::server_process::{ServerProcess, free_address};
+use crate::process_usage::ProcessUsage;
 
 /// A Consul server that is its own leader, and so answers queries without a network hop.
 pub(crate) struct ConsulServer {
-    _server: ServerProcess,
+    server: ServerProcess,
     /// The address of the HTTP API.
     pub(crate) address: SocketAddr,
 }
@@ -36,6 +37,11 @@ impl ConsulServer {
         server.wait_until_listening(address).await?;
         let mut connection = HttpConnection::connect(address).await?;
         poll_until("a leader", async || Ok(connection.get_json("/v1/status/leader").await? != "")).await?;
-        Ok(Self { _server: server, address })
+        Ok(Self { server, address })
+    }
+
+    /// Returns the server's resource usage.
+    pub(crate) fn usage(&self) -> ProcessUsage {
+        self.server.usage()
     }
 }

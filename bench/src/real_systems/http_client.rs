@@ -1,6 +1,6 @@
 //! A minimal HTTP/1.1 client, which sends each request with one system call and reuses its buffers.
 
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
@@ -14,6 +14,8 @@ pub(crate) struct HttpConnection {
     request: Vec<u8>,
     line: String,
     body: Vec<u8>,
+    /// The `ETag` of the last response, which is empty if it had none.
+    etag: String,
 }
 
 /// A complete response.
@@ -42,7 +44,7 @@ impl HttpConnection {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = BufReader::with_capacity(64 * 1024, stream);
-        Ok(Self { stream, request: Vec::new(), line: String::new(), body: Vec::new() })
+        Ok(Self { stream, request: Vec::new(), line: String::new(), body: Vec::new(), etag: String::new() })
     }
 
     /// Sends a request and reads the whole response.
@@ -62,6 +64,20 @@ impl HttpConnection {
         Ok(serde_json::from_slice(self.request("GET", path, b"").await?.success()?)?)
     }
 
+    /// Fetches `path`, and then starts a long-poll for its next change without waiting for the response.
+    pub(crate) async fn start_long_poll(&mut self, path: &str) -> Result<()> {
+        self.request("GET", path, b"").await?.success()?;
+        let etag = &self.etag;
+        let request =
+            format!("GET {path}?wait=10m HTTP/1.1\r\nHost: 127.0.0.1\r\nIf-None-Match: {etag}\r\n\r\n");
+        Ok(self.stream.write_all(request.as_bytes()).await?)
+    }
+
+    /// Returns whether the server has neither responded nor closed the connection since the last response.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.stream.get_ref().try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
     async fn send(&mut self, method: &str, path: &str, body: &[u8]) -> Result<()> {
         self.request.clear();
         let length = body.len();
@@ -76,11 +92,15 @@ impl HttpConnection {
     async fn read_head(&mut self) -> Result<ResponseHead> {
         let status = self.read_line().await?.split(' ').nth(1).context("invalid status line")?.parse()?;
         let mut content_length = None;
+        let mut etag = None;
         while let Some((name, value)) = self.read_line().await?.split_once(':') {
             if name.eq_ignore_ascii_case("content-length") {
                 content_length = Some(value.trim().parse()?);
+            } else if name.eq_ignore_ascii_case("etag") {
+                etag = Some(value.trim().to_owned());
             }
         }
+        self.etag = etag.unwrap_or_default();
         Ok(ResponseHead { status, content_length })
     }
 

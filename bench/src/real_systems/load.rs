@@ -21,18 +21,39 @@ pub(crate) struct AcceptedWrite {
     pub(crate) started_at: Instant,
 }
 
-/// Writes the keys `numbers`, `rate` of them per second, through each of `writers` in rotation.
+/// When writes are due, whether or not earlier ones have been answered (an open loop).
+#[derive(Clone, Copy)]
+pub(crate) struct Schedule {
+    /// The number of bursts per second.
+    pub(crate) rate: u32,
+    /// The number of writes in each burst, which are a millisecond apart.
+    pub(crate) burst: u32,
+}
+
+impl Schedule {
+    /// Returns a schedule of `rate` evenly spaced writes per second.
+    pub(crate) const fn steady(rate: u32) -> Self {
+        Self { rate, burst: 1 }
+    }
+
+    fn due_after(self, index: u32) -> Duration {
+        Duration::from_secs(1) * (index / self.burst) / self.rate
+            + Duration::from_millis(1) * (index % self.burst)
+    }
+}
+
+/// Writes the keys `numbers` on `schedule`, through each of `writers` in rotation.
 ///
 /// If a writer is still waiting for a response when its next write is due, that wait counts towards the next
 /// write's latency. Otherwise a stalled server would hide most of the stall (coordinated omission).
-pub(crate) async fn write_at_rate(
+pub(crate) async fn write_on_schedule(
     writers: Vec<Box<dyn Writer>>,
     numbers: Range<u32>,
-    rate: u32,
+    schedule: Schedule,
 ) -> Result<Vec<AcceptedWrite>> {
     let start = Instant::now();
     let first_number = numbers.start;
-    let due_at = move |number: u32| start + Duration::from_secs(1) * (number - first_number) / rate;
+    let due_at = move |number: u32| start + schedule.due_after(number - first_number);
     let end = due_at(numbers.end);
     let writer_count = writers.len();
     let mut tasks = JoinSet::new();

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::poll_until;
+use crate::process_usage::ProcessUsage;
 
 const LOG_FILE: &str = "output.log";
 
@@ -44,6 +45,11 @@ impl ServerProcess {
     /// Returns everything that the server has printed so far.
     pub(super) fn log(&self) -> Result<String> {
         Ok(fs::read_to_string(self.directory.path().join(LOG_FILE))?)
+    }
+
+    /// Returns the server's resource usage.
+    pub(super) fn usage(&self) -> ProcessUsage {
+        ProcessUsage::of(&self.child)
     }
 
     /// Sends SIGKILL to the server.

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::etcd::EtcdCluster;
-use super::load::{AcceptedWrite, write_at_rate};
+use super::load::{AcceptedWrite, Schedule, write_on_schedule};
 use super::store::{Storage, Store, Watcher, Writer};
 use super::system::System;
 use super::valkey::ValkeyCluster;
@@ -20,7 +20,7 @@ use crate::tidings_nodes::agent_processes::{AgentCluster, AgentOptions};
 /// The maximum number of writes in flight under load.
 const CONCURRENT_WRITERS: usize = 32;
 
-/// A cluster with a writer on one node and a watcher on each of the others.
+/// A cluster with a writer on one node and watchers on others.
 pub(crate) struct WatchedStore {
     store: Box<dyn Store>,
     writer: Box<dyn Writer>,
@@ -37,11 +37,13 @@ struct Notification {
 }
 
 impl WatchedStore {
-    /// Starts a cluster of `count` nodes, and checks that a write reaches all watchers.
+    /// Starts a cluster of `count` nodes, of which the last `watcher_count` have a watcher, and checks that a
+    /// write reaches all watchers.
     pub(crate) async fn start(
         system: System,
         program: &Path,
         count: usize,
+        watcher_count: usize,
         storage: Storage,
     ) -> Result<Self> {
         let store: Box<dyn Store> = match system {
@@ -56,7 +58,8 @@ impl WatchedStore {
         };
         let (sender, notifications) = mpsc::unbounded_channel();
         let mut watchers = JoinSet::new();
-        for watcher in wait_for("the watches", store.watchers()).await? {
+        for watcher in wait_for("the watches", store.watchers()).await?.into_iter().rev().take(watcher_count)
+        {
             watchers.spawn(forward_notifications(watcher, sender.clone()));
         }
         let writer = store.writer().await?;
@@ -75,22 +78,28 @@ impl WatchedStore {
         self.record_latencies(&[write]).await
     }
 
-    /// Writes `count` keys at `rate` per second, and waits until all watchers have seen them. Fails if the
-    /// cluster does not accept that rate, because the latencies would then be those of a lighter load.
-    pub(crate) async fn measure_load(&mut self, count: u32, rate: u32) -> Result<()> {
+    /// Writes `count` keys on `schedule`, and returns the milliseconds that each took to reach each watcher. Fails
+    /// if the cluster does not accept that rate, because the latencies would then be those of a lighter load.
+    pub(crate) async fn measure_load(
+        &mut self,
+        count: u32,
+        schedule: Schedule,
+    ) -> Result<SortedMeasurements> {
         let mut writers = Vec::new();
         for _ in 0..CONCURRENT_WRITERS {
             writers.push(self.store.writer().await?);
         }
         let numbers = self.next_number..self.next_number + count;
         self.next_number = numbers.end;
-        let writes = write_at_rate(writers, numbers.clone(), rate).await?;
+        let writes = write_on_schedule(writers, numbers.clone(), schedule).await?;
         ensure!(
             writes.len() == numbers.len(),
             "only {} of {count} writes were accepted in time",
             writes.len()
         );
-        self.record_latencies(&writes).await
+        self.latencies.clear();
+        self.record_latencies(&writes).await?;
+        Ok(self.latencies_to_each())
     }
 
     /// Returns the milliseconds that each write took to reach each watcher.

@@ -1,6 +1,5 @@
-//! Starts real agents on loopback, and measures their CPU time through `/proc`.
+//! Starts real agents on loopback.
 
-use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,6 +8,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tempfile::TempDir;
+
+use crate::process_usage::ProcessUsage;
 
 /// The agent processes of one cluster. Dropping this value kills them and deletes their data directories.
 #[derive(Debug, Default)]
@@ -54,26 +55,8 @@ impl AgentCluster {
         options: &AgentOptions<'_>,
     ) -> io::Result<Self> {
         let mut cluster = Self::default();
-        for number in 0..count {
-            let mut command = tidings_command(program);
-            command.args(["agent", "--cluster", cluster_name, "--name", &format!("{cluster_name}-{number}")]);
-            command.args(["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
-            command.args(options.flags);
-            if let Some(seed) = cluster.agents.first() {
-                command.args(["--seed", &seed.gossip]);
-            }
-            if options.has_data_dir {
-                let data_dir = TempDir::with_prefix("tidings-bench-")?;
-                command.arg("--data-dir").arg(data_dir.path());
-                cluster.data_dirs.push(data_dir);
-            }
-            if options.key.is_some() {
-                // Passing the key on stdin leaves no file to clean up.
-                command.args(["--key-file", "/dev/stdin"]);
-            }
-            let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-            cluster.processes.push(child);
-            cluster.agents.push(wait_until_ready(&mut cluster.processes[number], options)?);
+        for _ in 0..count {
+            cluster.add_agent(program, cluster_name, options)?;
         }
         for agent in &cluster.agents {
             run_to_success(tidings_command(program).args([
@@ -85,6 +68,41 @@ impl AgentCluster {
             ]))?;
         }
         Ok(cluster)
+    }
+
+    /// Starts one more agent, and returns its index. The agent may not have joined the others yet.
+    pub(crate) fn add_agent(
+        &mut self,
+        program: &Path,
+        cluster_name: &str,
+        options: &AgentOptions<'_>,
+    ) -> io::Result<usize> {
+        let number = self.processes.len();
+        let mut command = tidings_command(program);
+        command.args(["agent", "--cluster", cluster_name, "--name", &format!("{cluster_name}-{number}")]);
+        command.args(["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
+        command.args(options.flags);
+        if let Some(seed) = self.agents.first() {
+            command.args(["--seed", &seed.gossip]);
+        }
+        if options.has_data_dir {
+            let data_dir = TempDir::with_prefix("tidings-bench-")?;
+            command.arg("--data-dir").arg(data_dir.path());
+            self.data_dirs.push(data_dir);
+        }
+        if options.key.is_some() {
+            // Passing the key on stdin leaves no file to clean up.
+            command.args(["--key-file", "/dev/stdin"]);
+        }
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        self.processes.push(child);
+        self.agents.push(wait_until_ready(&mut self.processes[number], options)?);
+        Ok(number)
+    }
+
+    /// Returns the resource usage of the agent at `index`.
+    pub(crate) fn usage(&self, index: usize) -> ProcessUsage {
+        ProcessUsage::of(&self.processes[index])
     }
 
     /// Returns the agents in the order in which they started.
@@ -99,13 +117,7 @@ impl AgentCluster {
 
     /// Returns the total CPU time that all threads of all agents have used so far.
     pub(crate) fn cpu_time(&self) -> io::Result<Duration> {
-        let mut nanos = 0;
-        for agent in &self.processes {
-            for thread in fs::read_dir(format!("/proc/{}/task", agent.id()))? {
-                nanos += thread_cpu_nanos(&thread?.path())?;
-            }
-        }
-        Ok(Duration::from_nanos(nanos))
+        self.processes.iter().map(|agent| ProcessUsage::of(agent).cpu_time()).sum()
     }
 }
 
@@ -134,13 +146,6 @@ fn wait_until_ready(agent: &mut Child, options: &AgentOptions<'_>) -> io::Result
         )));
     }
     Ok(serde_json::from_str(&line)?)
-}
-
-/// Returns the CPU time in nanoseconds of the thread whose `/proc` directory is `thread_dir`.
-fn thread_cpu_nanos(thread_dir: &Path) -> io::Result<u64> {
-    let schedstat = fs::read_to_string(thread_dir.join("schedstat"))?;
-    let cpu_nanos = schedstat.split_whitespace().next().and_then(|nanos| nanos.parse().ok());
-    cpu_nanos.ok_or_else(|| io::Error::other(format!("cannot find the CPU time in {schedstat:?}")))
 }
 
 /// Returns a command that runs the `tidings` binary without any inherited `TIDINGS_` variables.

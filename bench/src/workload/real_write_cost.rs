@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::cpu_time::as_micros_f64;
 use crate::real_systems::comparison::{Comparison, Metric};
 use crate::real_systems::http_client::HttpConnection;
-use crate::real_systems::load::write_at_rate;
+use crate::real_systems::load::{Schedule, write_on_schedule};
 use crate::real_systems::store::Writer;
 use crate::real_systems::{as_millis_f64, block_on, poll_until, wait_for};
 use crate::result_row::{BetterDirection, Row};
@@ -137,7 +137,7 @@ impl MeteredCluster {
             sleep(Duration::from_secs(seconds.into())).await;
             0
         } else {
-            write_at_rate(writers, numbers, case.rate).await?.len()
+            write_on_schedule(writers, numbers, Schedule::steady(case.rate)).await?.len()
         };
         let ended_at = Instant::now();
         let cpu = self.agents.cpu_time()?.checked_sub(cpu_before).context("a busy thread has exited")?;

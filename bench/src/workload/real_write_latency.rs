@@ -39,7 +39,7 @@ async fn compare(bench: &BenchContext<'_>, storage: Storage) -> Vec<Row> {
         if has_disk { "with" } else { "without" }
     ));
     let mut stores = Comparison::start(bench, &[System::Etcd, System::Valkey], async |system, program| {
-        WatchedStore::start(system, program, NODES, storage).await
+        WatchedStore::start(system, program, NODES, NODES - 1, storage).await
     })
     .await;
     for _ in 0..writes {

@@ -24,7 +24,7 @@ async fn compare(bench: &BenchContext<'_>) -> Vec<Row> {
     let writes = bench.full_or_quick(100, 5);
     bench.report_progress(&format!("real-spread, {nodes} agents"));
     let mut stores = Comparison::start(bench, &[], async |system, program| {
-        WatchedStore::start(system, program, nodes, Storage::Memory).await
+        WatchedStore::start(system, program, nodes, nodes - 1, Storage::Memory).await
     })
     .await;
     sleep(bench.settling_time()).await;

@@ -152,9 +152,10 @@ impl Clients {
             self.look_up(1).await
         };
         let millis = mean_cpu_millis(server, CHANGES, step).await?;
+        let expected_version = self.version.to_string();
         poll_until("the last change", async || {
             let instances = self.native.get_json("/v1/services/service-0").await?;
-            Ok(instances[0]["tags"]["version"] == self.version.to_string())
+            Ok(instances[0]["tags"]["version"] == expected_version)
         })
         .await?;
         Ok(millis)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_core::{EventKind, Key};
 use tidings_sim::{NodeIndex, PerMille, Simulation};
 
-use crate::{MINUTE, SECOND, config, value_text};
+use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
@@ -66,7 +66,7 @@ fn writes_beyond_the_budget_share_a_datagram() {
 fn pushes_stay_within_their_budget() {
     let mut sim = Simulation::new(7);
     sim.enable_checker();
-    let nodes = sim.start_with_known_members(10, &config());
+    let nodes = start_cluster(&mut sim, 10, &config());
     for number in 0..1_500 {
         sim.set(nodes[0], &format!("key-{}", number % 10), &value(number));
         sim.run(MILLISECOND);

@@ -105,10 +105,24 @@ fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> 
 /// tell the peers that died from those that have yet to reappear. A bad link can also silence its only peer.
 fn may_await_lost_peers(model: &ClusterModel<'_>, observer: Node, request: Span) -> bool {
     let timeline = &model.nodes[&observer];
-    let mut losses_of_contact = timeline.isolated.spans().chain(timeline.long_pauses.spans());
+    let without_peers = times_after_losing_last_peer(model, observer);
+    let mut losses_of_contact =
+        timeline.isolated.spans().chain(timeline.long_pauses.spans()).chain(without_peers.spans());
     losses_of_contact.any(|loss| loss.end <= request.end && request.start <= loss.end + REGROUPING_SECS)
         || (timeline.isolated.overlaps(request)
             && model.capacity.limited_at(Bottleneck::Link(observer)).overlaps(request))
+}
+
+/// Returns the times at which no other node was active, unless the last ones had announced their departure.
+/// To `observer`, that looks exactly like a failure of its own network.
+fn times_after_losing_last_peer(model: &ClusterModel<'_>, observer: Node) -> TimeSet {
+    let peers = || model.nodes.iter().filter(|(node, _)| **node != observer).map(|(_, timeline)| timeline);
+    let with_peers: TimeSet = peers().flat_map(|peer| peer.active.spans()).collect();
+    let began_without_notice = |gap: &Span| {
+        let just_before = Span::at(gap.start).extend_into_past(SILENCE_SECS);
+        peers().any(|peer| peer.active.overlaps(just_before) && !peer.departed.overlaps(*gap))
+    };
+    with_peers.complement().spans().filter(began_without_notice).collect()
 }
 
 /// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.

@@ -79,6 +79,18 @@ fn after_a_partition_an_error_may_briefly_replace_only_an_empty_list() {
 }
 
 #[test]
+fn the_loss_of_every_peer_counts_as_a_partition_unless_they_departed() {
+    let peers_return = |secs_ago| {
+        let owner_down = Scenario::new().down(OWNER, since(50.0));
+        HOSTS[2..].iter().fold(owner_down, |scenario, &host| scenario.down(host, ago(60.0, secs_ago)))
+    };
+    assert_eq!(peers_return(11.0).fails(ConsulPassing), Accepted);
+    assert_eq!(peers_return(15.0).fails(ConsulPassing), Breaks(AgentAnswers));
+    let departed = peers_return(11.0).with(Departed(OWNER), since(50.0));
+    assert_eq!(departed.fails(ConsulPassing), Breaks(AgentAnswers));
+}
+
+#[test]
 fn a_service_on_every_peer_is_not_even_briefly_empty() {
     let mut history =
         Scenario::new().cut_off(OBSERVER, since(3.0)).history_with_lookup(ConsulPassing, Ok(ABSENT));

@@ -58,6 +58,7 @@ const ASSETS: &[EmbeddedAsset] = embed_assets![
     "overview-rows.js",
     "poller.js",
     "recovery.js",
+    "responses.js",
     "routes.js",
     "screens/keys.js",
     "screens/lag.js",

@@ -56,7 +56,7 @@ export function ringHoverHandlers(app) {
 function describeNodesWithWrite(app, liveNodes, write, allNodesText) {
   const lackingNodes = liveNodes.filter((node) => !nodeHasWrite(app, write, node.name));
   const pronoun = write.writeCount > 1 ? "them" : "it";
-  if (!lackingNodes.length) return `${allNodesText} received ${pronoun}`;
+  if (!lackingNodes.length) return `on ${allNodesText} nodes`;
   if (write.writtenAt !== null && app.now - write.writtenAt < PROPAGATION_GRACE_MS) return "still spreading";
   // A node that has not answered may or may not have the write.
   const haveAllAnswered = lackingNodes.every((node) => app.views?.nodes.get(node.name)?.state === "answered");
@@ -90,7 +90,11 @@ export function captionLines(app, orderedNodes) {
     return [
       pluralise(recentWriteCount, "write"),
       "in the last second",
-      !views ? null : laggingCount ? `${laggingCount} of ${liveCountText} behind` : `${allNodesText} in sync`,
+      !views
+        ? null
+        : laggingCount
+          ? `${laggingCount} of ${formatNumber(liveNodes.length)} behind`
+          : `${allNodesText} nodes in sync`,
     ];
   }
   const hasSeveralOwners = write.writeCount > 1 && write.versionByOwner.size > 1;

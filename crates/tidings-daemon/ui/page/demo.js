@@ -111,7 +111,7 @@ export function renderDemoControls(app, demo) {
     button(text, actionHandler(app, action), { ...buttonOptions, isSmall: true });
   return h(
     "section",
-    { key: "controls", "aria-label": "Demo controls" },
+    { key: "controls", class: "demo-controls", "aria-label": "Demo controls" },
     h("h2", null, "Inject a fault"),
     faults.length ? h("p", { class: "muted" }, faults.join(" ")) : null,
     h(

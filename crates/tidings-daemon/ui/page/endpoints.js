@@ -3,6 +3,7 @@
  * response is stored in `App`. The polling itself is done by `poller.js`.
  */
 
+import { presentChanges, presentInstance } from "./responses.js";
 import { parseViews, recordConfirmedWrites } from "./views.js";
 
 /** @import { Evidence } from "./facts.js" */
@@ -29,6 +30,8 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  *
  * @typedef Instance An instance of a service.
  * @property {string} service
+ * @property {string} [original_name] the name that a Consul client chose, if the API's `service` differs from it
+ * @property {string} [serviceLabel] the API's `service`; set by the page, which replaces `service` with the original name
  * @property {string} id
  * @property {string} node
  * @property {string} address
@@ -41,6 +44,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {boolean} [doubtful] `true` if the instance was last known to pass, but that cannot be confirmed now
  * @property {string} [reason]
  * @property {string} [since]
+ * @property {string} [healthSince] the API's `since`, if the page has replaced that with the start of an outage
  * @property {boolean} [checked] `false` if the instance has no health check
  * @property {CheckResult} [check] present only if the request asked for checks
  *
@@ -59,6 +63,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {string} node
  * @property {string} [state]
  * @property {string} [service]
+ * @property {string} [original_name]
  * @property {string} [id]
  * @property {string} [health]
  * @property {string} [was] the previous state or health; absent if there was none
@@ -133,7 +138,7 @@ export function defineFeeds(app) {
       path: () => "v1/services",
       intervalMs: () => (isLargeCluster(app) ? 10_000 : 3_000),
       onResponse: (body) => {
-        app.services = body;
+        app.services = body.map(presentInstance);
       },
     },
     timeline: {
@@ -142,7 +147,7 @@ export function defineFeeds(app) {
       onResponse(body) {
         // The last interval is still incomplete.
         if (body.counts.values.length > 1) body.counts.values.pop();
-        app.timeline = body;
+        app.timeline = { ...body, changes: presentChanges(body.changes) };
       },
       onUnsupported: () => {
         app.timeline = null;
@@ -153,7 +158,7 @@ export function defineFeeds(app) {
         `v1/services/${encodeURIComponent(app.route.screen === "service" ? app.route.name : firstFailingService(app))}?checks=true`,
       intervalMs: () => 3_000,
       onResponse: (body) => {
-        app.checks = body;
+        app.checks = body.map(presentInstance);
       },
     },
     evidence: {

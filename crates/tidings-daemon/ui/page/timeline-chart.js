@@ -52,6 +52,44 @@ const trackWidth = ({ width }) => (width < 1000 ? 110 : width - 96 - LABEL_COLUM
  */
 const percentOffset = ({ from, to }, at) => `${(((Math.min(to, Math.max(from, at)) - from) / (to - from)) * 100).toFixed(2)}%`;
 
+/** A label beside a block or a mark is this far from it. A mark at the end of a block fits into that gap. */
+const LABEL_GAP_PX = 8;
+
+/**
+ * Returns the estimated width of a label in pixels.
+ * @param {string} text
+ */
+const textWidth = (text) => text.length * CHAR_WIDTH_PX + 14;
+
+/**
+ * Finds a free place beside each block or mark that has a text. A label is left out rather than placed out of order, so that the
+ * labels of a row read from left to right as the events happened.
+ * @param {{start: number, end: number, text?: string, isBlock?: boolean}[]} items the pixel ranges that are drawn on
+ * @param {number} width
+ */
+export function placeSideLabels(items, width) {
+  const timeOf = (/** @type {(typeof items)[number]} */ item) => (item.isBlock ? item.start : (item.start + item.end) / 2);
+  /** @type {{text: string, left: number, isBefore: boolean}[]} */
+  const labels = [];
+  let minLeft = 0;
+  const ordered = [...items].sort((a, b) => timeOf(a) - timeOf(b));
+  for (const [i, { start, end, text }] of ordered.entries()) {
+    if (!text) continue;
+    const fits = (/** @type {number} */ left) =>
+      left >= minLeft &&
+      left + textWidth(text) <= width &&
+      items.every((item) => item.end <= left || item.start >= left + textWidth(text));
+    const sides = [end + LABEL_GAP_PX, start - LABEL_GAP_PX - textWidth(text)];
+    // An event that follows closely needs the space on the right for its own label.
+    const isFollowed = ordered[i + 1]?.start < end + LABEL_GAP_PX + textWidth(text);
+    const left = (isFollowed ? sides.reverse() : sides).find(fits);
+    if (left === undefined) continue;
+    labels.push({ text, left, isBefore: left < start });
+    minLeft = left + textWidth(text);
+  }
+  return labels;
+}
+
 /**
  * Renders the timeline of one chart row, with a block for each period of problems and a mark for each event, such as a restart.
  * @param {TimeWindow} timeWindow
@@ -60,57 +98,32 @@ const percentOffset = ({ from, to }, at) => `${(((Math.min(to, Math.max(from, at
  */
 export function renderTrack(timeWindow, track, width) {
   const offsetAt = (/** @type {number} */ time) => percentOffset(timeWindow, time);
-  const toPixels = (/** @type {number} */ ms) => (ms / (timeWindow.to - timeWindow.from)) * width;
-  const textWidth = (/** @type {string} */ text) => text.length * CHAR_WIDTH_PX + 14;
-  /**
-   * These horizontal pixel ranges of the chart row are already drawn on. A new label is placed only where it overlaps none of
-   * them.
-   * @type {[number, number][]}
-   */
-  const occupiedRanges = [
-    ...track.blocks.map(
-      (block) => /** @type {[number, number]} */ ([toPixels(block.from - timeWindow.from), toPixels(block.to - timeWindow.from)]),
-    ),
-    ...track.marks.map(
-      (mark) =>
-        /** @type {[number, number]} */ ([toPixels(mark.at - timeWindow.from) - 7, toPixels(mark.at - timeWindow.from) + 7]),
-    ),
-  ];
-  const placeLabel = (/** @type {string} */ text, /** @type {number} */ from, /** @type {number} */ to) => {
-    const rightEdge = toPixels(to - timeWindow.from) + 4;
-    const leftEdge = toPixels(from - timeWindow.from) - 4;
-    const isSpaceFree = (/** @type {number} */ left) =>
-      left >= 0 &&
-      left + textWidth(text) <= width &&
-      occupiedRanges.every(([start, end]) => end <= left || start >= left + textWidth(text));
-    const left = [rightEdge + 4, leftEdge - textWidth(text) - 4].find(isSpaceFree);
-    if (left === undefined || width < 300) return null;
-    occupiedRanges.push([left, left + textWidth(text)]);
-    return left > leftEdge
-      ? h("span", { class: "side-label", style: { left: `${left}px` } }, text)
-      : h("span", { class: "side-label", style: { right: `${width - leftEdge + 4}px` } }, text);
-  };
+  const toPixels = (/** @type {number} */ at) => ((at - timeWindow.from) / (timeWindow.to - timeWindow.from)) * width;
+  /** @type {Parameters<typeof placeSideLabels>[0]} */
+  const items = track.marks.map(({ at, text }) => ({ start: toPixels(at) - 7, end: toPixels(at) + 7, text }));
   const blocks = track.blocks.map(({ from, to, severity, labels, sideLabel = labels[0] }) => {
-    const blockWidth = toPixels(to - from);
+    const blockWidth = toPixels(to) - toPixels(from);
     const innerLabel = severity === "maintenance" ? undefined : labels.find((text) => textWidth(text) <= blockWidth);
+    items.push({ start: toPixels(from), end: toPixels(to), text: innerLabel ? undefined : sideLabel, isBlock: true });
     const width = `max(${severity === "maintenance" ? 0 : 5}px, ${((to - from) / (timeWindow.to - timeWindow.from)) * 100}%)`;
     // A block that is still open is anchored on the right, so that it is visible even if it has only just begun.
     const position = to === timeWindow.to ? { right: "0" } : { left: offsetAt(from) };
-    return [
-      h("span", { class: `block ${severity}`, style: { ...position, width } }, innerLabel),
-      innerLabel ? null : placeLabel(sideLabel, from, to),
-    ];
+    return h("span", { class: `block ${severity}`, style: { ...position, width } }, innerLabel);
   });
-  const marks = track.marks.map((mark) => [
+  const marks = track.marks.map((mark) =>
     h("span", { class: mark.isRemoval ? "mark removal" : "mark", style: { left: offsetAt(mark.at) } }),
-    placeLabel(mark.text, mark.at, mark.at),
-  ]);
+  );
+  const sideLabels = placeSideLabels(width < 300 ? [] : items, width).map(({ text, left, isBefore }) => {
+    const style = isBefore ? { right: `${width - left - textWidth(text)}px` } : { left: `${left}px` };
+    return h("span", { class: "side-label", style }, text);
+  });
   return h(
     "span",
     { class: "track", "aria-hidden": "true" },
     h("span", { class: "baseline", style: { left: offsetAt(track.from) } }),
     blocks,
     marks,
+    sideLabels,
   );
 }
 
@@ -162,6 +175,15 @@ function writeRateBarsPath({ every_ms: intervalMs, values }, timeWindow, width) 
 }
 
 /**
+ * Returns the writes per second in the last complete interval. The agent omits the intervals in which nothing happened.
+ * @param {Pick<import("./endpoints.js").Timeline, "at" | "counts">} timeline
+ */
+export function currentWriteRate({ at, counts: { every_ms: intervalMs, values } }) {
+  const latest = values[values.length - 1];
+  return Date.parse(at) - Date.parse(latest.at) <= 2 * intervalMs ? (latest.writes * 1000) / intervalMs : 0;
+}
+
+/**
  * Renders the row that shows the cluster's write rate.
  * @param {App} app
  * @param {TimeWindow} timeWindow
@@ -173,8 +195,7 @@ function renderWriteRate({ timeline, uiState }, timeWindow, width) {
   const cacheKey = JSON.stringify([timeline.at, timeWindow.from, timeWindow.to, width]);
   if (uiState.bars?.cacheKey !== cacheKey)
     uiState.bars = { cacheKey, path: writeRateBarsPath(timeline.counts, timeWindow, width) };
-  const { every_ms: intervalMs, values } = timeline.counts;
-  const currentRate = (values[values.length - 1].writes * 1000) / intervalMs;
+  const currentRate = currentWriteRate(timeline);
   return h(
     "div",
     { key: "writes", class: "section writes" },

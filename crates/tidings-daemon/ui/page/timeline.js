@@ -57,7 +57,7 @@ const MIN_BLOCK_DURATION_MS = 10 * SECOND;
 /** Events within this time of each other are treated as one event. */
 export const SAME_EVENT_WINDOW_MS = 10 * SECOND;
 /** An instance is `failing` with this reason until its first health check has run. */
-export const NOT_CHECKED_REASON = "it was not checked yet";
+export const NOT_CHECKED_REASON = "the health check has not run yet";
 /**
  * A new instance is `failing` until its first health check passes. That does not count as a fault if it lasts at most this long.
  */
@@ -169,7 +169,7 @@ export function instanceHistory(timeWindow, instance, node) {
     ({ id }) => id === undefined || id === instance.id,
   );
   const currentCondition = CONDITION_BY_HEALTH[instance.health];
-  const since = Date.parse(instance.since ?? "") || null;
+  const since = Date.parse(("healthSince" in instance ? instance.healthSince : instance.since) ?? "") || null;
   const checkSteps = [
     {
       at: timeWindow.knownSince,

@@ -242,7 +242,8 @@ function relevantWarnings({ knowledge, presentNodes, liveNodes }) {
     (presentNodes.length === 1 && knowledge.status?.seeds && text.startsWith("no seed has answered")) ||
     (knowledge.services ?? []).some(
       (instance) =>
-        instance.health === "failing" && text.startsWith(`service ${instance.service} (ID ${instance.id}) is failing`),
+        instance.health === "failing" &&
+        text.startsWith(`service ${instance.serviceLabel ?? instance.service} (ID ${instance.id}) is failing`),
     );
   return /** @type {string[]} */ (knowledge.status?.warnings ?? []).filter(
     (text) => !isOutdated(text) && !isCoveredElsewhere(text),

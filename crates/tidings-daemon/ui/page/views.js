@@ -84,8 +84,15 @@ export function versionsBehindByNode(views, state) {
 }
 
 /**
+ * Identifies the current run of a node. A node may lose writes in a restart, so it then has to confirm them again.
+ * @param {StoreState} state
+ * @param {string} name
+ */
+const incarnationOf = (state, name) => `${name} ${state.snapshot.nodes.get(name)?.generation}`;
+
+/**
  * Records which nodes have reported that they have each batch of writes. Drops the records of batches that are no longer shown.
- * @param {Map<number, Set<string>>} confirmedWrites node names by batch id
+ * @param {Map<number, Set<string>>} confirmedWrites incarnations by batch id
  * @param {ClusterViews} views
  * @param {StoreState} state
  */
@@ -102,30 +109,27 @@ export function recordConfirmedWrites(confirmedWrites, views, state) {
   for (const batch of state.writeBatches) {
     const confirmedNodes = confirmedWrites.get(batch.id) ?? new Set();
     confirmedWrites.set(batch.id, confirmedNodes);
-    // A node may lose writes in a crash, so it has to confirm them again.
-    for (const name of confirmedNodes) if (state.snapshot.nodes.get(name)?.state !== "live") confirmedNodes.delete(name);
     for (const view of views.nodes.values()) {
-      if (view.state !== "answered" || confirmedNodes.has(view.name)) continue;
+      if (view.state !== "answered" || confirmedNodes.has(incarnationOf(state, view.name))) continue;
       // An answer says nothing about writes made after it.
       if ((batch.writtenAt ?? 0) > (view.lastHeardAt ?? 0)) continue;
       const hasVersion = (/** @type {[string, number]} */ [owner, version]) => {
         const versionsBehind = view.behind?.[owner] ?? 0;
         return versionsBehind === 0 || version <= (maxVersionByOwner.get(owner) ?? 0) - versionsBehind;
       };
-      if ([...batch.versionByOwner].every(hasVersion)) confirmedNodes.add(view.name);
+      if ([...batch.versionByOwner].every(hasVersion)) confirmedNodes.add(incarnationOf(state, view.name));
     }
   }
 }
 
 /**
- * Returns whether a node has received a batch of writes. The result is `false` for a node that is not live, because that node
- * cannot be queried. It is `true` for a live node whose release does not support the query.
+ * Returns whether a node has received a batch of writes. A node that is not live counts if it made or confirmed the writes
+ * before. A live node also counts if its release does not support the query.
  * @param {{state: StoreState, self: string, views: ClusterViews | null | undefined, confirmedWrites: Map<number, Set<string>>}} app
  * @param {WriteBatch} batch
  * @param {string} name
  */
 export function nodeHasWrite({ state, self, views, confirmedWrites }, batch, name) {
-  if (state.snapshot.nodes.get(name)?.state !== "live") return false;
-  if (name === self || name === batch.owner || !views || views.nodes.get(name)?.state === "older") return true;
-  return confirmedWrites.get(batch.id)?.has(name) ?? false;
+  if (name === self || name === batch.owner || confirmedWrites.get(batch.id)?.has(incarnationOf(state, name))) return true;
+  return state.snapshot.nodes.get(name)?.state === "live" && (!views || views.nodes.get(name)?.state === "older");
 }

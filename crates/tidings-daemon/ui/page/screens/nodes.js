@@ -91,6 +91,7 @@ export function render(app) {
       failingNodeRows.length === 1
         ? h("p", null, describeFailedProbes(failingNodeRows[0].contactAgeMs, app.evidence.get(failingNodeRows[0].name)))
         : null,
+      app.demo ? renderDemoControls(app, app.demo) : null,
       isLargeTable || isFiltered
         ? h(
             "div",
@@ -107,11 +108,7 @@ export function render(app) {
           ? renderListing()
           : h("p", { class: "muted" }, "No nodes match your search or filter."),
     ),
-    renderSidebar(
-      app,
-      `${formatNumber(allRows.length)} nodes on a circle, with the latest writes as rings`,
-      app.demo ? renderDemoControls(app, app.demo) : null,
-    ),
+    renderSidebar(app, `${formatNumber(allRows.length)} nodes on a circle, with the latest writes as rings`),
   );
 }
 

@@ -16,7 +16,7 @@ import {
   maintenanceCommand,
   summariseHealthCheck,
 } from "../tables/instance-columns.js";
-import { serviceHeadline } from "../tables/service-columns.js";
+import { serviceHeadline, withDisplayedSince } from "../tables/service-columns.js";
 import { isNarrowScreen, renderTable, sortableHeaders } from "../tables/table.js";
 import { summariseSingleInstance } from "../tables/timeline-column.js";
 import { timeContext } from "../tables/timestamps.js";
@@ -56,7 +56,7 @@ export function render(app) {
     check: checkByInstance.get(`${instance.service} ${instance.node} ${instance.id}`),
   }));
   const nodeStates = new Map(listNodes(app).map((node) => [node.name, node.state]));
-  const rows = instanceRows(checkedInstances, nodeStates, app.self);
+  const rows = instanceRows(withDisplayedSince(checkedInstances, listNodes(app)), nodeStates, app.self);
   const { sort = "health" } = params;
   const columns = instanceColumns(timeContext(app));
   const visibleColumns = isNarrowScreen(app) ? columns.filter(({ id }) => id === "node" || id === "check") : columns;

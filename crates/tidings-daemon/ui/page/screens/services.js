@@ -12,6 +12,7 @@ import {
   serviceColumns,
   serviceRows,
   servicesHeadline,
+  withDisplayedSince,
 } from "../tables/service-columns.js";
 import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
 import { timelineColumn } from "../tables/timeline-column.js";
@@ -35,7 +36,10 @@ export function render(app) {
   const { find: query = "", health = "", sort = "health" } = app.route.params;
   const nodeByName = new Map(listNodes(app).map((node) => [node.name, node]));
   const timeWindow = currentTimeWindow(app);
-  const allRows = serviceRows(app.services, new Map([...nodeByName].map(([name, node]) => [name, node.state])));
+  const allRows = serviceRows(
+    withDisplayedSince(app.services, listNodes(app)),
+    new Map([...nodeByName].map(([name, node]) => [name, node.state])),
+  );
   const columns = [
     ...serviceColumns(timeContext(app)),
     timelineColumn(timeWindow, (/** @type {ServiceRow} */ row) =>

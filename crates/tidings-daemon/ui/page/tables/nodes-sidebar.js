@@ -53,13 +53,12 @@ export function rowHoverHandlers(app, name) {
 export const sidebarFeeds = (app) => (shouldShowGossipExchanges(app) ? ["exchanges"] : []);
 
 /**
- * Renders the sidebar, with the demo's `controls` below the circle.
+ * Renders the sidebar.
  * @param {App} app
  * @param {string} label the accessible description of the circle
- * @param {import("../dom.js").Content} controls
  */
-export function renderSidebar(app, label, controls) {
-  if (app.state.snapshot.nodes.size < 2) return controls ? h("aside", { "aria-label": "Controls" }, controls) : null;
+export function renderSidebar(app, label) {
+  if (app.state.snapshot.nodes.size < 2) return null;
   const isShowingExchanges = shouldShowGossipExchanges(app);
   const toggle = () => {
     uiStateFor(app).showsExchanges = !isShowingExchanges;
@@ -90,6 +89,5 @@ export function renderSidebar(app, label, controls) {
         : "",
       h("button", { type: "button", class: "plain", onclick: toggle }, isShowingExchanges ? "Show writes" : "Show exchanges"),
     ),
-    controls,
   );
 }

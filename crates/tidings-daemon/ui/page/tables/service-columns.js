@@ -35,6 +35,22 @@ export function displayHealth(instance, nodeStates) {
 }
 
 /**
+ * Returns the instances with `since` set to the start of the health that `displayHealth` shows. The API's `since` refers only to
+ * the result of the health check.
+ * @param {Instance[]} instances
+ * @param {import("../cluster.js").ClusterNode[]} nodes
+ * @returns {Instance[]}
+ */
+export function withDisplayedSince(instances, nodes) {
+  const outageStarts = new Map(nodes.filter((node) => node.state !== "live").map((node) => [node.name, node.since]));
+  return instances.map((instance) => {
+    if (!outageStarts.has(instance.node) && !instance.doubtful) return instance;
+    const outageStart = outageStarts.get(instance.node);
+    return { ...instance, since: outageStart ? new Date(outageStart).toISOString() : undefined, healthSince: instance.since };
+  });
+}
+
+/**
  * Returns one row per service, sorted by severity and then by name.
  * @param {Instance[]} instances
  * @param {Map<string, string>} nodeStates states by node name

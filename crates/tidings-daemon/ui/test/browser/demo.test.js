@@ -50,6 +50,12 @@ test("the page shows the same narration as the terminal", async () => {
   await page.getByRole("button", { name: "Kill a node" }).waitFor();
 });
 
+test("the buttons are visible on a laptop without scrolling", async () => {
+  await page.setViewportSize({ width: 1_280, height: 800 });
+  const box = await page.getByRole("button", { name: "Write a key" }).boundingBox();
+  assert.ok(box && box.y + box.height <= 800, JSON.stringify(box));
+});
+
 test("a killed node becomes unreachable and can be started again", async () => {
   await clickButton("Kill a node");
   await waitForHeadline(/^node-5 is unreachable/);
@@ -88,6 +94,8 @@ test("a node can be paused and resumed from its own screen", async () => {
 
 test("the demo buttons write a key, slow a node down and drop datagrams", async () => {
   await page.goto(demo.pageUrl);
+  // The buttons move when the headline changes, and a click at that moment would miss.
+  await waitForHeadline("All 5 nodes are live.");
   await clickButton("Write a key");
   await waitForText(/^node-5 sets color = /);
   await clickButton("Slow down a node");

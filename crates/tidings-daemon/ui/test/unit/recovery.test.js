@@ -141,7 +141,7 @@ test("an agent claims nothing about the time before it started", () => {
 });
 
 test("waiting for a first check is no failure, and dropped changes may have been failures", () => {
-  const unchecked = { ...payChange(20, "b", "passing", "failing"), reason: "it was not checked yet" };
+  const unchecked = { ...payChange(20, "b", "passing", "failing"), reason: "the health check has not run yet" };
   assert.equal(recoveryText([unchecked, payChange(19.9, "b", "failing", "passing")]), "Nothing has failed in the last hour.");
   assert.equal(
     recoveryText([unchecked, payChange(5, "b", "failing", "passing")]),

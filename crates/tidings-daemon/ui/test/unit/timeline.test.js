@@ -135,7 +135,13 @@ test("an instance is down while its node is unreachable, and maintenance is not 
 
 test("a short wait for the first health check after a restart is not drawn as a failure", () => {
   const instance = /** @type {any} */ ({ service: "web", id: "1", node: "a", health: "passing" });
-  const unchecked = { ...instance, at: minutesAgo(5), health: "failing", was: "passing", reason: "it was not checked yet" };
+  const unchecked = {
+    ...instance,
+    at: minutesAgo(5),
+    health: "failing",
+    was: "passing",
+    reason: "the health check has not run yet",
+  };
   const passedAfter = (/** @type {number} */ ms) => ({ ...instance, at: minutesAgo(5 - ms / MINUTE), was: "failing" });
   const countBlocks = (/** @type {import("../../page/timeline.js").TimeWindow} */ timeWindow) =>
     buildTrack(timeWindow, [instanceHistory(timeWindow, instance, undefined)], summariseInstances).blocks.length;

@@ -27,23 +27,6 @@ test("a node counts as having a write only after its view confirms it", () => {
   );
 });
 
-test("a node that becomes unreachable has to confirm its writes again", () => {
-  const app = buildKnowledge({ a: "live", b: "live" }, { views: [answeredView("b")] });
-  const views = app.views ?? assert.fail();
-  const [batch] = app.state.writeBatches;
-  const changeState = (/** @type {string} */ type) =>
-    applyEvents(app.state, [{ type, node: "b", generation: 1, at: new Date(NOW).toISOString() }]);
-  recordConfirmedWrites(app.confirmedWrites, views, app.state);
-  assert.equal(nodeHasWrite(app, batch, "b"), true);
-  changeState("unreachable");
-  assert.equal(nodeHasWrite(app, batch, "b"), false);
-  recordConfirmedWrites(app.confirmedWrites, { ...views, nodes: new Map() }, app.state);
-  changeState("live");
-  assert.equal(nodeHasWrite(app, batch, "b"), false);
-  recordConfirmedWrites(app.confirmedWrites, views, app.state);
-  assert.equal(nodeHasWrite(app, batch, "b"), true);
-});
-
 test("a view that is carried over does not confirm later writes", () => {
   const app = buildKnowledge({ a: "live", b: "live" }, { views: [answeredView("b")] });
   applyEvents(app.state, [

@@ -54,6 +54,17 @@ impl Label {
         }
     }
 
+    /// Converts any text to a label. Each run of characters other than ASCII letters and digits becomes one
+    /// `-`, except at either end, and an empty result becomes `x`. Different texts can get the same label.
+    #[must_use]
+    pub fn from_lossy(text: &str) -> Self {
+        let text = text.to_lowercase();
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        let mut label = words.collect::<Vec<_>>().join("-");
+        label.truncate(Self::MAX_LEN);
+        Self(if label.is_empty() { "x".into() } else { label.into() })
+    }
+
     /// Returns the label as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {

@@ -30,6 +30,7 @@ mod rendezvous_ring;
 mod service_directory;
 mod service_entry;
 mod service_instance;
+mod service_name;
 pub mod spread_model;
 mod zone_aware_balancer;
 mod zone_routing;
@@ -47,6 +48,7 @@ pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use rendezvous_ring::{Ring, RingMemberSpec};
 pub use service_directory::{ClientKind, Directory, LookupError};
 pub use service_instance::{Instance, Load, collect_instances};
+pub use service_name::ServiceName;
 pub use zone_aware_balancer::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
 

@@ -46,8 +46,9 @@ pub enum BalancingStrategy {
     Adaptive,
     /// Chooses the less loaded of two random instances (the power of two choices).
     TwoChoices,
-    /// Chooses the least loaded instance. Callers with the same load reports all choose the same instance,
-    /// until their own requests have raised its load.
+    /// Chooses the instance with the least load per unit of weight, and breaks ties in proportion to the
+    /// weights. Callers with the same load reports all choose the same instance, until their own requests
+    /// have raised its load.
     LeastLoad,
     /// Chooses the instances in turn, in proportion to their weights.
     RoundRobin,
@@ -287,19 +288,21 @@ impl Picker {
         let weighted_loads = self.backends.iter().map(|backend| backend.load_per_unit_weight(mean_load));
         let min_load = weighted_loads.fold(f64::INFINITY, f64::min);
         #[allow(clippy::float_cmp)] // `min_load` is one of these values, so exact comparison is correct.
-        let least_loaded: Vec<_> = (0..self.backends.len())
-            .filter(|index| self.backends[*index].load_per_unit_weight(mean_load) == min_load)
-            .collect();
-        least_loaded[self.rng.random_below(least_loaded.len())]
+        let is_least_loaded = |backend: &Backend| backend.load_per_unit_weight(mean_load) == min_load;
+        self.pick_random_among(is_least_loaded)
     }
 
-    /// Returns the index of a random backend, chosen with a probability proportional to its weight.
     fn pick_random(&mut self) -> usize {
-        let total_weight: usize =
-            self.backends.iter().map(|backend| usize::from(backend.instance.weight)).sum();
+        self.pick_random_among(|_| true)
+    }
+
+    /// Returns the index of a random eligible backend, chosen with a probability proportional to its weight.
+    fn pick_random_among(&mut self, is_eligible: impl Fn(&Backend) -> bool) -> usize {
+        let eligible = self.backends.iter().enumerate().filter(|(_, backend)| is_eligible(backend));
+        let weights = eligible.map(|(index, backend)| (index, usize::from(backend.instance.weight)));
+        let total_weight: usize = weights.clone().map(|(_, weight)| weight).sum();
         let mut remaining = self.rng.random_below(total_weight.max(1));
-        for (index, backend) in self.backends.iter().enumerate() {
-            let weight = usize::from(backend.instance.weight);
+        for (index, weight) in weights {
             if remaining < weight {
                 return index;
             }
@@ -348,5 +351,30 @@ impl FromStr for BalancingStrategy {
     fn from_str(text: &str) -> Result<Self, ParseStrategyError> {
         let matches_text = |(name, _): &&(&str, Self)| name.eq_ignore_ascii_case(text.trim());
         Self::NAMES.iter().find(matches_text).map(|(_, strategy)| *strategy).ok_or(ParseStrategyError)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_strategy_divides_requests_among_idle_instances_by_weight() {
+        let instances = [9, 1].map(|weight: u16| {
+            let id = weight.to_string().parse().unwrap();
+            let address = ([10, 0, 0, 1], weight).into();
+            Instance { weight, ..Instance::new("web".parse().unwrap(), id, "a".parse().unwrap(), address) }
+        });
+        for (_, strategy) in BalancingStrategy::NAMES {
+            let mut picker = Picker::new(strategy, 1);
+            picker.update(&instances, 1, Moment::default());
+            let mut light_picks = 0;
+            for _ in 0..1_000 {
+                let instance = picker.pick(Moment::default()).unwrap();
+                light_picks += usize::from(instance.weight == 1);
+                picker.release(&instance);
+            }
+            assert!((70..=130).contains(&light_picks), "{strategy}: {light_picks} of 1,000");
+        }
     }
 }

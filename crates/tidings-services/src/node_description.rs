@@ -54,6 +54,10 @@ pub struct NodeDescription {
     /// this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keys_save_failed: bool,
+    /// Whether the node cannot save its state, and therefore cannot answer change requests. Nodes of earlier
+    /// releases do not report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_failing: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

@@ -272,6 +272,25 @@ impl Registration {
         let registration: Self = serde_json::from_slice(value.as_bytes()).ok()?;
         registration.check().is_ok().then_some(registration)
     }
+
+    /// Returns the [original name](crate::Instance::original_name) in `value`, the value of a registration's
+    /// key under `service`.
+    #[must_use]
+    pub fn original_name(service: &Label, value: &Value) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Fields {
+            consul: ConsulFields,
+        }
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct ConsulFields {
+            service: String,
+        }
+        // Most registrations have no such field, and need not be parsed again.
+        let json = value.as_str().filter(|json| json.contains("\"consul\""))?;
+        let name = serde_json::from_str::<Fields>(json).ok()?.consul.service.trim().to_lowercase();
+        (!name.is_empty() && name != service.as_str()).then_some(name)
+    }
 }
 
 /// Returns the key `service/NAME/ID/load`, under which a node publishes the load of an instance.

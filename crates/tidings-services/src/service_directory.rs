@@ -16,6 +16,7 @@ use crate::node_description::NodeDescription;
 use crate::rendezvous_ring::Ring;
 use crate::service_entry::Contribution;
 use crate::service_instance::Instance;
+use crate::service_name::ServiceName;
 use crate::zone_routing::{TrafficShare, ZonePreference, single_traffic_share, split_by_zone};
 
 /// A snapshot of the service instances that a node knows, which answers lookups.
@@ -70,6 +71,9 @@ pub enum LookupError {
     /// The service has instances, but no instance that matches the lookup is live.
     #[error("the service has no live instance that matches the lookup")]
     NoneLive,
+    /// The name is the label of [several services](Directory::names_with_label), and the exact name of none.
+    #[error("the name matches several services that Consul clients have registered under different names")]
+    Ambiguous,
 }
 
 /// How likely an instance is to serve requests, from least to most.
@@ -196,10 +200,36 @@ impl Directory {
         self.services.flattened()
     }
 
-    /// Returns the instances of `service`, live or not, sorted by ID and node.
+    /// Returns the instances of `service`, live or not, sorted by ID and node. The result is empty if the
+    /// label is [ambiguous](LookupError::Ambiguous).
     #[must_use]
     pub fn instances_of(&self, service: &Label) -> &[Instance] {
-        self.services.get(service).instances()
+        self.instances_named(&service.clone().into()).unwrap_or_default()
+    }
+
+    /// Returns the instances of one service, live or not, sorted by ID and node.
+    ///
+    /// An exact match of `name` wins. Otherwise, a label stands for the only service that has that label.
+    ///
+    /// # Errors
+    /// Returns [`LookupError::Ambiguous`] if `name` is the label of several services, and the name of none.
+    pub fn instances_named(&self, name: &ServiceName) -> Result<&[Instance], LookupError> {
+        let entry = self.services.get(name.label());
+        let exact_matches = entry.instances_named(name.as_str());
+        if !exact_matches.is_empty() || !name.is_label() {
+            return Ok(exact_matches);
+        }
+        match entry.instances() {
+            [first, .., last] if first.original_name != last.original_name => Err(LookupError::Ambiguous),
+            instances => Ok(instances),
+        }
+    }
+
+    /// Iterates over the names of the services whose instances are stored under `label`, in order.
+    pub fn names_with_label(&self, label: &Label) -> impl Iterator<Item = &str> + use<'_> {
+        let services =
+            self.services.get(label).instances().chunk_by(|a, b| a.original_name == b.original_name);
+        services.map(|instances| instances[0].service_name())
     }
 
     /// Returns whether `other` has the same instances as this directory, apart from their loads.
@@ -267,8 +297,21 @@ impl Directory {
         service: Option<&Label>,
         filter: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<&Instance>, LookupError> {
+        self.lookup_named(client_kind, service.cloned().map(ServiceName::from).as_ref(), filter)
+    }
+
+    /// Does the same as [`lookup`](Self::lookup), for a name that need not be a label.
+    ///
+    /// # Errors
+    /// Fails like [`lookup`](Self::lookup).
+    pub fn lookup_named(
+        &self,
+        client_kind: ClientKind,
+        service: Option<&ServiceName>,
+        filter: impl Fn(&Instance) -> bool,
+    ) -> Result<Vec<&Instance>, LookupError> {
         let service_instances: Vec<_> = match service {
-            Some(service) => self.instances_of(service).iter().collect(),
+            Some(service) => self.instances_named(service)?.iter().collect(),
             None => self.services.iter().collect(),
         };
         let is_partial = matches!(self.membership.state(), LookupState::Starting | LookupState::Stopping);
@@ -280,13 +323,13 @@ impl Directory {
             service_instances.iter().copied().filter(|instance| filter(instance)).collect();
         let mut best_by_service = BTreeMap::new();
         for instance in &selected {
-            let best = best_by_service.entry(&instance.service).or_insert(Confidence::Unusable);
+            let best = best_by_service.entry(instance.service_name()).or_insert(Confidence::Unusable);
             *best = self.confidence(instance).max(*best);
         }
         selected.retain(|instance| {
             let confidence = self.confidence(instance);
             let is_best =
-                confidence != Confidence::Unusable && confidence == best_by_service[&instance.service];
+                confidence != Confidence::Unusable && confidence == best_by_service[instance.service_name()];
             match client_kind {
                 ClientKind::Caller => is_best,
                 ClientKind::Balancer => is_best || confidence == Confidence::PresumedLive,
@@ -296,7 +339,7 @@ impl Directory {
         });
         if !selected.is_empty() {
             Ok(selected)
-        } else if is_partial || service.is_some_and(|service| self.is_pending(service)) {
+        } else if is_partial || service.is_some_and(|service| self.is_pending(service.label())) {
             Err(LookupError::Unknown)
         } else if service_instances.is_empty() {
             Err(LookupError::NoSuchService)
@@ -329,7 +372,19 @@ impl Directory {
         service: &Label,
         filter: impl Fn(&Instance) -> bool,
     ) -> Result<Ring<Instance>, LookupError> {
-        let instances = self.lookup(ClientKind::Balancer, Some(service), filter)?;
+        self.ring_named(&service.clone().into(), filter)
+    }
+
+    /// Does the same as [`ring`](Self::ring), for a name that need not be a label.
+    ///
+    /// # Errors
+    /// Fails like [`ring`](Self::ring).
+    pub fn ring_named(
+        &self,
+        service: &ServiceName,
+        filter: impl Fn(&Instance) -> bool,
+    ) -> Result<Ring<Instance>, LookupError> {
+        let instances = self.lookup_named(ClientKind::Balancer, Some(service), filter)?;
         Ok(Ring::from_all_instances(instances).with_completeness(self.has_joined()))
     }
 
@@ -346,9 +401,22 @@ impl Directory {
         preference: &ZonePreference,
         filter: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<TrafficShare<'_>>, LookupError> {
+        self.traffic_shares_named(&service.clone().into(), preference, filter)
+    }
+
+    /// Does the same as [`traffic_shares`](Self::traffic_shares), for a name that need not be a label.
+    ///
+    /// # Errors
+    /// Fails like [`traffic_shares`](Self::traffic_shares).
+    pub fn traffic_shares_named(
+        &self,
+        service: &ServiceName,
+        preference: &ZonePreference,
+        filter: impl Fn(&Instance) -> bool,
+    ) -> Result<Vec<TrafficShare<'_>>, LookupError> {
         let zone_and_filter =
             |instance: &Instance| self.matches_zone(instance, preference) && filter(instance);
-        let selected = self.lookup(ClientKind::Caller, Some(service), zone_and_filter)?;
+        let selected = self.lookup_named(ClientKind::Caller, Some(service), zone_and_filter)?;
         let callers = self.membership.callers_per_zone();
         if *preference != ZonePreference::Near {
             return Ok(vec![single_traffic_share(selected, callers.total_callers)]);

@@ -71,14 +71,22 @@ impl ServiceEntry {
         Some(&self.contributions[index])
     }
 
-    /// Returns the service's instances, sorted by ID and node.
+    /// Returns the instances of all services that have this entry's label, sorted by name, ID and node.
     pub(crate) fn instances(&self) -> &[Instance] {
         self.instances.get_or_init(|| {
             let mut instances: Vec<_> = self.contributions.iter().flat_map(Contribution::parse).collect();
-            instances.sort_by(|a, b| (&a.id, &a.node).cmp(&(&b.id, &b.node)));
+            instances.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
             instances.shrink_to_fit();
             instances
         })
+    }
+
+    /// Returns the instances of the service whose name is exactly `name`.
+    pub(crate) fn instances_named(&self, name: &str) -> &[Instance] {
+        let instances = self.instances();
+        let start = instances.partition_point(|instance| instance.service_name() < name);
+        let end = instances.partition_point(|instance| instance.service_name() <= name);
+        &instances[start..end]
     }
 
     /// Iterates over the nodes that are still discovering the service's instances, and have not left.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
@@ -19,8 +20,12 @@ use crate::registration::{Health, Registration, load_key};
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Instance {
-    /// The name of the service.
+    /// The name of the service, as a label. Services that Consul clients have registered may share a label,
+    /// so group instances by [`service_name`](Self::service_name).
     pub service: Label,
+    /// The name under which a Consul client registered the instance, in lower case. `None` if that is the
+    /// label in `service`, or if the instance was registered in another way.
+    pub original_name: Option<Arc<str>>,
     /// The ID of the instance, which is unique among the service's instances on the same node.
     pub id: Label,
     /// The node that registered the instance.
@@ -99,6 +104,7 @@ impl Instance {
         let health = Health::Passing;
         Self {
             service,
+            original_name: None,
             id,
             node,
             address,
@@ -114,6 +120,17 @@ impl Instance {
             is_node_address_reused: false,
             is_doubted_by_owner: false,
         }
+    }
+
+    /// Returns the name that distinguishes the instance's service from all others.
+    #[must_use]
+    pub fn service_name(&self) -> &str {
+        self.original_name.as_deref().unwrap_or(&self.service)
+    }
+
+    /// Returns the key by which lists are sorted. It keeps each service's instances together.
+    pub(crate) fn sort_key(&self) -> impl Ord {
+        (&self.service, self.service_name(), &self.id, &self.node)
     }
 
     /// Returns whether the instance has all of the given key-value `tags`.
@@ -139,8 +156,12 @@ impl Instance {
 /// Serialises the instance with the field names of the HTTP API.
 impl Serialize for Instance {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut fields = serializer.serialize_struct("Instance", 14)?;
+        let mut fields = serializer.serialize_struct("Instance", 15)?;
         fields.serialize_field("service", &self.service)?;
+        match self.original_name.as_deref() {
+            Some(name) => fields.serialize_field("original_name", name)?,
+            None => fields.skip_field("original_name")?,
+        }
         fields.serialize_field("id", &self.id)?;
         fields.serialize_field("node", self.node.as_str())?;
         fields.serialize_field("address", &self.address.ip())?;
@@ -222,7 +243,7 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
             instances.extend(parse_instance(&state.member.name, &owner, key, &entry.value, read_load));
         }
     }
-    instances.sort_by(|a, b| (&a.service, &a.id, &a.node).cmp(&(&b.service, &b.id, &b.node)));
+    instances.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     instances
 }
 
@@ -288,6 +309,7 @@ pub(crate) fn parse_instance(
     });
     let is_unobserved = (doubtful || owner.is_stale) && owner.unavailability_reason.is_none();
     let mut instance = Instance {
+        original_name: Registration::original_name(&service, value).map(Arc::from),
         service,
         id,
         node: node.clone(),

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tidings_core::Moment;
 use tidings_services::{
-    BalancingStrategy, Directory, Instance, Label, LookupError, ZoneAwarePicker, ZonePreference,
+    BalancingStrategy, Directory, Instance, LookupError, ServiceName, ZoneAwarePicker, ZonePreference,
 };
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ pub struct Balancer {
 /// The data that all clones of a [`Balancer`] share.
 #[derive(Debug)]
 struct SharedBalancer {
-    service: Label,
+    service: ServiceName,
     filter: InstanceFilter,
     reader: DirectoryReader,
     state: Mutex<BalancerState>,
@@ -103,7 +103,7 @@ pub struct PickedInstance {
 impl Balancer {
     pub(crate) async fn new(
         node: &Node,
-        service: Label,
+        service: ServiceName,
         strategy: BalancingStrategy,
         filter: Box<FilterFn>,
     ) -> Result<Self, Error> {
@@ -196,7 +196,8 @@ impl Balancer {
         let zone_preference = state.zone_preference.clone();
         // The filter is user code, which may use this balancer, for example by dropping a picked instance.
         drop(state);
-        let shares = directory.traffic_shares(service, &zone_preference, |instance| (filter.0)(instance));
+        let shares =
+            directory.traffic_shares_named(service, &zone_preference, |instance| (filter.0)(instance));
         let mut state = self.lock_state();
         state.lookup_error = shares.as_ref().err().copied();
         state.picker.update(&shares.unwrap_or_default(), now);

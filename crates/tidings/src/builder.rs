@@ -104,6 +104,8 @@ pub struct Builder {
     /// Where the encryption keys come from. It is always `None` without the `encryption` feature.
     key_source: Option<KeySource>,
     encryption: Encryption,
+    /// Whether the program has asked for encryption, rather than just keeping the default.
+    is_encryption_requested: bool,
     has_dedicated_thread: bool,
     warns_of_blocked_runtime: bool,
     network: Option<Network>,
@@ -136,6 +138,7 @@ impl Builder {
             initial_state_error: None,
             key_source: None,
             encryption: Encryption::On,
+            is_encryption_requested: false,
             has_dedicated_thread: false,
             warns_of_blocked_runtime: true,
             network: None,

@@ -503,6 +503,7 @@ impl Driver {
                 return;
             }
             self.stats.sample_drops_and_log_rejected_updates(&self.core);
+            self.stats.full_state_log.log_changes(&self.core, &mut self.clock);
             let encryption_deadline = self.encryptor.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
             let protocol_deadline = self.clock.to_instant(self.core.poll_timeout().min(encryption_deadline));
             let wake_at = self
@@ -542,7 +543,10 @@ impl Driver {
                     Some(Command::SendJoinProbe(probe)) => self.send_join_probe(probe).await,
                     Some(command) => self.handle_command(command),
                 },
-                result = join_task_if_running(&mut self.state_save_task) => self.state_saver().on_state_saved(result),
+                result = join_task_if_running(&mut self.state_save_task) => {
+                    self.state_saver().on_state_saved(result);
+                    self.publish_disk_health();
+                }
                 () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.state_saver().on_save_overdue(),
                 result = join_task_if_running(&mut self.peers_save_task) => {
                     self.state_saver().on_peers_saved(result);
@@ -1047,6 +1051,9 @@ impl Driver {
         timeout: Duration,
         reply: ChangeRequestReplySender,
     ) {
+        if (DriverStateView { core: &self.core, now, stats: &self.stats }).has_failing_disk(&owner) {
+            return respond(reply, Err(Error::OwnerDiskFailing { owner }));
+        }
         match self.core.request(now, &owner, request, timeout) {
             Ok(request_id) => {
                 self.pending_change_requests.insert(request_id, (owner, timeout, reply));

@@ -16,6 +16,9 @@ use tidings_core::{
 use tidings_services::limit::InvalidLimit;
 use tidings_services::{InvalidRegistration, LabelError, LookupError};
 
+/// The suggested delay before a refused query is repeated. Most queries end long before their timeout.
+const QUERY_RETRY_DELAY: Duration = Duration::from_millis(100);
+
 /// The reason why a node could not start, or could not carry out an operation.
 ///
 /// [`suggested_fix`](Self::suggested_fix) says what to do about an error, and
@@ -242,6 +245,13 @@ pub enum Error {
     /// The node's [dedicated thread](crate::Builder::dedicated_thread), or its runtime, could not be created.
     #[error("cannot start the node's thread: {0}")]
     Thread(#[source] io::Error),
+    /// A change request was not sent, because the key's owner cannot save its state. An owner must record
+    /// each request before it answers, even for an ephemeral key.
+    #[error("{owner} cannot answer change requests, because its disk is full or failing")]
+    OwnerDiskFailing {
+        /// The node that the request was meant for.
+        owner: NodeName,
+    },
 }
 
 /// Reports an invalid key as a rejected write.
@@ -319,6 +329,9 @@ impl Error {
             Self::Publish(PublishError::TooLong { .. }) => {
                 "store large content elsewhere, and publish a reference to it, such as a URL"
             }
+            Self::Publish(PublishError::TooManyQueries { .. }) => {
+                "retry when one of those queries has ended, or send fewer queries at once"
+            }
             Self::Publish(_) => {
                 "retry later or publish less often; to make more space, raise the limits on retained \
                  topic messages or shorten their retention"
@@ -348,6 +361,9 @@ impl Error {
             Self::NoInstance(LookupError::Unknown) => {
                 "retry once the node's status shows that it has joined the cluster"
             }
+            Self::NoInstance(LookupError::Ambiguous) => {
+                "look the service up by the name under which its Consul client registered it"
+            }
             Self::NoInstance(_) => {
                 "list all service instances to check the service name and to see why instances are not live"
             }
@@ -359,6 +375,11 @@ impl Error {
             Self::OutsidePrefix { .. } => "pass whole keys, including the prefix",
             Self::InvalidKeys { .. } => "pass one encryption key per line, each 32 random bytes in base64",
             Self::Thread(_) => "check this machine's limits on threads, open files and memory",
+            Self::OwnerDiskFailing { owner } => {
+                return Some(format!(
+                    "free some space on the disk of {owner}, or repair that disk, then repeat the request"
+                ));
+            }
             Self::Panicked { .. } => {
                 "start the node again; if it has a custom transport, look for the cause there"
             }
@@ -374,14 +395,14 @@ impl Error {
         matches!(self, Self::DataDirInUse { .. })
     }
 
-    /// Returns the delay after which a retry is likely to succeed, if the error is caused by flow control or
-    /// by full topic storage. Returns `None` for all other errors.
+    /// Returns the delay after which a retry is likely to succeed, if the error is caused by flow control,
+    /// full topic storage or too many open queries. Returns `None` for all other errors.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         if let Self::Write(WriteError::Busy { wait }) | Self::Publish(PublishError::Full { wait }) = self {
             return Some(*wait);
         }
-        None
+        matches!(self, Self::Publish(PublishError::TooManyQueries { .. })).then_some(QUERY_RETRY_DELAY)
     }
 }
 
@@ -445,8 +466,11 @@ fn suggest_fix_for_write_error(write_error: &WriteError) -> Option<String> {
         WriteError::ValueTooLong { .. } => {
             "store large values elsewhere, and set the key to a reference, such as a URL"
         }
-        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => {
-            "delete keys that this node no longer needs, or raise the limit on all nodes"
+        WriteError::TooManyKeys { .. } => {
+            "raise `max_keys` on all nodes, or delete keys; a deleted key still counts until `grace` has passed"
+        }
+        WriteError::TooManyBytes { .. } => {
+            "delete keys that this node no longer needs, or raise `max_bytes` on all nodes"
         }
         WriteError::Lifetime { .. } => "use a time to live such as 500ms, 30s or 1h",
         WriteError::Absent { .. } => "list the node's keys, and check the spelling",

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidings_services::{ClientKind, Directory, Instance, Label, LookupError};
+use tidings_services::{ClientKind, Directory, Instance, LookupError, ServiceName};
 use tokio::sync::watch;
 
 use crate::directory_reader::DirectoryReader;
@@ -52,7 +52,7 @@ type LookupResult = Result<Arc<[Instance]>, LookupError>;
 
 impl LiveService {
     /// Looks up `service`, and spawns the task that keeps the result up to date.
-    pub(crate) async fn new(node: &Node, service: Label) -> Result<Self, Error> {
+    pub(crate) async fn new(node: &Node, service: ServiceName) -> Result<Self, Error> {
         let reader = DirectoryReader::new(node).await?;
         let initial = lookup_without_loads(&*reader.directory().await?, &service);
         let (sender, receiver) = watch::channel(initial);
@@ -111,8 +111,8 @@ impl LiveService {
 
 /// Looks up the instances of `service`, and clears the load that each instance reports. A change in load
 /// alone then does not wake the watchers.
-fn lookup_without_loads(directory: &Directory, service: &Label) -> LookupResult {
-    let instances = directory.lookup(ClientKind::Caller, Some(service), |_| true)?;
+fn lookup_without_loads(directory: &Directory, service: &ServiceName) -> LookupResult {
+    let instances = directory.lookup_named(ClientKind::Caller, Some(service), |_| true)?;
     let without_load = |instance: &Instance| {
         let mut instance = instance.clone();
         instance.load = None;
@@ -125,10 +125,10 @@ fn lookup_without_loads(directory: &Directory, service: &Label) -> LookupResult 
 /// stops.
 async fn publish_lookup_changes(
     reader: DirectoryReader,
-    service: Label,
+    service: ServiceName,
     sender: watch::Sender<LookupResult>,
 ) {
-    let mut subscription = reader.subscribe(Some(service.clone()));
+    let mut subscription = reader.subscribe(Some(service.label().clone()));
     loop {
         let result = match reader.directory().await {
             Ok(directory) => lookup_without_loads(&directory, &service),

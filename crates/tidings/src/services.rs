@@ -19,8 +19,8 @@ use crate::node::{Node, NodeKeepAliveGuard};
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
-    LookupError, LookupState, MemberStatus, Membership, ParseStrategyError, Registration, TrafficShare,
-    ZonePreference,
+    LookupError, LookupState, MemberStatus, Membership, ParseStrategyError, Registration, ServiceName,
+    TrafficShare, ZonePreference,
 };
 
 pub use crate::balancer::{Balancer, PickedInstance};

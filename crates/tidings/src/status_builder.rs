@@ -4,6 +4,7 @@
 //! [`DriverStateView`] combines those statistics with the core for read-only inspection.
 
 mod state_transfer_warnings;
+mod state_usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,12 +12,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{ContestedName, Gossiper, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
+use tidings_core::{ContestedName, Gossiper, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
 use tidings_services::ContactHistory;
 use tidings_services::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::error::format_node_names;
 use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
 use crate::runtime_stalls::StallDetector;
 use crate::seeds::ResolvedSeeds;
@@ -117,6 +119,7 @@ pub(crate) struct DriverStats {
     pub(crate) unknown_peer_key_fingerprint: Option<String>,
     /// The peers for which this node has already logged that it rejects their gossip updates.
     pub(crate) rejected_update_log: state_transfer_warnings::RejectedUpdateLog,
+    pub(crate) full_state_log: state_usage::FullStateLog,
 }
 
 impl DriverStats {
@@ -290,6 +293,7 @@ impl DriverStateView<'_> {
         warnings.extend(self.lag_warning());
         warnings.extend(state_transfer_warnings::rejected_update_warnings(self.core));
         warnings.extend(self.blocked_streams_warning(blocked_streams));
+        warnings.extend(state_usage::full_state_warning(self.core, self.now.moment));
         if let Some(limit) = self.core.write_limit().filter(|_| self.core.is_throttling_writes()) {
             warnings.push(format!(
                 "the cluster is producing more updates than gossip can spread, so this node's writes are \
@@ -450,6 +454,35 @@ impl DriverStateView<'_> {
             member.standing == MemberState::Live && !member.is_self && !has_primary_key(&member.name)
         });
         nodes_without_key.map(|member| member.name).collect()
+    }
+
+    /// Returns a warning if this node and a live peer cannot decrypt each other's traffic with their current
+    /// keys. Call it right after the keys have changed, while those peers still count as live.
+    pub(crate) fn key_lockout_warning(&self) -> Option<String> {
+        let own_keys = &self.stats.key_fingerprints;
+        let primary_key = own_keys.first()?;
+        let descriptions = self.core.descriptions();
+        let is_incompatible = |name: &NodeName| {
+            let keys = descriptions.get(name).map(NodeDescription::from_value).unwrap_or_default().keys;
+            keys.first().is_some_and(|peer_key| !own_keys.contains(peer_key) || !keys.contains(primary_key))
+        };
+        let members = self.core.members(self.now.moment).into_iter();
+        let live_peers = members.filter(|member| member.standing == MemberState::Live && !member.is_self);
+        let nodes: Vec<_> = live_peers.map(|member| member.name).filter(is_incompatible).collect();
+        (!nodes.is_empty()).then(|| {
+            format!(
+                "with the keys in its key file, this node can no longer communicate with {}: unless they \
+                 are about to get the same keys, copy the key file from one of them, and reload again",
+                format_node_names(&nodes)
+            )
+        })
+    }
+
+    /// Returns whether the node `name` is live, and reports that it cannot save its state.
+    pub(crate) fn has_failing_disk(&self, name: &NodeName) -> bool {
+        let is_live = |member: &Member| member.name == *name && member.standing == MemberState::Live;
+        self.core.description_of(name).is_some_and(|value| NodeDescription::from_value(&value).disk_failing)
+            && self.core.members(self.now.moment).iter().any(is_live)
     }
 
     /// Returns a warning if this node and its peers disagree about encryption: a peer uses a key that this

@@ -12,8 +12,10 @@ use super::Gossiper;
 use crate::protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 use crate::protocol::transfer::needs::rejections::RejectedOwner;
 use crate::state::cluster::endpoint_state::EndpointState;
+use crate::types::key_value::Key;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
+use crate::types::state_size::StateSize;
 use crate::types::time::Moment;
 use crate::types::version::Heartbeat;
 use crate::wire::transport::StreamEnd;
@@ -31,6 +33,24 @@ impl Gossiper {
         let is_live = |id: &&NodeId| self.cluster.member_state(**id) == Some(MemberState::Live);
         let required_peers = self.routes().gossip_partners().len().min(8);
         self.cluster.in_sync_peers().iter().filter(is_live).take(required_peers).count() == required_peers
+    }
+
+    /// Returns the size of the part of this node's state that counts against `max_keys` and `max_bytes`. That
+    /// includes tombstones, but not topic messages, queries or the node's description.
+    #[must_use]
+    pub fn own_state_usage(&self, now: Moment) -> StateSize {
+        let replica = self.cluster.own_endpoint().replica();
+        let mut exempt = self.topics().state_usage(&self.config, now);
+        for prefix in [Key::QUERY_PREFIX, Key::NODE_DESCRIPTION_KEY] {
+            for (key, entry) in replica.entries_with_prefix(prefix) {
+                exempt.keys += 1;
+                exempt.bytes += key.len() + entry.value.as_ref().map_or(0, |value| value.len());
+            }
+        }
+        StateSize {
+            keys: replica.entries().len().saturating_sub(exempt.keys),
+            bytes: replica.bytes().saturating_sub(exempt.bytes),
+        }
     }
 
     /// Returns the time since this node last finished an exchange holding every update that the peer had, or

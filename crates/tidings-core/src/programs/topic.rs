@@ -183,6 +183,12 @@ pub enum PublishError {
     /// The underlying write was refused, for example by flow control or because the node is leaving.
     #[error(transparent)]
     Write(#[from] WriteError),
+    /// A query or a trace was refused, because too many are still open.
+    #[error("this node already has {most} open queries, which is the limit")]
+    TooManyQueries {
+        /// The number of queries that a node can have open at once.
+        most: usize,
+    },
 }
 
 /// A published message as it is stored under one of its publisher's numbered message keys (slots).

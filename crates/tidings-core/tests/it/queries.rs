@@ -349,7 +349,7 @@ fn node_runs_at_most_sixteen_concurrent_queries() {
             Duration::from_secs(2),
         )
     };
-    assert_eq!(try_query(&mut network), Err(PublishError::Full { wait: Duration::from_secs(2) }));
+    assert_eq!(try_query(&mut network), Err(PublishError::TooManyQueries { most: 16 }));
     network.run_for_millis(100);
     assert_eq!(network.nodes[1].bookkeeping_stats(time_at_millis(network.now_millis).moment).queries, 16);
     network.nodes[0].cancel_query(time_at_millis(network.now_millis), ids[3]);

@@ -46,10 +46,12 @@ impl Builder {
     }
 
     /// Sets whether a node with keys encrypts its traffic, and whether it accepts plaintext. The
-    /// default is [`Encryption::On`]. Without keys, this has no effect.
+    /// default is [`Encryption::On`]. Without keys, the node sends plaintext, and logs a warning if
+    /// another mode was chosen here.
     #[must_use]
     pub fn encryption(mut self, encryption: Encryption) -> Self {
         self.encryption = encryption;
+        self.is_encryption_requested = encryption != Encryption::Off;
         self
     }
 

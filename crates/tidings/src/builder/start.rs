@@ -68,6 +68,11 @@ impl Builder {
     /// If the future is dropped, a node that had already been spawned stops in the background, as when its
     /// last handle is dropped. It may have written to its data directory and contacted its seeds by then.
     pub async fn start(self) -> Result<Node, Error> {
+        if self.is_encryption_requested && self.key_source.is_none() {
+            tracing::warn!(
+                "this node's traffic is not encrypted, because encryption was enabled without keys"
+            );
+        }
         if self.has_dedicated_thread {
             self.start_on_dedicated_thread().await
         } else {

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::WriteReplySender;
+use super::keyring_manager::publish_own_description;
 use super::{Driver, SavedPeers, join_task_if_running, respond};
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -102,6 +103,15 @@ impl Driver {
             startup_result_sender: &mut self.startup_result_sender,
             has_failed_to_start: &mut self.has_failed_to_start,
             stats: &mut self.stats,
+        }
+    }
+
+    /// Tells the other nodes whether saves are failing, so that they don't wait for answers to their change
+    /// requests.
+    pub(super) fn publish_disk_health(&mut self) {
+        let is_failing = self.stats.state_save_error.is_some();
+        if std::mem::replace(&mut self.own_description.disk_failing, is_failing) != is_failing {
+            publish_own_description(&mut self.core, self.clock.now(), &self.own_description);
         }
     }
 

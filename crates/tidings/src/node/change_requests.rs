@@ -83,6 +83,7 @@ impl Node {
     /// - [`Error::Name`], [`Error::Request`] or [`Error::Write`] if the owner is invalid or unknown, too many
     ///   requests are pending, or the request exceeds a limit. Nothing was sent.
     /// - [`Error::Disk`] if the request could not be saved. Nothing was sent.
+    /// - [`Error::OwnerDiskFailing`] if the owner reports that it cannot save its state.
     /// - [`Error::NoAnswer`] or [`Error::Stopped`] if no response arrived before the timeout, or before this
     ///   node stopped. The owner may have applied the change, or may still apply it.
     ///

@@ -25,14 +25,30 @@ impl Node {
     /// Reads this node's key file again and switches to its keys. Returns whether the keys changed. Does
     /// nothing if the node has no key file.
     ///
+    /// If live nodes cannot communicate with this node under the new keys, a warning is logged. The keys are
+    /// still applied, because those nodes may be about to get them too.
+    ///
     /// # Errors
     /// - [`Error::Keys`]: the file has no usable keys, or cannot be read within five seconds. The node keeps
     ///   its current keys.
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
-        let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok(false) };
+        let (has_changed, warning) = self.reload_keys_and_check_peers().await?;
+        if let Some(warning) = warning {
+            tracing::warn!("{warning}");
+        }
+        Ok(has_changed)
+    }
+
+    /// Does the same as [`reload_keys`](Self::reload_keys), but returns the warning instead of logging it.
+    #[doc(hidden)]
+    pub async fn reload_keys_and_check_peers(&self) -> Result<(bool, Option<String>), Error> {
+        let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok((false, None)) };
         let keys = self.runtime().run(reload.read()).await??;
-        self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await
+        if !self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await? {
+            return Ok((false, None));
+        }
+        Ok((true, self.inspect_state(|view| view.key_lockout_warning()).await?))
     }
 
     /// Sets whether this node requires encryption from all nodes, or also accepts unencrypted traffic. See

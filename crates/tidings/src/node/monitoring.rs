@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{CrashEvidence, NodeName, Request};
+use tidings_core::{CrashEvidence, NodeName, Request, StateSize};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::cluster_queries::{self, ClusterViews, Trace};
@@ -62,6 +62,20 @@ impl Node {
     pub async fn set_warnings(&self, subject: impl Into<String>, warnings: Vec<String>) -> Result<(), Error> {
         let subject = subject.into();
         self.send_command(Command::SetWarnings(subject, warnings)).await
+    }
+
+    /// Returns the size of this node's state as its [limits](crate::Builder::state_limits) count it, and then
+    /// those limits.
+    #[doc(hidden)]
+    pub async fn state_size_and_limits(&self) -> Result<(StateSize, StateSize), Error> {
+        self.inspect_state(|view| {
+            let config = view.core.config();
+            (
+                view.core.own_state_usage(view.now.moment),
+                StateSize { keys: config.max_keys, bytes: config.max_bytes },
+            )
+        })
+        .await
     }
 
     /// Returns the counters of sent traffic and dropped messages. This is cheaper than

@@ -19,7 +19,7 @@ use crate::live_service::LiveService;
 use crate::maintenance_mask::{MaintenanceMask, unmask};
 use crate::rate_limit::RateLimit;
 use crate::service_drain::DrainReport;
-use crate::services::{Membership, Services};
+use crate::services::{Membership, ServiceName, Services};
 
 /// # Services
 ///
@@ -192,13 +192,13 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Service`] if the service name is invalid, and [`Error::Stopped`] if the node has
-    /// stopped.
+    /// Returns [`Error::Service`] if the [service name](ServiceName) is blank, and [`Error::Stopped`] if the
+    /// node has stopped.
     ///
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn live_service(&self, service: &str) -> Result<LiveService, Error> {
-        LiveService::new(self, Label::new(service)?).await
+        LiveService::new(self, ServiceName::new(service)?).await
     }
 
     /// Returns a reader of the instances of all services. See [`Services`] for an example.
@@ -238,8 +238,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Service`] if the service name is invalid, and [`Error::Stopped`] if the node has
-    /// stopped.
+    /// Returns [`Error::Service`] if the [service name](ServiceName) is blank, and [`Error::Stopped`] if the
+    /// node has stopped.
     ///
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
@@ -274,7 +274,7 @@ impl Node {
         strategy: BalancingStrategy,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Balancer, Error> {
-        Balancer::new(self, Label::new(service)?, strategy, Box::new(filter)).await
+        Balancer::new(self, ServiceName::new(service)?, strategy, Box::new(filter)).await
     }
 
     /// Reports the number of requests that one of this node's instances is handling, for the

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tidings::diagnostics::DiskHealth;
-use tidings::requests::{ABSENT_REVISION, Request};
+use tidings::requests::{ABSENT_REVISION, Request, RequestOutcome};
 use tidings::services::{Health, Registration};
 use tidings::{Error, EventKind, Lifetime, Node, Notice};
 
@@ -35,6 +35,29 @@ fn set_disk_failing(dir: &Path, is_failing: bool) {
 
 async fn has_warning(node: &Node, text: &str) -> bool {
     node.status().await.unwrap().warnings.iter().any(|warning| warning.contains(text))
+}
+
+#[tokio::test]
+async fn a_request_to_an_owner_with_a_failing_disk_is_refused_without_being_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let ann = node_builder("ann", &[]).data_dir(dir.path()).allow_requests(["*"]).start().await.unwrap();
+    let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
+    let wait_for_report = async |is_failing| {
+        while bob.descriptions().await.unwrap().get(ann.name()).map(|ann| ann.disk_failing)
+            != Some(is_failing)
+        {}
+    };
+    let request = |key| bob.request_change("ann", Request::set(key, "1").unwrap(), Duration::from_secs(60));
+    set_disk_failing(dir.path(), true);
+    ann.set("color", "red").await.unwrap_err();
+    wait_for_report(true).await;
+    assert!(matches!(request("early").await, Err(Error::OwnerDiskFailing { .. })));
+
+    set_disk_failing(dir.path(), false);
+    wait_for_report(false).await;
+    assert!(matches!(request("late").await, Ok(RequestOutcome::Applied(_))));
+    assert!(ann.get("ann", "late").await.unwrap().is_some());
+    assert!(ann.get("ann", "early").await.unwrap().is_none());
 }
 
 /// While the disk fails, only writes are refused: the node keeps gossiping, and its status explains the

@@ -23,6 +23,7 @@ mod rate_limit;
 mod restarts;
 mod service_discovery;
 mod service_drain;
+mod service_names;
 mod state_watch;
 mod thread_stress;
 mod threads;

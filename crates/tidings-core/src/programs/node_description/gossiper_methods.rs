@@ -37,6 +37,12 @@ impl Gossiper {
         std::iter::from_fn(|| descriptions.0.pop_first()).find_map(|id| read_description(cluster, id))
     }
 
+    /// Returns the description of the node `name`, if that node is known and has [set one](Self::describe).
+    #[must_use]
+    pub fn description_of(&self, name: &NodeName) -> Option<Value> {
+        read_description(self.cluster(), name.id()).map(|(_, description)| description)
+    }
+
     /// Returns the description of each known node that has [set one](Self::describe).
     #[must_use]
     pub fn descriptions(&self) -> BTreeMap<NodeName, Value> {

@@ -45,7 +45,7 @@ impl OwnQueries {
     /// and the entry that the caller must write to this node's state to send the query.
     ///
     /// # Errors
-    /// Returns [`PublishError::Full`] if all slots are in use.
+    /// Returns [`PublishError::TooManyQueries`] if all slots are in use.
     pub(crate) fn start_query(
         &mut self,
         local_id: NodeId,
@@ -57,8 +57,7 @@ impl OwnQueries {
     ) -> Result<(QueryId, (Key, Entry)), PublishError> {
         let is_free = |slot: &u8| self.pending.values().all(|query| query.slot != *slot);
         let Some(slot) = (0..MAX_OWN_QUERIES).find(is_free) else {
-            let wait = self.next_expiry().since(now).max(Duration::from_millis(1));
-            return Err(PublishError::Full { wait });
+            return Err(PublishError::TooManyQueries { most: MAX_OWN_QUERIES.into() });
         };
         let ttl = Some(timeout.clamp(Lifetime::MIN_TTL, Lifetime::MAX_TTL));
         let nonce = rng.next_u64();

@@ -12,6 +12,10 @@ pub struct CheckOptions {
     /// The target of a gRPC check. The kind of such a check is [`Http`](crate::CheckKind::Http) with a
     /// `grpc://` URL, so a program that ignores this field cannot find the check passing.
     pub grpc: Option<GrpcTarget>,
+    /// The program and the arguments of a script check. The kind of such a check is
+    /// [`Http`](crate::CheckKind::Http) with a `script:` URL, for the same reason as for gRPC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub script: Option<Vec<String>>,
     /// Whether a gRPC or TCP check uses TLS (`GRPCUseTLS`, `TCPUseTLS`).
     pub use_tls: bool,
     /// Whether a gRPC or TCP check accepts any certificate (`TLSSkipVerify`).
@@ -41,6 +45,10 @@ pub struct GrpcTarget {
 impl CheckOptions {
     /// Returns whether a probe that ignores these options could pass although the check should fail.
     pub(crate) fn affects_probe(&self) -> bool {
-        self.grpc.is_some() || self.use_tls || self.tls_server_name.is_some() || self.disable_redirects
+        self.grpc.is_some()
+            || self.script.is_some()
+            || self.use_tls
+            || self.tls_server_name.is_some()
+            || self.disable_redirects
     }
 }

@@ -1,9 +1,8 @@
 //! Parses and validates the definition of a health check.
 //!
-//! Script and Docker checks are rejected, because anyone who can reach the API could use them to run
-//! commands. Other unsupported options are rejected by name if ignoring them could change a result.
+//! Script checks are accepted only from local files, because anyone who can reach the API could use them to
+//! run commands. Other unsupported options are rejected by name if ignoring them would lose a check.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::check_options::{CheckOptions, GrpcTarget};
@@ -11,6 +10,7 @@ use crate::error::RequestError;
 use crate::health_check::{Check, CheckKind, HttpCheckRequest, Status};
 use crate::json_fields::JsonFields;
 use crate::unknown_fields;
+use crate::warnings::Warnings;
 
 /// The shortest allowed check interval or TTL. Shorter values are raised to it.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -18,30 +18,60 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest allowed `DeregisterCriticalServiceAfter`. Shorter values are raised to it.
 const MIN_DEREGISTER_AFTER: Duration = Duration::from_secs(60);
+/// The timeout of a script check whose definition has no `Timeout`.
+const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SCRIPT_FIELDS: [&str; 4] = ["Script", "Args", "ScriptArgs", "DockerContainerID"];
-const UNSUPPORTED_KIND_FIELDS: [&str; 5] = ["AliasService", "AliasNode", "H2PING", "UDP", "OSService"];
+const ALIAS_FIELDS: [&str; 2] = ["AliasService", "AliasNode"];
+/// The fields that name what a check probes. If a definition has several, Consul runs only the first.
+const TARGET_FIELDS: [&str; 7] = ["HTTP", "TCP", "UDP", "GRPC", "OSService", "Args", "H2PING"];
 const USE_A_SUPPORTED_KIND: &str = "use a TTL, HTTP, TCP or GRPC check";
-/// The options that apply to only some kinds of check. The other kinds ignore them.
-const KIND_SPECIFIC_FIELDS: [&str; 8] = [
+/// The options that apply to only some kinds of check, or have no effect here. They need no warning.
+const IRRELEVANT_FIELDS: [&str; 12] = [
     "body",
     "disableredirects",
     "grpcusetls",
+    "h2pingusetls",
     "header",
     "method",
+    "serviceid",
+    "shell",
     "tcpusetls",
     "tlsservername",
     "tlsskipverify",
+    "token",
 ];
-/// The optional fields that affect the result of any kind of check.
-const COMMON_RESULT_FIELDS: [&str; 6] = [
-    "deregistercriticalserviceafter",
-    "failuresbeforecritical",
-    "failuresbeforewarning",
-    "status",
-    "successbeforepassing",
-    "timeout",
+/// The names that may stand for a port in a check's target, as in `localhost:ssh`. They are those of IANA.
+const PORT_NAMES: [(&str, u16); 20] = [
+    ("amqp", 5672),
+    ("domain", 53),
+    ("ftp", 21),
+    ("http", 80),
+    ("http-alt", 8080),
+    ("https", 443),
+    ("imap", 143),
+    ("imaps", 993),
+    ("ldap", 389),
+    ("ldaps", 636),
+    ("mysql", 3306),
+    ("nfs", 2049),
+    ("pop3", 110),
+    ("pop3s", 995),
+    ("postgresql", 5432),
+    ("redis", 6379),
+    ("smtp", 25),
+    ("ssh", 22),
+    ("submission", 587),
+    ("telnet", 23),
 ];
+
+/// Whether a definition may have script checks, which depends on where it comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ScriptPolicy {
+    RefuseInRequest,
+    RefuseInFile,
+    Allow,
+}
 
 /// Validates the body of `PUT /v1/agent/check/register`, and returns the ID of the check that it defines.
 ///
@@ -51,11 +81,25 @@ const COMMON_RESULT_FIELDS: [&str; 6] = [
 pub fn parse_check_id(body: &[u8]) -> Result<String, RequestError> {
     let fields = JsonFields::from_body(body)?;
     let name = fields.clone().take_string("name")?;
-    let (check, _) = parse_check(fields, &name, "")?;
+    let (check, _) = parse_check(fields, &name, "", ScriptPolicy::RefuseInRequest, &mut Warnings::default())?;
     if check.id.is_empty() {
         return Err(RequestError::bad_request("Missing check name"));
     }
     Ok(check.id)
+}
+
+/// Validates the body of `PUT /v1/agent/check/register`, and returns a warning for each part that is ignored.
+///
+/// # Errors
+/// Returns a 400 error if the body is malformed, or defines an invalid or unsupported check.
+pub fn validate_check(body: &[u8]) -> Result<Vec<String>, RequestError> {
+    let mut warnings = Warnings::default();
+    let fields = JsonFields::from_body(body)?;
+    if !["checkid", "id", "name"].iter().any(|name| fields.has_non_empty_field(name)) {
+        warnings.push("the check has neither a name nor an ID, so it is named after its service");
+    }
+    parse_check(fields, "", "", ScriptPolicy::RefuseInRequest, &mut warnings)?;
+    Ok(warnings.into_vec())
 }
 
 /// Parses a check definition. A definition without an ID gets `default_id`.
@@ -63,40 +107,40 @@ pub(crate) fn parse_check(
     mut fields: JsonFields,
     default_id: &str,
     service_name: &str,
+    scripts: ScriptPolicy,
+    warnings: &mut Warnings,
 ) -> Result<(Check, CheckOptions), RequestError> {
-    reject_unsupported_kinds(&fields)?;
+    reject_scripts_and_aliases(&fields, scripts)?;
     let mut options = CheckOptions {
-        notes: fields.take_string("notes")?,
-        failures_before_warning: fields.take_positive("failuresbeforewarning")?,
-        max_output_bytes: fields.take_positive("outputmaxsize")?,
+        notes: warnings.or_default(fields.take_string("notes")),
+        failures_before_warning: warnings.or_default(fields.take_positive("failuresbeforewarning")),
+        max_output_bytes: warnings.or_default(fields.take_positive("outputmaxsize")),
         ..CheckOptions::default()
     };
-    let kind = take_kind(&mut fields, &mut options)?;
+    let kind = take_kind(&mut fields, &mut options, warnings)?;
     let name = fields.take_string("name")?;
     let id = fields.take_first_non_empty_string(&["checkid", "id"])?;
     let successes_before_passing = fields.take_positive("successbeforepassing")?.unwrap_or(1);
     let failures_before_critical = fields.take_positive("failuresbeforecritical")?.unwrap_or(1);
-    if options.failures_before_warning.is_some_and(|failures| failures > failures_before_critical) {
-        return Err(invalid_check("FailuresBeforeWarning must not exceed FailuresBeforeCritical"));
+    if options.failures_before_warning.take_if(|failures| *failures > failures_before_critical).is_some() {
+        warnings.push("ignoring FailuresBeforeWarning, because it exceeds FailuresBeforeCritical");
     }
-    let deregister_after = fields.take_duration("deregistercriticalserviceafter")?;
+    let deregister_after = fields.take_duration("deregistercriticalserviceafter", warnings)?;
+    let default_timeout = if options.script.is_some() { DEFAULT_SCRIPT_TIMEOUT } else { DEFAULT_TIMEOUT };
     let check = Check {
         id: if id.is_empty() { default_id.to_owned() } else { id },
         name: if name.is_empty() { format!("Service '{service_name}' check") } else { name },
-        every: take_interval_or_ttl(&mut fields, &kind)?.max(MIN_INTERVAL),
+        every: take_interval_or_ttl(&mut fields, &kind, warnings)?.max(MIN_INTERVAL),
         kind,
-        limit: fields.take_duration("timeout")?.unwrap_or(DEFAULT_TIMEOUT),
+        limit: fields.take_duration("timeout", warnings)?.unwrap_or(default_timeout),
         remove_after: deregister_after.map(|delay| delay.max(MIN_DEREGISTER_AFTER)),
         needed: (successes_before_passing, failures_before_critical),
         status: take_initial_status(&mut fields)?,
         output: String::new(),
         heard: None,
     };
-    fields.discard(&KIND_SPECIFIC_FIELDS);
-    unknown_fields::reject_significant(
-        fields,
-        &[KIND_SPECIFIC_FIELDS.as_slice(), &COMMON_RESULT_FIELDS].concat(),
-    )?;
+    fields.discard(&IRRELEVANT_FIELDS);
+    unknown_fields::ignore_or_reject(fields, &[], warnings)?;
     Ok((check, options))
 }
 
@@ -104,50 +148,77 @@ fn invalid_check(reason: &str) -> RequestError {
     RequestError::bad_request(format!("Invalid check: {reason}"))
 }
 
-fn reject_unsupported_kinds(fields: &JsonFields) -> Result<(), RequestError> {
+fn unsupported_kind(field: &str) -> RequestError {
+    invalid_check(&format!("Tidings does not support {field}: {USE_A_SUPPORTED_KIND}"))
+}
+
+fn reject_scripts_and_aliases(fields: &JsonFields, scripts: ScriptPolicy) -> Result<(), RequestError> {
     let is_set = |name: &&str| fields.has_non_empty_field(&name.to_lowercase());
-    if let Some(name) = SCRIPT_FIELDS.into_iter().find(is_set) {
-        return Err(invalid_check(&format!(
-            "scripts are disabled on this agent, because anyone who can reach its Consul API could run \
-             any command: remove {name}, and {USE_A_SUPPORTED_KIND}"
-        )));
+    if let Some(name) = ALIAS_FIELDS.into_iter().find(is_set) {
+        return Err(unsupported_kind(name));
     }
-    if let Some(name) = UNSUPPORTED_KIND_FIELDS.into_iter().find(is_set) {
-        return Err(invalid_check(&format!("Tidings does not support {name}: {USE_A_SUPPORTED_KIND}")));
+    for name in SCRIPT_FIELDS.into_iter().filter(is_set) {
+        return Err(match (scripts, name) {
+            (ScriptPolicy::RefuseInRequest, _) => invalid_check(&format!(
+                "scripts are disabled on this agent's Consul API, because anyone who can reach it could \
+                 run any command: remove {name} and {USE_A_SUPPORTED_KIND}, or define the check in a file \
+                 in consul_config_dir"
+            )),
+            (ScriptPolicy::Allow, "Args") => continue,
+            (ScriptPolicy::RefuseInFile, "Args") => invalid_check(
+                "scripts are disabled on this agent: to run them, set `consul_local_script_checks` to on \
+                 in the agent's own configuration",
+            ),
+            (_, "DockerContainerID") => unsupported_kind("container checks"),
+            _ => invalid_check(&format!("{name} is obsolete: list the program and its arguments in `args`")),
+        });
     }
     Ok(())
 }
 
 /// Parses the check's target, and fills in the options that apply to that kind of check.
-fn take_kind(fields: &mut JsonFields, options: &mut CheckOptions) -> Result<CheckKind, RequestError> {
-    let http = fields.take_optional_string("http")?;
-    let tcp = fields.take_optional_string("tcp")?;
-    let grpc = fields.take_optional_string("grpc")?;
-    match (http, tcp, grpc) {
-        (None, None, None) => Ok(CheckKind::Ttl),
-        (Some(url), None, None) => {
-            options.disable_redirects = fields.take_bool("disableredirects")?;
-            options.tls_server_name = fields.take_optional_string("tlsservername")?;
-            take_http_request(url, fields).map(CheckKind::Http)
+fn take_kind(
+    fields: &mut JsonFields,
+    options: &mut CheckOptions,
+    warnings: &mut Warnings,
+) -> Result<CheckKind, RequestError> {
+    let targets: Vec<_> =
+        TARGET_FIELDS.into_iter().filter(|name| fields.has_non_empty_field(&name.to_lowercase())).collect();
+    let Some((&target_field, ignored_fields)) = targets.split_first() else { return Ok(CheckKind::Ttl) };
+    for name in ignored_fields {
+        fields.discard(&[&name.to_lowercase()]);
+        warnings.push(format!(
+            "ignoring {name} in a check that also has {target_field}, as Consul does: define two checks"
+        ));
+    }
+    let placeholder = |url: String, is_any_certificate| {
+        let method = "POST".to_owned();
+        let (headers, body) = Default::default();
+        CheckKind::Http(HttpCheckRequest { url, method, headers, body, is_any_certificate })
+    };
+    match target_field {
+        "HTTP" => {
+            options.disable_redirects = warnings.or_default(fields.take_bool("disableredirects"));
+            options.tls_server_name = warnings.or_default(fields.take_optional_string("tlsservername"));
+            take_http_request(fields.take_string("http")?, fields).map(CheckKind::Http)
         }
-        (None, Some(target), None) => {
-            take_tls_options(fields, "tcpusetls", options)?;
-            parse_host_port(&target)
-                .map(CheckKind::Tcp)
-                .ok_or_else(|| invalid_check("the TCP field must have the form HOST:PORT"))
+        "TCP" => {
+            take_tls_options(fields, "tcpusetls", options, warnings);
+            parse_host_port(&fields.take_string("tcp")?).map(CheckKind::Tcp).ok_or_else(|| {
+                invalid_check("the TCP field must have the form HOST:PORT, with the port as a number")
+            })
         }
-        (None, None, Some(target)) => {
-            take_tls_options(fields, "grpcusetls", options)?;
-            let target = options.grpc.insert(parse_grpc_target(target.trim())?);
-            Ok(CheckKind::Http(HttpCheckRequest {
-                url: format!("grpc://{}/{}", target.address, target.service),
-                method: "POST".to_owned(),
-                headers: BTreeMap::new(),
-                body: String::new(),
-                is_any_certificate: options.tls_skip_verify,
-            }))
+        "GRPC" => {
+            take_tls_options(fields, "grpcusetls", options, warnings);
+            let target = options.grpc.insert(parse_grpc_target(fields.take_string("grpc")?.trim())?);
+            Ok(placeholder(format!("grpc://{}/{}", target.address, target.service), options.tls_skip_verify))
         }
-        _ => Err(invalid_check("set only one of HTTP, TCP and GRPC, or list several checks in Checks")),
+        "Args" => {
+            let args = options.script.insert(fields.take_string_list("args")?);
+            // Other nodes can see the URL, and arguments may be secret.
+            Ok(placeholder(format!("script:{}", args[0]), false))
+        }
+        _ => Err(unsupported_kind(target_field)),
     }
 }
 
@@ -155,18 +226,22 @@ fn take_tls_options(
     fields: &mut JsonFields,
     enabling_field: &str,
     options: &mut CheckOptions,
-) -> Result<(), RequestError> {
-    options.use_tls = fields.take_bool(enabling_field)?;
+    warnings: &mut Warnings,
+) {
+    options.use_tls = warnings.or_default(fields.take_bool(enabling_field));
     if options.use_tls {
-        options.tls_skip_verify = fields.take_bool("tlsskipverify")?;
-        options.tls_server_name = fields.take_optional_string("tlsservername")?;
+        options.tls_skip_verify = warnings.or_default(fields.take_bool("tlsskipverify"));
+        options.tls_server_name = warnings.or_default(fields.take_optional_string("tlsservername"));
     }
-    Ok(())
 }
 
-fn take_interval_or_ttl(fields: &mut JsonFields, kind: &CheckKind) -> Result<Duration, RequestError> {
-    let ttl = fields.take_duration("ttl")?;
-    let interval = fields.take_duration("interval")?;
+fn take_interval_or_ttl(
+    fields: &mut JsonFields,
+    kind: &CheckKind,
+    warnings: &mut Warnings,
+) -> Result<Duration, RequestError> {
+    let ttl = fields.take_duration("ttl", warnings)?;
+    let interval = fields.take_duration("interval", warnings)?;
     if *kind == CheckKind::Ttl {
         ttl.ok_or_else(|| invalid_check("TTL must be > 0 for TTL checks: set TTL, HTTP, TCP or GRPC"))
     } else if ttl.is_some() && interval.is_some() {
@@ -208,7 +283,8 @@ fn parse_grpc_target(text: &str) -> Result<GrpcTarget, RequestError> {
 /// Validates a `HOST:PORT` with a non-zero port. As in Go, an empty host means localhost.
 fn parse_host_port(text: &str) -> Option<String> {
     let (host, port) = text.trim().rsplit_once(':')?;
-    port.parse::<u16>().ok().filter(|port| *port != 0)?;
+    let named_port = || Some(PORT_NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(port))?.1);
+    let port = port.parse::<u16>().ok().filter(|port| *port != 0).or_else(named_port)?;
     let host = if host.is_empty() { "localhost" } else { host };
     Some(format!("{host}:{port}"))
 }

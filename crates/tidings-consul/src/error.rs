@@ -55,6 +55,11 @@ impl RequestError {
     pub fn not_a_ttl_check(id: &str) -> Self {
         Self::new(500, not_a_ttl_check_message(id))
     }
+
+    /// Returns the text without the prefixes that only suit the response to a request.
+    pub(crate) fn reason(&self) -> &str {
+        self.text.trim_start_matches("Request decode failed: ").trim_start_matches("Permission denied: ")
+    }
 }
 
 fn not_a_ttl_check_message(id: &str) -> String {

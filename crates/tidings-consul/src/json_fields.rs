@@ -3,6 +3,7 @@
 //! Clients spell field names in different ways, such as `TaggedAddresses` and `tagged_addresses`, so names
 //! are matched without regard to case or underscores. Booleans and durations follow Go's syntax.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::error::RequestError;
+use crate::warnings::Warnings;
 
 /// The fields of a JSON object, keyed by their names in lower case and without underscores. Each `take_`
 /// method removes the field that it parses.
@@ -34,10 +36,7 @@ impl JsonFields {
         if body.trim_ascii().is_empty() {
             return Err(decode_error("the body is empty"));
         }
-        Self::from_value(
-            serde_json::from_slice(body).map_err(|error| decode_error(&error.to_string()))?,
-            "the body",
-        )
+        Self::from_value(parse_json(body).map_err(|error| decode_error(&error.to_string()))?, "the body")
     }
 
     fn from_value(value: Value, description: &str) -> Result<Self, RequestError> {
@@ -77,7 +76,7 @@ impl JsonFields {
 
     /// Removes the field `name` and parses it as a count. Returns `None` if the field is missing or zero.
     pub(crate) fn take_positive<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, RequestError> {
-        match self.take_string(name)?.trim() {
+        match without_zero_fraction(&self.take_string(name)?) {
             "" | "0" => Ok(None),
             text => text
                 .parse()
@@ -105,7 +104,7 @@ impl JsonFields {
         if text.trim().is_empty() {
             return Ok(default);
         }
-        text.trim()
+        without_zero_fraction(&text)
             .parse()
             .map_err(|_| decode_error(&format!("{name} must be a number from 0 to 65535, not {text}")))
     }
@@ -120,8 +119,12 @@ impl JsonFields {
     }
 
     /// Removes the field `name` and parses it as a Go duration. Returns `None` if the field is missing, empty
-    /// or zero.
-    pub(crate) fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, RequestError> {
+    /// or zero. A duration above [`MAX_DURATION`] is reduced to that.
+    pub(crate) fn take_duration(
+        &mut self,
+        name: &str,
+        warnings: &mut Warnings,
+    ) -> Result<Option<Duration>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(None) };
         let duration = match value.as_str() {
             Some("") => return Ok(None),
@@ -129,10 +132,13 @@ impl JsonFields {
             // Go serialises a `time.Duration` as a number of nanoseconds.
             None => value.as_u64().map(Duration::from_nanos),
         };
-        let duration = duration.filter(|duration| *duration <= MAX_DURATION).ok_or_else(|| {
+        let duration = duration.ok_or_else(|| {
             decode_error(&format!("time: invalid duration {value}: set {name} to a value like 10s or 1m30s"))
         })?;
-        Ok(Some(duration).filter(|duration| !duration.is_zero()))
+        if duration > MAX_DURATION {
+            warnings.push(format!("{name} is reduced to the maximum of 292 years"));
+        }
+        Ok(Some(duration.min(MAX_DURATION)).filter(|duration| !duration.is_zero()))
     }
 
     pub(crate) fn take_string_list(&mut self, name: &str) -> Result<Vec<String>, RequestError> {
@@ -226,8 +232,51 @@ impl JsonFields {
     }
 }
 
+/// Parses JSON, except that a number with a fraction or an exponent becomes a string. The version `1.10` in an
+/// instance's metadata would otherwise turn into `1.1`.
+pub(crate) fn parse_json(json: &[u8]) -> serde_json::Result<Value> {
+    // Positions in errors must refer to the original text.
+    let value = serde_json::from_slice(json)?;
+    match quote_fractions(&String::from_utf8_lossy(json)) {
+        Cow::Borrowed(_) => Ok(value),
+        Cow::Owned(quoted) => serde_json::from_str(&quoted),
+    }
+}
+
+/// Puts quotes around the numbers in valid `json` that are not integers.
+fn quote_fractions(json: &str) -> Cow<'_, str> {
+    let mut quoted = String::new();
+    let mut copied_len = 0;
+    let mut bytes = json.bytes().enumerate().peekable();
+    while let Some((start, byte)) = bytes.next() {
+        if byte == b'"' {
+            while let Some((_, byte)) = bytes.next().filter(|(_, byte)| *byte != b'"') {
+                bytes.next_if(|_| byte == b'\\');
+            }
+        } else if byte == b'-' || byte.is_ascii_digit() {
+            let mut end = start + 1;
+            while bytes.next_if(|(_, byte)| b"0123456789.eE+-".contains(byte)).is_some() {
+                end += 1;
+            }
+            if json[start..end].contains(['.', 'e', 'E']) {
+                quoted.extend([&json[copied_len..start], "\"", &json[start..end], "\""]);
+                copied_len = end;
+            }
+        }
+    }
+    if copied_len == 0 { Cow::Borrowed(json) } else { Cow::Owned(quoted + &json[copied_len..]) }
+}
+
+/// Trims a number, and removes a fraction that is zero, as in `80.0`. Templates often produce such numbers.
+fn without_zero_fraction(text: &str) -> &str {
+    match text.trim().split_once('.') {
+        Some((whole, fraction)) if !whole.is_empty() && fraction.bytes().all(|digit| digit == b'0') => whole,
+        Some(_) | None => text.trim(),
+    }
+}
+
 /// Returns whether `value` is one of Go's zero values, which many clients send for the options they don't use.
-fn is_empty_value(value: &Value) -> bool {
+pub(crate) fn is_empty_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(is_set) => !is_set,
@@ -306,12 +355,24 @@ mod tests {
     }
 
     #[test]
+    fn numbers_keep_the_text_that_they_were_written_in() {
+        let body =
+            br#"{"Port": 80.0, "Meta": {"a\"1.5": 1.10, "b\\": -2e3, "c": "1.10", "d": 7, "e": true}}"#;
+        let mut fields = JsonFields::from_body(body).unwrap();
+        assert_eq!(fields.take_u16("port", 0), Ok(80));
+        let meta = fields.take_string_map("meta").unwrap();
+        assert_eq!(meta.keys().next().unwrap(), "a\"1.5");
+        assert_eq!(Vec::from_iter(meta.values()), ["1.10", "-2e3", "1.10", "7", "true"]);
+        assert!(JsonFields::from_body(br#"{"Port": 80.5}"#).unwrap().take_u16("port", 0).is_err());
+    }
+
+    #[test]
     fn accepts_any_field_spelling_and_rejects_non_object_bodies() {
         let body =
             b"\xef\xbb\xbf{\"tagged_addresses\": null, \"Port\": \"80\", \"TTL\": 5000000000, \"a\": {\"b\": 1}}";
         let mut fields = JsonFields::from_body(body).expect("an object");
         assert_eq!(fields.take_u16("port", 0), Ok(80));
-        assert_eq!(fields.take_duration("ttl"), Ok(Some(Duration::from_secs(5))));
+        assert_eq!(fields.take_duration("ttl", &mut Warnings::default()), Ok(Some(Duration::from_secs(5))));
         assert_eq!(fields.take_object_map("taggedaddresses"), Ok(Vec::new()));
         assert_eq!(fields.take_string_map("a"), Ok([("b".to_owned(), "1".to_owned())].into()));
         for body in [&b""[..], b"[]", b"{", b"7"] {

@@ -20,15 +20,18 @@ mod response_items;
 mod service_catalog;
 mod service_instance;
 mod unknown_fields;
+mod warnings;
 
 pub use check_options::{CheckOptions, GrpcTarget};
-pub use check_parser::parse_check_id;
+pub use check_parser::{parse_check_id, validate_check};
 pub use error::RequestError;
 pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
 pub use request::{AgentCommand, ApiRequest, ReadRequest, WriteRequest};
 pub use response::{LatestCheckOutputs, ReadResponse};
 pub use service_catalog::{Directory, Host, ServiceEndpoint, WatchScope};
-pub use service_instance::definition_file::{DefinitionError, parse_definition_files};
+pub use service_instance::definition_file::{
+    DefinitionError, DefinitionOptions, Definitions, parse_definition_files,
+};
 pub use service_instance::{Instance, parse_check_service_id};
 
 #[doc(hidden)]

@@ -12,40 +12,16 @@ use tidings_services::{Label, Registration};
 /// limit makes the result fit in a DNS label.
 const MAX_ID_PREFIX_LEN: usize = 54;
 
-/// Converts a Consul service name to a DNS label. Names that differ only in case or punctuation get the same
-/// label.
-#[must_use]
-pub(crate) fn service_name_to_label(name: &str) -> Label {
-    let mut label = sanitize_label(name);
-    label.truncate(Label::MAX_LEN);
-    Label::new(&label).expect("a sanitised label has only letters, digits and hyphens")
-}
-
 /// Converts a Consul service ID to a DNS label. An ID that is not already a valid label gets a hash suffix,
 /// so that different IDs get different labels.
 #[must_use]
 pub(crate) fn service_id_to_label(id: &str) -> Label {
-    let mut label = sanitize_label(id);
-    if label != id || label.len() > Label::MAX_LEN {
-        label.truncate(MAX_ID_PREFIX_LEN);
-        label = format!("{label}-{:.8}", to_hex(&Sha256::digest(id)));
+    let label = Label::from_lossy(id);
+    if label.as_str() == id {
+        return label;
     }
-    Label::new(&label).expect("a sanitised label has only letters, digits and hyphens")
-}
-
-/// Returns `text` in lower case, with each run of characters other than ASCII letters and digits replaced by
-/// `-`. Hyphens at either end are removed, and an empty result becomes `x`.
-fn sanitize_label(text: &str) -> String {
-    let mut label = String::new();
-    for character in text.to_lowercase().chars() {
-        if character.is_ascii_lowercase() || character.is_ascii_digit() {
-            label.push(character);
-        } else if !label.ends_with('-') {
-            label.push('-');
-        }
-    }
-    let label = label.trim_matches('-');
-    if label.is_empty() { "x".to_owned() } else { label.to_owned() }
+    let hash = to_hex(&Sha256::digest(id));
+    Label::new(&format!("{label:.MAX_ID_PREFIX_LEN$}-{hash:.8}")).expect("both parts are labels")
 }
 
 fn to_hex(bytes: &[u8]) -> String {
@@ -102,9 +78,9 @@ mod tests {
             ("日本", "x"),
             (" web ", "web"),
         ] {
-            assert_eq!(service_name_to_label(name).as_str(), label, "{name}");
+            assert_eq!(Label::from_lossy(name).as_str(), label, "{name}");
         }
-        assert_eq!(service_name_to_label(&"a.".repeat(99)).len(), 63);
+        assert_eq!(Label::from_lossy(&"a.".repeat(99)).len(), 63);
     }
 
     #[test]

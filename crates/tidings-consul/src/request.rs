@@ -59,6 +59,8 @@ pub struct ReadRequest {
 pub(crate) enum ReadEndpoint {
     AgentSelf,
     AgentHost,
+    AgentVersion,
+    AgentMetrics,
     AgentServices,
     AgentService(String),
     AgentChecks,
@@ -97,6 +99,8 @@ impl ReadEndpoint {
             Self::HealthService(_) => Some(schema::HEALTH_ENTRY_SCHEMA),
             Self::AgentSelf
             | Self::AgentHost
+            | Self::AgentVersion
+            | Self::AgentMetrics
             | Self::AgentService(_)
             | Self::AgentHealth(_)
             | Self::StatusLeader
@@ -181,7 +185,7 @@ impl ApiRequest {
         let segments: Vec<_> = path.iter().map(String::as_str).collect();
         let segments = segments.as_slice();
         reject_unsupported_route(method, segments)?;
-        query.reject_unsupported()?;
+        query.reject_unsupported(method == "PUT")?;
         reject_missing_name(segments)?;
         if method == "PUT" {
             let write_request = parse_write_route(segments, &query, body, &join_path_from)?;
@@ -311,6 +315,8 @@ fn parse_read_route(
     Some(match *segments {
         ["agent", "self"] => (ReadEndpoint::AgentSelf, None),
         ["agent", "host"] => (ReadEndpoint::AgentHost, None),
+        ["agent", "version"] => (ReadEndpoint::AgentVersion, None),
+        ["agent", "metrics"] => (ReadEndpoint::AgentMetrics, None),
         ["agent", "services"] => (ReadEndpoint::AgentServices, None),
         ["agent", "service", _, ..] => (ReadEndpoint::AgentService(join_path_from(2)), None),
         ["agent", "checks"] => (ReadEndpoint::AgentChecks, None),
@@ -346,6 +352,8 @@ fn parse_read_route(
         ["health", "connect" | "ingress", _, ..] | ["catalog", "connect", _, ..] | ["session", ..] => {
             (ReadEndpoint::AlwaysEmptyList, Some(WatchScope::Nothing))
         }
+        // This is Consul's response for as long as it has measured no round-trip times.
+        ["coordinate", "nodes" | "datacenters"] => (ReadEndpoint::AlwaysEmptyList, Some(WatchScope::Nothing)),
         ["kv", ..] => (ReadEndpoint::MissingKvKey, Some(WatchScope::Nothing)),
         _ => return None,
     })

@@ -99,6 +99,10 @@ impl Directory {
         let response = match &request.endpoint {
             ReadEndpoint::AgentSelf => self.agent_self_json(),
             ReadEndpoint::AgentHost => json!({}),
+            ReadEndpoint::AgentVersion => agent_info::version_json(),
+            ReadEndpoint::AgentMetrics => {
+                json!({"Timestamp": "", "Gauges": [], "Points": [], "Counters": [], "Samples": []})
+            }
             ReadEndpoint::StatusLeader => json!(self.leader_address()),
             ReadEndpoint::StatusPeers => self.leader_address().into_iter().collect(),
             ReadEndpoint::CatalogDatacenters => json!([self.datacenter]),

@@ -13,12 +13,13 @@ use serde_json::{Value, json};
 use tidings_services::{Health, Label, Registration};
 
 use crate::check_options::CheckOptions;
-use crate::check_parser::parse_check;
+use crate::check_parser::{ScriptPolicy, parse_check};
 use crate::error::RequestError;
 use crate::health_check::{Check, CheckKind, Status, truncate_output};
 use crate::json_fields::JsonFields;
 use crate::name_conversion;
 use crate::unknown_fields;
+use crate::warnings::Warnings;
 use saved::SavedInstance;
 
 pub(crate) mod definition_file;
@@ -141,12 +142,30 @@ impl Instance {
     /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid or misspelt field.
     /// Returns a 403 error if it asks for service mesh features.
     pub fn from_register_body(body: &[u8]) -> Result<Self, RequestError> {
+        Self::from_register_body_with_warnings(body).map(|(instance, _)| instance)
+    }
+
+    /// Does the same as [`from_register_body`](Self::from_register_body), and also returns a warning for each
+    /// part of `body` that is ignored.
+    ///
+    /// # Errors
+    /// Fails like [`from_register_body`](Self::from_register_body).
+    pub fn from_register_body_with_warnings(body: &[u8]) -> Result<(Self, Vec<String>), RequestError> {
+        let mut warnings = Warnings::default();
+        let instance = Self::parse(body, ScriptPolicy::RefuseInRequest, &mut warnings)?;
+        Ok((instance, warnings.into_vec()))
+    }
+
+    fn parse(body: &[u8], scripts: ScriptPolicy, warnings: &mut Warnings) -> Result<Self, RequestError> {
         let mut fields = JsonFields::from_body(body)?;
-        let service = parser::take_service(&mut fields)?;
+        // If one of these is misspelt, clients would be sent to the wrong place.
+        let mut missing_fields = vec!["address", "port"];
+        missing_fields.retain(|name| !fields.has_non_empty_field(name));
+        let service = parser::take_service(&mut fields, warnings)?;
         let mut check_definitions =
             Vec::from_iter(fields.take_object("check")?.filter(|check| !check.is_empty()));
         check_definitions.extend(fields.take_object_list("checks")?);
-        unknown_fields::reject_significant(fields, &parser::SIGNIFICANT_FIELDS)?;
+        unknown_fields::ignore_or_reject(fields, &missing_fields, warnings)?;
         let has_single_check = check_definitions.len() == 1;
         let mut instance = Self {
             service,
@@ -158,7 +177,8 @@ impl Instance {
         for (index, definition) in check_definitions.into_iter().enumerate() {
             let suffix = if has_single_check { String::new() } else { format!(":{}", index + 1) };
             let default_id = format!("service:{}{suffix}", instance.service.id);
-            let (check, options) = parse_check(definition, &default_id, &instance.service.name)?;
+            let (check, options) =
+                parse_check(definition, &default_id, &instance.service.name, scripts, warnings)?;
             instance.upsert_check(check, options);
         }
         Ok(instance)
@@ -178,6 +198,12 @@ impl Instance {
             }
         }
         self.reconcile_file_checks(previous);
+        // A script may run only as long as a file defines it, so the instance stays tied to that file.
+        if self.file_check_ids.is_none()
+            && self.check_options.values().any(|options| options.script.is_some())
+        {
+            self.file_check_ids.clone_from(&previous.file_check_ids);
+        }
     }
 
     /// Copies the latest result of `previous` to this instance's check with the same ID, if there is one.
@@ -202,13 +228,47 @@ impl Instance {
     /// # Errors
     /// Returns a 400 error if the body is malformed, or defines an invalid or unsupported check.
     pub fn add_check(&mut self, body: &[u8]) -> Result<(), RequestError> {
-        let (mut check, options) = parse_check(JsonFields::from_body(body)?, "", &self.service.name)?;
+        self.add_check_and_return_id(body).map(drop)
+    }
+
+    /// Does the same as [`add_check`](Self::add_check), and returns the check's ID.
+    ///
+    /// # Errors
+    /// Fails like [`add_check`](Self::add_check).
+    pub fn add_check_and_return_id(&mut self, body: &[u8]) -> Result<String, RequestError> {
+        self.parse_and_add_check(body, ScriptPolicy::RefuseInRequest, &mut Warnings::default())
+    }
+
+    fn parse_and_add_check(
+        &mut self,
+        body: &[u8],
+        scripts: ScriptPolicy,
+        warnings: &mut Warnings,
+    ) -> Result<String, RequestError> {
+        let fields = JsonFields::from_body(body)?;
+        let (mut check, options) = parse_check(fields, "", &self.service.name, scripts, warnings)?;
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
-        check.inherit_result_from(self.find_check(&check.id));
+        let id = check.id.clone();
+        check.inherit_result_from(self.find_check(&id));
         self.upsert_check(check, options);
-        Ok(())
+        Ok(id)
+    }
+
+    /// Returns the TTL check that a heartbeat for `check_id` is meant for.
+    ///
+    /// Releases differ in how they number an instance's checks. A default ID such as `service:web:2` therefore
+    /// stands for the instance's only TTL check, if the check with that ID is of another kind.
+    #[must_use]
+    pub fn heartbeat_target(&self, check_id: &str) -> Option<&Check> {
+        let check = self.find_check(check_id)?;
+        if check.is_ttl() {
+            return Some(check);
+        }
+        let number = check_id.strip_prefix(&format!("service:{}:", self.service.id))?;
+        let mut ttl_checks = self.checks.iter().filter(|check| check.is_ttl());
+        ttl_checks.next().filter(|_| number.parse::<u16>().is_ok() && ttl_checks.next().is_none())
     }
 
     /// Removes the check with the given ID, if the instance has one.
@@ -221,6 +281,12 @@ impl Instance {
     #[must_use]
     pub fn id(&self) -> &str {
         &self.service.id
+    }
+
+    /// Returns the name of the instance's service, as it was registered.
+    #[must_use]
+    pub fn service_name(&self) -> &str {
+        &self.service.name
     }
 
     /// Returns the instance's IP address or host name. The result is empty if the instance uses its node's
@@ -302,10 +368,7 @@ impl Instance {
     /// registers the instance.
     #[must_use]
     pub fn labels(&self) -> (Label, Label) {
-        (
-            name_conversion::service_name_to_label(&self.service.name),
-            name_conversion::service_id_to_label(&self.service.id),
-        )
+        (Label::from_lossy(&self.service.name), name_conversion::service_id_to_label(&self.service.id))
     }
 
     /// Builds the Tidings registration for this instance.
@@ -370,6 +433,7 @@ impl Instance {
             CheckKind::Ttl => "ttl",
             CheckKind::Tcp(_) => "tcp",
             CheckKind::Http(_) if self.check_options(&check.id).grpc.is_some() => "grpc",
+            CheckKind::Http(_) if self.check_options(&check.id).script.is_some() => "script",
             CheckKind::Http(_) => "http",
         }
     }

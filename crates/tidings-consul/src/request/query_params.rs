@@ -9,23 +9,35 @@ struct UnsupportedParam {
     feature: &'static str,
     /// The non-empty values that select the same data as omitting the parameter does.
     harmless_values: &'static [&'static str],
+    /// Whether the parameter also says where a write belongs. Consul ignores the others in a write.
+    applies_to_writes: bool,
+}
+
+const fn read_param(
+    names: &'static [&'static str],
+    feature: &'static str,
+    harmless_values: &'static [&'static str],
+) -> UnsupportedParam {
+    UnsupportedParam { names, feature, harmless_values, applies_to_writes: false }
 }
 
 const UNSUPPORTED_PARAMS: &[UnsupportedParam] = &[
-    UnsupportedParam { names: &["peer"], feature: "cluster peering", harmless_values: &[] },
-    UnsupportedParam { names: &["sameness-group", "sg"], feature: "sameness groups", harmless_values: &[] },
+    read_param(&["peer"], "cluster peering", &[]),
+    read_param(&["sameness-group", "sg"], "sameness groups", &[]),
+    read_param(&["segment"], "network segments", &["_all"]),
+    read_param(&["wan"], "WAN federation", &["0", "f", "false"]),
     UnsupportedParam {
         names: &["ns", "namespace"],
         feature: "namespaces",
         harmless_values: &["default", "*"],
+        applies_to_writes: true,
     },
     UnsupportedParam {
         names: &["partition", "ap"],
         feature: "admin partitions",
         harmless_values: &["default"],
+        applies_to_writes: true,
     },
-    UnsupportedParam { names: &["segment"], feature: "network segments", harmless_values: &["_all"] },
-    UnsupportedParam { names: &["wan"], feature: "WAN federation", harmless_values: &["0", "f", "false"] },
 ];
 
 /// The decoded name-value pairs of a URL's query string.
@@ -67,9 +79,10 @@ impl QueryParams<'_> {
             .ok_or_else(|| RequestError::bad_request(format!("Invalid value for enable: {text:?}")))
     }
 
-    pub(super) fn reject_unsupported(&self) -> Result<(), RequestError> {
+    pub(super) fn reject_unsupported(&self, is_write: bool) -> Result<(), RequestError> {
         for (name, value) in self.0.iter().filter(|(_, value)| !value.is_empty()) {
             if let Some(param) = UNSUPPORTED_PARAMS.iter().find(|param| param.names.contains(&name.as_str()))
+                && (param.applies_to_writes || !is_write)
                 && !param.harmless_values.iter().any(|harmless| harmless.eq_ignore_ascii_case(value))
             {
                 return Err(RequestError::bad_request(format!(

@@ -17,6 +17,11 @@ const SERF_PORT: u16 = 8301;
 const SERF_STATUS_ALIVE: u8 = 1;
 const SERF_STATUS_FAILED: u8 = 4;
 
+/// Builds the response to `agent/version`.
+pub(super) fn version_json() -> Value {
+    json!({"SHA": REVISION, "BuildDate": "", "HumanVersion": CONSUL_VERSION, "FIPS": ""})
+}
+
 impl Directory {
     pub(super) fn leader_address(&self) -> Option<String> {
         self.hosts.get(&self.local_node).map(|host| SocketAddr::new(host.address, SERVER_PORT).to_string())

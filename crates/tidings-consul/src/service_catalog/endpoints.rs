@@ -19,6 +19,8 @@ pub struct ServiceEndpoint {
     pub lan_addresses: Vec<IpAddr>,
     /// The instance's port, or 0 if it has none.
     pub port: u16,
+    /// The instance's named ports, if it listens on several.
+    pub named_ports: Vec<(String, u16)>,
     /// The instance's Consul tags.
     pub tags: Vec<String>,
     /// The worst status among the checks of the instance and of its node. Maintenance counts as critical.
@@ -49,6 +51,7 @@ impl ServiceEndpoint {
             address: service.address.clone(),
             lan_addresses,
             port: service.port,
+            named_ports: service.ports.iter().map(|port| (port.name.clone(), port.port)).collect(),
             tags: service.tags.clone(),
             status,
             weight,

@@ -1,16 +1,22 @@
-//! Parses the service and check definitions in the JSON files of a Consul configuration directory.
+//! Parses the service and check definitions in the JSON and HCL files of a Consul configuration directory.
 //!
 //! Each definition is translated to the body of a registration request, so files and the HTTP API support the
 //! same features. As in Consul, an unknown key in a definition is an error, because a misspelt `check`
 //! would leave the instance passing for ever.
+
+mod agent_settings;
+mod hcl;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Map, Value};
 
+use crate::check_parser::ScriptPolicy;
 use crate::error::RequestError;
+use crate::json_fields::parse_json;
 use crate::service_instance::Instance;
+use crate::warnings::Warnings;
 
 type JsonObject = Map<String, Value>;
 
@@ -23,9 +29,9 @@ const CHECK_KEYS: &str = "id check_id name notes service_id token status interva
     deregister_critical_service_after namespace partition";
 const DURATION_KEYS: &str = "interval timeout ttl deregister_critical_service_after";
 /// The keys that hold one object. Converters from HCL wrap such an object in a list, which Consul accepts.
-const OBJECT_KEYS: &str = "meta tagged_addresses weights locality header";
+const OBJECT_KEYS: &str = "meta tagged_addresses weights locality header connect proxy";
 /// The top-level keys whose objects may have a `name`.
-const NAMED_OBJECT_KEYS: &str = "service services check checks watches segments";
+const NAMED_OBJECT_KEYS: &str = "service services check checks watches segments node_meta";
 
 /// The reason why a definition file is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,50 +53,110 @@ impl fmt::Display for DefinitionError {
 
 impl std::error::Error for DefinitionError {}
 
-/// Returns the instances that `files`, a map from file name to JSON text, define. Consul's agent settings in
-/// these files are ignored. If several definitions have the same ID, the last one wins.
+/// What the agent allows in definition files, and the settings with which it compares Consul's.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct DefinitionOptions {
+    /// Whether checks may run scripts, as with Consul's `enable_local_script_checks`.
+    pub allows_scripts: bool,
+    /// The name of the agent's datacentre.
+    pub datacenter: String,
+    /// The name of the agent's node.
+    pub node_name: String,
+}
+
+/// The contents of a Consul configuration directory.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Definitions {
+    /// The instances that the files define, sorted by ID.
+    pub instances: Vec<Instance>,
+    /// A warning for each ignored setting or field that matters. Each starts with the name of its file.
+    pub warnings: Vec<String>,
+}
+
+impl Definitions {
+    /// Parses `files`, a map from file name to text. A file whose name ends in `.hcl` is read as HCL, and any
+    /// other as JSON. If several definitions have the same ID, the last one wins.
+    ///
+    /// # Errors
+    /// Fails if a file has invalid syntax, or an invalid or unsupported definition. If an HCL file conflicts
+    /// with a JSON file, the error names the HCL file.
+    pub fn parse(
+        files: &BTreeMap<String, String>,
+        options: &DefinitionOptions,
+    ) -> Result<Self, DefinitionError> {
+        let scripts = if options.allows_scripts { ScriptPolicy::Allow } else { ScriptPolicy::RefuseInFile };
+        let mut collected = Collected::default();
+        let mut standalone_checks = Vec::new();
+        for (file, text) in files {
+            let parser = FileParser { file, scripts };
+            let mut document = parser.parse_document(text)?;
+            for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
+                parser.add_service(definition, &mut collected)?;
+            }
+            for definition in parser.take_definitions(&mut document, "check", CHECK_KEYS)? {
+                standalone_checks.push((parser, definition));
+            }
+            let ignored = agent_settings::ignored_settings(&document, options);
+            collected.warnings.extend(ignored.iter().map(|warning| format!("{file}: {warning}")));
+        }
+        // A check may refer to a service in a later file.
+        for (parser, definition) in standalone_checks {
+            parser.add_standalone_check(&definition, &mut collected)?;
+        }
+        let Collected { mut instances, warnings, .. } = collected;
+        for instance in instances.values_mut() {
+            instance.file_check_ids = Some(instance.checks.iter().map(|check| check.id.clone()).collect());
+        }
+        Ok(Self { instances: instances.into_values().collect(), warnings })
+    }
+}
+
+/// Returns the instances that `files` define, without script checks. See [`Definitions::parse`].
 ///
 /// # Errors
-/// Fails if a file is not valid JSON, or has an invalid or unsupported definition.
+/// Fails like [`Definitions::parse`].
 pub fn parse_definition_files(files: &BTreeMap<String, String>) -> Result<Vec<Instance>, DefinitionError> {
-    let mut instances = BTreeMap::new();
-    let mut standalone_checks = Vec::new();
-    for (file, text) in files {
-        let parser = FileParser { file };
-        let mut document = parser.parse_document(text)?;
-        for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
-            let instance = parser.parse_service(definition)?;
-            parser.reject_shared_check_ids(&instance, &instances)?;
-            instances.insert(instance.id().to_owned(), instance);
-        }
-        for definition in parser.take_definitions(&mut document, "check", CHECK_KEYS)? {
-            standalone_checks.push((parser, definition));
-        }
-    }
-    // A check may refer to a service in a later file.
-    for (parser, definition) in standalone_checks {
-        parser.add_standalone_check(&definition, &mut instances)?;
-    }
-    for instance in instances.values_mut() {
-        instance.file_check_ids = Some(instance.checks.iter().map(|check| check.id.clone()).collect());
-    }
-    Ok(instances.into_values().collect())
+    Ok(Definitions::parse(files, &DefinitionOptions::default())?.instances)
+}
+
+/// The definitions that have been parsed so far.
+#[derive(Default)]
+struct Collected<'a> {
+    /// The instances by ID.
+    instances: BTreeMap<String, Instance>,
+    /// For each check ID, the ID of the instance that it was last given to, and the file that did so.
+    check_owners: BTreeMap<String, (String, FileParser<'a>)>,
+    warnings: Vec<String>,
 }
 
 /// Parses one file, and names that file in its errors.
 #[derive(Clone, Copy)]
 struct FileParser<'a> {
     file: &'a str,
+    scripts: ScriptPolicy,
 }
 
-impl FileParser<'_> {
+impl<'a> FileParser<'a> {
+    fn is_hcl(self) -> bool {
+        self.file.ends_with(".hcl")
+    }
+
     fn parse_document(self, text: &str) -> Result<JsonObject, DefinitionError> {
         let layout_fix = r#"write definitions as {"service": {...}} or {"services": [...]}"#;
-        let document = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-            let fix =
-                "correct the syntax: the file must be one JSON object, without comments or trailing commas";
-            self.error(format!("invalid JSON: {error}"), fix)
-        })?;
+        let text = text.trim_start_matches('\u{feff}');
+        // An empty file is valid HCL, and Consul accepts it in place of JSON too.
+        let document = if self.is_hcl() || text.trim().is_empty() {
+            hcl::to_json(text.trim_end())
+                .map_err(|error| self.error(format!("invalid HCL: {error}"), "correct the syntax"))?
+        } else {
+            parse_json(text.as_bytes()).map_err(|error| {
+                let fix =
+                    "correct the syntax: the file must be one JSON object, without comments or trailing commas";
+                self.error(format!("invalid JSON: {error}"), fix)
+            })?
+        };
         let Value::Object(document) = document else {
             return Err(self.error("the file is not a JSON object", layout_fix));
         };
@@ -145,15 +211,19 @@ impl FileParser<'_> {
                 let message = format!("{key} is {value}, which has no unit");
                 return Err(self.error(message, r#"write a duration such as "10s""#));
             }
-            if is_one_of(&key, OBJECT_KEYS) && value.as_array().is_some_and(|items| items.len() == 1) {
-                value = value[0].take();
+            if is_one_of(&key, OBJECT_KEYS) {
+                unwrap_objects(&mut value);
             }
             normalized.insert(normalize_key(&key), value);
         }
         Ok(normalized)
     }
 
-    fn parse_service(self, mut definition: JsonObject) -> Result<Instance, DefinitionError> {
+    fn add_service(
+        self,
+        mut definition: JsonObject,
+        collected: &mut Collected<'a>,
+    ) -> Result<(), DefinitionError> {
         let subject = describe("service", &definition);
         let mut checks = self.take_definitions(&mut definition, "check", CHECK_KEYS)?;
         checks.retain(|check| !check.is_empty());
@@ -166,66 +236,98 @@ impl FileParser<'_> {
                 }
             }
         }
-        let instance = Instance::from_register_body(Value::from(definition).to_string().as_bytes())
-            .map_err(|error| self.refusal(&subject, &error))?;
+        let mut warnings = Warnings::default();
+        let instance =
+            Instance::parse(Value::from(definition).to_string().as_bytes(), self.scripts, &mut warnings)
+                .map_err(|error| self.refusal(&subject, &error))?;
         let registration = instance.clone().build_registration(Ok(instance.host().parse().ok()));
         registration
             .check()
             .map_err(|error| self.refusal(&subject, &RequestError::bad_request(error.to_string())))?;
-        Ok(instance)
+        for check in &instance.checks {
+            self.claim_check_id(&check.id, instance.id(), collected)?;
+        }
+        collected.instances.insert(instance.id().to_owned(), instance);
+        self.add_warnings(&subject, warnings, collected);
+        Ok(())
     }
 
     fn add_standalone_check(
         self,
         definition: &JsonObject,
-        instances: &mut BTreeMap<String, Instance>,
+        collected: &mut Collected<'a>,
     ) -> Result<(), DefinitionError> {
         let subject = describe("check", definition);
         let fix =
-            "set service_id to the ID of a service in one of the directory's JSON files, or remove the check";
+            "set service_id to the ID of a service in one of the directory's files, or remove the check";
         let Some(service_id) = non_empty_string(definition, "serviceid") else {
             return Err(
                 self.error(format!("{subject} has no service_id, and node checks are not supported"), fix)
             );
         };
-        let Some(instance) = instances.get_mut(service_id) else {
+        let Some(instance) = collected.instances.get_mut(service_id) else {
             return Err(self.error(format!("{subject} belongs to the unknown service {service_id:?}"), fix));
         };
         let body = Value::from(definition.clone()).to_string();
-        instance.add_check(body.as_bytes()).map_err(|error| self.refusal(&subject, &error))?;
+        let mut warnings = Warnings::default();
+        let check_id = instance
+            .parse_and_add_check(body.as_bytes(), self.scripts, &mut warnings)
+            .map_err(|error| self.refusal(&subject, &error))?;
         if ["id", "checkid", "name"].iter().all(|key| non_empty_string(definition, key).is_none()) {
             return Err(self.error("a check has neither an id nor a name", "give the check an id"));
         }
-        self.reject_shared_check_ids(&instances[service_id], instances)
+        self.add_warnings(&subject, warnings, collected);
+        self.claim_check_id(&check_id, service_id, collected)
     }
 
-    /// Fails if another instance uses one of the check IDs of `instance`. Registering both would move the
-    /// check, and leave one of them passing without it.
-    fn reject_shared_check_ids(
+    /// Fails if another instance has the check `check_id`. Registering both would move the check, and leave
+    /// one of them passing without it.
+    fn claim_check_id(
         self,
-        instance: &Instance,
-        instances: &BTreeMap<String, Instance>,
+        check_id: &str,
+        service_id: &str,
+        collected: &mut Collected<'a>,
     ) -> Result<(), DefinitionError> {
-        for other in instances.values().filter(|other| other.id() != instance.id()) {
-            if let Some(check) = instance.checks.iter().find_map(|check| other.find_check(&check.id)) {
-                let message = format!("check {:?} already belongs to service {:?}", check.id, other.id());
-                return Err(self.error(message, "give each check an id of its own"));
-            }
+        let owner = (service_id.to_owned(), self);
+        let Some((other_id, other_file)) = collected.check_owners.insert(check_id.to_owned(), owner) else {
+            return Ok(());
+        };
+        // A later definition of the other instance may have replaced the one with the check.
+        let other_check = collected.instances.get(&other_id).and_then(|other| other.find_check(check_id));
+        if other_id == service_id || other_check.is_none() {
+            return Ok(());
         }
-        Ok(())
+        let (file, owner_id) = if other_file.is_hcl() && !self.is_hcl() {
+            (other_file, service_id)
+        } else {
+            (self, other_id.as_str())
+        };
+        let message = format!("check {check_id:?} already belongs to service {owner_id:?}");
+        Err(file.error(message, "give each check an id of its own"))
     }
 
-    /// Converts the HTTP API's reason for refusing a definition, without the words that only suit a request.
+    fn add_warnings(self, subject: &str, warnings: Warnings, collected: &mut Collected<'a>) {
+        let with_context = |warning| format!("{}: {subject}: {warning}", self.file);
+        collected.warnings.extend(warnings.into_vec().into_iter().map(with_context));
+    }
+
     fn refusal(self, subject: &str, error: &RequestError) -> DefinitionError {
-        let reason = error
-            .text
-            .trim_start_matches("Request decode failed: ")
-            .trim_start_matches("Permission denied: ");
-        self.error(format!("{subject}: {reason}"), "correct that definition, or remove it from the file")
+        let message = format!("{subject}: {}", error.reason());
+        self.error(message, "correct that definition, or remove it from the file")
     }
 
     fn error(self, message: impl Into<String>, fix: &str) -> DefinitionError {
         DefinitionError { file: self.file.to_owned(), message: message.into(), fix: fix.to_owned() }
+    }
+}
+
+/// Replaces each list of one object in `value` with that object.
+fn unwrap_objects(value: &mut Value) {
+    if let Some([Value::Object(_)]) = value.as_array().map(Vec::as_slice) {
+        *value = value[0].take();
+    }
+    for inner in value.as_object_mut().into_iter().flat_map(Map::values_mut) {
+        unwrap_objects(inner);
     }
 }
 

@@ -4,11 +4,10 @@
 //! `docs/command-line.md`. `main.rs` dispatches the parsed command.
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
-use clap::{Parser, Subcommand, value_parser};
+use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use tidings::services::BalancingStrategy;
 use tidings_cli::client::ClientArgs;
-use tidings_cli::exec_handler;
 use tidings_cli::join_command::JoinArgs;
 use tidings_cli::key_and_status_commands::{KeyLifetimeArgs, StateArgs, WriteArgs};
 use tidings_cli::keyring_command::KeyringCommand;
@@ -16,10 +15,11 @@ use tidings_cli::maintenance_command::MaintenanceArgs;
 use tidings_cli::member_filter::MemberFilter;
 use tidings_cli::output::OutputArgs;
 use tidings_cli::pubsub_commands::{PublishArgs, QueryArgs, SubscribeArgs};
-use tidings_cli::service_commands::{ServiceCommand, ServicesArgs, parse_service_label};
+use tidings_cli::service_commands::{ServiceCommand, ServicesArgs, parse_service_name};
 use tidings_cli::timeline_command::TimelineArgs;
 use tidings_cli::trace_write_command::TraceArgs;
 use tidings_cli::wait_command::WaitArgs;
+use tidings_cli::watch_command::WatchArgs;
 use tidings_daemon::config::AgentFlags;
 
 use crate::config_command::ConfigCommand;
@@ -32,8 +32,8 @@ use crate::sim::SimCommand;
 
 #[cfg(not(all(feature = "cassandra", feature = "sim")))]
 pub(crate) mod disabled_feature_command;
+pub(crate) mod habits;
 pub(crate) mod lookalike_tip;
-pub(crate) mod serf_hints;
 
 /// Cluster membership, failure detection, shared keys and service discovery over gossip.
 #[derive(Debug, Parser)]
@@ -114,6 +114,9 @@ pub(crate) enum Command {
         owner: Option<String>,
         /// The name of the key
         key: String,
+        /// The same as OWNER
+        #[arg(long = "owner", id = "owner_flag", value_name = "NODE", conflicts_with = "owner")]
+        owner_flag: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
     },
@@ -141,21 +144,7 @@ pub(crate) enum Command {
         client_args: ClientArgs,
     },
     /// Print the current nodes and keys, then each change as it happens
-    Watch {
-        /// Print only keys that start with this prefix. Changes in node states are always printed
-        #[arg(default_value = "")]
-        prefix: String,
-        /// Skip writes that set a key to the value it already had
-        #[arg(long)]
-        changes: bool,
-        /// Run this shell command at the start and after each change, instead of printing. The command gets
-        /// all nodes and their matching keys on stdin, in the format of `tidings state -o json`. Changes
-        /// during a run are combined into one further run
-        #[arg(long, value_name = "COMMAND", value_parser = exec_handler::parse_command)]
-        exec: Option<String>,
-        #[command(flatten)]
-        client_args: ClientArgs,
-    },
+    Watch(WatchArgs),
     /// List the topics that messages have been published to
     Topics {
         #[command(flatten)]
@@ -172,8 +161,8 @@ pub(crate) enum Command {
     Query(QueryArgs),
     /// Show this node's health and a summary of the cluster's services
     Status {
-        /// Exit with code 1 if this node reports a problem, such as an unreachable peer. The cluster's
-        /// service health does not affect the exit code
+        /// Exit with code 1 if this node reports a problem, such as an unreachable peer or a failing
+        /// service instance on this node. Failing instances on other nodes do not count
         #[arg(long)]
         check: bool,
         /// Also print gossip statistics, and when each seed last replied
@@ -199,14 +188,14 @@ pub(crate) enum Command {
     /// Pick a live instance of a service and print its address
     Pick {
         /// The service name
-        #[arg(value_parser = parse_service_label)]
+        #[arg(value_parser = parse_service_name)]
         service: String,
         /// The load-balancing strategy. `adaptive` prefers less busy instances, based on the load reported
         /// with `tidings service load`. As those reports age, `adaptive` behaves more like round robin
         #[arg(long, default_value = "adaptive", ignore_case = true, value_parser = balancing_strategy_parser())]
         by: BalancingStrategy,
-        /// Pick only from instances with this tag, for example version=2. Can be repeated
-        #[arg(long, value_name = "KEY=VALUE")]
+        /// Pick only from instances with this tag, for example version=2 or primary. Can be repeated
+        #[arg(long, value_name = "KEY[=VALUE]")]
         tag: Vec<String>,
         /// Pick only from instances in this zone, or use `any` to ignore zones. By default, instances in this
         /// node's zone are preferred, and other zones are used when the local instances lack spare capacity
@@ -225,10 +214,10 @@ pub(crate) enum Command {
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: String,
         /// How many nodes to return. The nodes are chosen from different zones where possible
-        #[arg(short = 'n', long = "owners", value_name = "NUMBER", default_value = "3", value_parser = value_parser!(u16).range(1..))]
+        #[arg(short = 'n', long = "owners", value_name = "NUMBER", default_value = "3", value_parser = parse_node_count)]
         owners: u16,
         /// Map the string to live instances of this service instead of to nodes
-        #[arg(long, value_name = "NAME", value_parser = parse_service_label)]
+        #[arg(long, value_name = "NAME", value_parser = parse_service_name)]
         service: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
@@ -291,6 +280,10 @@ pub(crate) enum Command {
         /// The command, for example `agent` or `config show`. If omitted, the main manual page is printed
         command: Vec<String>,
     },
+}
+
+fn parse_node_count(text: &str) -> Result<u16, &'static str> {
+    text.parse().ok().filter(|count| *count > 0).ok_or("expected a number of nodes from 1 to 65535")
 }
 
 /// Returns the parser for `pick --by`. It lists the strategy names so that shell completion can offer them.

@@ -6,6 +6,7 @@ mod show;
 
 use clap::Subcommand;
 use tidings_api::error::CliError;
+use tidings_api::likely_mistakes::print_warning;
 use tidings_cli::output::OutputArgs;
 use tidings_daemon::config::precedence::{AgentFlags, ResolvedConfig};
 
@@ -30,6 +31,9 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     let ConfigCommand::Show { flags, output_args: OutputArgs { output: format } } = command;
     let resolved = ResolvedConfig::resolve(flags)?;
     resolved.print_warnings();
+    for warning in resolved.config.unreadable_file_warnings() {
+        print_warning(&warning);
+    }
     show::print_settings(&resolved, *format)?;
     // Validation comes last, so that the table is also shown for an invalid configuration.
     resolved.config.validate()?;

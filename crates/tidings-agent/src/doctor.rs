@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use tidings::diagnostics::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
+use tidings::diagnostics::{AddressDiagnosis, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{LoopbackNotice, StatusBody};
 use tidings_api::text_format::{escape_for_terminal, format_count};
@@ -67,6 +67,8 @@ struct DoctorReport {
     cluster: String,
     /// Whether the node is currently running.
     running: bool,
+    /// Whether the node sends and accepts only encrypted traffic.
+    encrypted: bool,
     listen: SocketAddr,
     /// The address at which other nodes reach this node.
     gossip: SocketAddr,
@@ -139,6 +141,7 @@ pub(crate) fn run(
     let report = DoctorReport {
         // The running agent may have other flags than this command.
         gossip: status.map_or(diagnosis.advertised, |status| status.gossip),
+        encrypted: status.map_or(config.encryption == Encryption::On, |status| status.encrypted),
         loopback,
         ..DoctorReport::new(&diagnosis, config.cluster_name.clone(), is_running, findings)
     };
@@ -189,6 +192,7 @@ impl DoctorReport {
             name: diagnosis.name.to_string(),
             cluster,
             running: is_running,
+            encrypted: false,
             listen: diagnosis.listen,
             gossip: diagnosis.advertised,
             loopback: None,
@@ -201,8 +205,9 @@ impl DoctorReport {
         let mut lines =
             loopback_warning::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
         let run_state = if self.running { "running" } else { "not running" };
+        let encryption = if self.encrypted { "encrypted" } else { "not encrypted" };
         lines.push(format!(
-            "{:<10}  {} in cluster {}, {run_state}",
+            "{:<10}  {} in cluster {}, {run_state}, {encryption}",
             "node",
             self.name,
             escape_for_terminal(&self.cluster)

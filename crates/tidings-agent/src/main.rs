@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
 use tidings_cli::{
-    exec_handler, join_command, key_and_status_commands, keyring_command, maintenance_command,
-    member_commands, pubsub_commands, reload_command, service_commands, timeline_command,
-    trace_write_command, wait_command, watch_command, why_and_views_commands,
+    join_command, key_and_status_commands, keyring_command, maintenance_command, member_commands,
+    pubsub_commands, reload_command, service_commands, timeline_command, trace_write_command, wait_command,
+    watch_command, why_and_views_commands,
 };
 use tidings_daemon::process;
 
@@ -33,14 +33,14 @@ mod help;
 mod sim;
 
 fn main() -> ExitCode {
+    let args = cli::habits::move_leading_flags(std::env::args_os().collect());
     let parse_result =
-        help::build_command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
+        help::build_command().try_get_matches_from(&args).and_then(|matches| Cli::from_arg_matches(&matches));
     let parsed = match parse_result {
         Ok(parsed) => parsed,
         Err(error) => {
-            let args: Vec<_> =
-                std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
-            return cli::serf_hints::error_with_serf_hint(&error, &args)
+            let args: Vec<_> = args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+            return cli::habits::error_with_hint(&error, &args)
                 .unwrap_or_else(|| cli::lookalike_tip::add_lookalike_tip(error).exit())
                 .report();
         }
@@ -63,8 +63,8 @@ fn run_command(command: Command) -> ExitCode {
         }
         Command::Trace(args) => trace_write_command::run(args),
         Command::State(args) => key_and_status_commands::run_state(&args),
-        Command::Get { owner, key, client_args } => {
-            key_and_status_commands::run_get(owner.as_deref(), &key, &client_args)
+        Command::Get { owner, key, owner_flag, client_args } => {
+            key_and_status_commands::run_get(owner.or(owner_flag).as_deref(), &key, &client_args)
         }
         Command::Set { key, value, lifetime_args, write_args, client_args } => {
             key_and_status_commands::run_set(&key, value, &lifetime_args, &write_args, &client_args)
@@ -72,10 +72,7 @@ fn run_command(command: Command) -> ExitCode {
         Command::Delete { key, write_args, client_args } => {
             key_and_status_commands::run_delete(&key, &write_args, &client_args)
         }
-        Command::Watch { prefix, changes, exec, client_args } => match exec {
-            Some(command) => exec_handler::watch_keys(&command, &prefix, changes, &client_args),
-            None => watch_command::run(&prefix, changes, &client_args),
-        },
+        Command::Watch(args) => watch_command::run(&args),
         Command::Topics { client_args } => pubsub_commands::run_topics(&client_args),
         Command::Publish(args) => pubsub_commands::run_publish(args),
         Command::Subscribe(args) => pubsub_commands::run_subscribe(&args),

@@ -3,11 +3,11 @@
 //! The file has one token, or two during a rotation. The agent accepts either, and the client sends the
 //! first.
 
+use std::fmt;
 use std::path::Path;
-use std::{fmt, fs};
 
 use crate::error::{CliError, ExitKind};
-use crate::user_input::decode_text_file;
+use crate::user_input::{decode_text_file, read_file};
 
 /// A bearer token for the HTTP API. Its `Debug` output hides the secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -39,10 +39,10 @@ pub fn read_token_file(path: &Path) -> Result<Vec<Token>, CliError> {
     let file_error = |message: String, fix: &str| {
         CliError::new(ExitKind::Failed, format!("the token file {} {message}", path.display()), fix)
     };
-    let bytes = fs::read(path).map_err(|error| {
+    let bytes = read_file(path).map_err(|error| {
         file_error(
             format!("cannot be read: {error}"),
-            "check that the file exists and that this user can read it",
+            "check that the path is that of the token file, and that this user can read it",
         )
     })?;
     let text = decode_text_file(bytes)

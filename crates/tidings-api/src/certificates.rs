@@ -2,7 +2,6 @@
 //!
 //! The daemon uses this to serve HTTPS, and the client to load the certificate authorities that it trusts.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,6 +14,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::error::{CliError, ExitKind};
+use crate::user_input::read_pem_file;
 
 /// The paths of the system's bundle of trusted CA certificates on Debian, Fedora, openSUSE, and Alpine or
 /// macOS, in this order.
@@ -80,8 +80,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Cl
             suggested_fix,
         )
     };
-    let pem = fs::read(path).map_err(|error| file_error(format!("cannot be read: {error}")))?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(&pem)).collect();
+    let pem = read_pem_file(path).map_err(|error| file_error(format!("cannot be read: {error}")))?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) => Err(file_error("contains no PEM certificate".to_owned())),
@@ -93,7 +93,7 @@ fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CliError> {
     let file_error = |message: String, fix: &str| {
         CliError::new(ExitKind::Failed, format!("the TLS private key file {} {message}", path.display()), fix)
     };
-    let pem = fs::read(path).map_err(|error| {
+    let pem = read_pem_file(path).map_err(|error| {
         file_error(
             format!("cannot be read: {error}"),
             "check that the file exists and that the agent's user can read it",
@@ -103,7 +103,7 @@ fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CliError> {
         let suggested_fix = "remove the passphrase with: openssl pkey -in FILE -out NEW-FILE";
         return Err(file_error("is protected by a passphrase".to_owned(), suggested_fix));
     }
-    PrivateKeyDer::from_pem_slice(strip_bom(&pem)).map_err(|error| {
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| {
         let suggested_fix = "use a PEM file that contains the line -----BEGIN PRIVATE KEY-----";
         file_error(format!("contains no valid private key: {error}"), suggested_fix)
     })
@@ -111,11 +111,6 @@ fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CliError> {
 
 /// The word that appears in the header of every passphrase-protected PEM key.
 const ENCRYPTED_KEY_MARKER: &[u8] = b"ENCRYPTED";
-
-/// Removes a leading UTF-8 byte order mark, which would make the PEM parser miss the first line.
-fn strip_bom(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem)
-}
 
 /// Returns when `certificate` expires, or `None` if it never expires or cannot be parsed.
 fn certificate_expiry(certificate: &CertificateDer<'static>) -> Option<SystemTime> {

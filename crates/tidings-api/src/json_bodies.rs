@@ -118,6 +118,10 @@ impl KnownOrForgottenMember {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceBody {
     pub service: String,
+    /// The name under which a Consul client registered the instance, in lower case. Absent if that is the same
+    /// as `service`. Instances that differ in this field belong to different services.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_name: Option<String>,
     pub id: String,
     pub node: String,
     pub address: IpAddr,
@@ -206,10 +210,18 @@ pub struct KeyAssigneeBody {
     pub warning: Option<String>,
 }
 
+impl InstanceBody {
+    /// Returns the name that distinguishes the instance's service from all others.
+    pub fn service_name(&self) -> &str {
+        self.original_name.as_deref().unwrap_or(&self.service)
+    }
+}
+
 impl From<&Instance> for InstanceBody {
     fn from(instance: &Instance) -> Self {
         Self {
             service: instance.service.to_string(),
+            original_name: instance.original_name.as_deref().map(str::to_owned),
             id: instance.id.to_string(),
             node: instance.node.to_string(),
             address: instance.address.ip(),
@@ -540,9 +552,10 @@ pub struct TrafficBody {
     pub stream_bytes: u64,
 }
 
-/// The JSON line that the agent prints once it is ready.
+/// The JSON line that the agent prints once it has started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadyBody {
+    /// Always true. It means that the agent accepts requests, but not that it has joined its cluster.
     pub ready: bool,
     pub name: String,
     pub gossip: SocketAddr,

@@ -10,6 +10,7 @@ use tidings::services::Registration;
 
 use crate::instance_address::InstanceDefinitionError;
 use crate::text_format::escape_for_terminal;
+use crate::user_input::parse_duration;
 
 /// The distance from each printable ASCII character to its full-width form in Unicode.
 const FULL_WIDTH_OFFSET: u32 = 0xfee0;
@@ -126,8 +127,8 @@ pub fn describe_ignored_service_key(key: &str, value: &[u8]) -> Option<String> {
 }
 
 /// Parses a duration on the command line, and prints a warning if its unit is probably a mistake.
-pub fn parse_duration_arg(text: &str) -> Result<Duration, humantime::DurationError> {
-    let duration = humantime::parse_duration(text)?;
+pub fn parse_duration_arg(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text)?;
     if let Some(warning) = describe_month_unit(text) {
         print_warning(&warning);
     }

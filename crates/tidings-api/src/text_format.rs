@@ -125,6 +125,14 @@ pub fn parse_loss_rate(text: &str) -> Result<f64, String> {
     rate.ok_or_else(|| "expected a fraction from 0 to 0.9, or a percentage from 0% to 90%".to_owned())
 }
 
+/// Quotes `word` if necessary, so that a suggested command can be pasted into a shell.
+pub fn shell_quote(word: &str) -> String {
+    if word.chars().all(|c| c.is_alphanumeric() || "-_./:@".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -39,6 +39,10 @@ pub struct TimelineChangeBody {
     /// The service of the instance that changed. Absent if the change concerns a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    /// The name under which a Consul client registered the instance, if that is not `service`. Absent from a
+    /// deregistration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_name: Option<String>,
     /// The ID of the instance that changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,

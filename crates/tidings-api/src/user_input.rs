@@ -3,9 +3,38 @@
 //! Values from flags, environment variables and files often carry quotes, invisible characters or another
 //! encoding. The daemon and the client both use these functions, so that they accept the same input.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::Value;
+
+/// The maximum size of a file that a flag or a setting names.
+const MAX_FILE_BYTES: u64 = 16 << 20;
+/// The longest duration, in years. It allows any spelling of "for ever", but cannot make a deadline overflow.
+const MAX_DURATION_YEARS: u64 = 10_000;
+
+/// Reads the file at `path`. Fails beyond 16 MiB, because the path may name a device or a pipe that never ends.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
+        let message = format!("the file is larger than the limit of {} MiB", MAX_FILE_BYTES >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// Reads a PEM file as UTF-8 without a byte order mark, which would make the PEM parser miss the first line.
+/// Other bytes are left as they are, because the comments in a bundle may have any encoding.
+pub fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
+    let bytes = read_file(path)?;
+    match bytes.as_slice() {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Ok(decode_text_file(bytes).map_err(io::Error::other)?.into()),
+        [0xef, 0xbb, 0xbf, pem @ ..] => Ok(pem.to_vec()),
+        _ => Ok(bytes),
+    }
+}
 
 /// Removes surrounding whitespace, byte order marks and zero-width spaces, and one pair of matching quotes.
 pub fn trim_and_unquote(text: &str) -> &str {
@@ -43,6 +72,27 @@ pub fn decode_text_file(bytes: Vec<u8>) -> Result<String, String> {
     })
 }
 
+/// Parses a duration such as `500ms` or `1h 30m`. The error is a message for the user.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        Ok(duration) if duration.as_secs() <= MAX_DURATION_YEARS * 366 * 86_400 => Ok(duration),
+        Ok(_) | Err(humantime::DurationError::NumberOverflow) => {
+            Err(format!("the duration exceeds the limit of {MAX_DURATION_YEARS} years"))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Splits a tag of the form `KEY=VALUE`. As in Consul, a tag may also be a single word, which gets an empty
+/// value. The error is the fix for a word that only seems to have an equals sign.
+pub fn parse_tag(text: &str) -> Result<(String, String), String> {
+    if text.contains('＝') && !text.contains('=') {
+        return Err("`＝` (U+FF1D) is a full-width character; type `=` instead".to_owned());
+    }
+    let (key, value) = text.split_once('=').unwrap_or((text, ""));
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
 /// Parses a path, expanding a leading `~` to the home directory as a shell does. Returns `None` if `text` is
 /// empty, or needs a home directory and there is none.
 pub fn parse_path(text: &str) -> Option<PathBuf> {
@@ -54,13 +104,13 @@ pub fn parse_path(text: &str) -> Option<PathBuf> {
     }
 }
 
-/// Parses a string or an array of strings as a list. Strings are split at commas, and empty items are
-/// dropped. Returns `None` for any other JSON value.
+/// Parses a string or an array of strings as a list. Strings are split at commas and line breaks, and empty
+/// items are dropped. Returns `None` for any other JSON value.
 pub fn parse_list(value: &Value) -> Option<Vec<&str>> {
     let items: Option<Vec<_>> = match value.as_str() {
-        Some(list) => Some(list.split(',').collect()),
+        Some(list) => Some(vec![list]),
         None => value.as_array()?.iter().map(Value::as_str).collect(),
     };
-    let items = items?.into_iter().flat_map(|item| item.split(',')).map(str::trim);
+    let items = items?.into_iter().flat_map(|item| item.split([',', '\n'])).map(str::trim);
     Some(items.filter(|item| !item.is_empty()).collect())
 }

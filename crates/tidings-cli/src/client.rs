@@ -5,29 +5,30 @@
 
 use std::fmt;
 use std::io::{self, BufReader, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tidings_api::bearer_tokens;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::etag::ETag;
 use tidings_api::json_bodies::ProblemBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
-use ureq::http::header::{AUTHORIZATION, RETRY_AFTER};
-use ureq::http::{HeaderValue, Request, Response};
-use ureq::middleware::{Middleware, MiddlewareNext};
+use ureq::http::Response;
+use ureq::http::header::RETRY_AFTER;
+use ureq::http::uri::InvalidUri;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, RustlsConnector};
-use ureq::{Agent, Body, BodyReader, SendBody, Timeout};
+use ureq::{Agent, Body, BodyReader, Timeout};
 
+use crate::client::bearer_auth::BearerAuth;
 use crate::client::endpoint::{ApiEndpoint, DEFAULT_GOSSIP_PORT};
 use crate::client::tcp::TimeLimitedTcpConnector;
 use crate::client::unix_socket::UnixSocketConnector;
 use crate::output::OutputArgs;
 
+mod bearer_auth;
 mod endpoint;
 mod short_hostnames;
 mod tcp;
@@ -98,6 +99,8 @@ pub enum RequestError {
     /// The TLS handshake failed, for example because the agent does not serve HTTPS or its certificate is not
     /// trusted.
     Tls { message: String, fix: String },
+    /// The request's URL is too long, because an argument is.
+    TooLong,
 }
 
 impl AgentClient {
@@ -297,6 +300,12 @@ impl AgentClient {
 
     fn classify_transport_error(&self, error: &ureq::Error) -> RequestError {
         let endpoint = self.endpoint.clone();
+        // The endpoint is valid and everything else is escaped, so only its length can make a URL invalid.
+        if let ureq::Error::Http(error) = error
+            && error.is::<InvalidUri>()
+        {
+            return RequestError::TooLong;
+        }
         if let ureq::Error::Timeout(phase) = error {
             let is_dns_timeout = *phase == Timeout::Resolve && self.endpoint.has_hostname();
             return if is_dns_timeout {
@@ -322,33 +331,6 @@ impl AgentClient {
 fn retry_after(response: &Response<Body>) -> Option<Duration> {
     let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds))
-}
-
-/// Middleware that adds the bearer token to each request. The header is marked as sensitive, so that neither
-/// `Debug` output nor ureq's logs reveal it.
-struct BearerAuth(HeaderValue);
-
-impl BearerAuth {
-    /// Creates the middleware with the first token in `file`.
-    fn from_token_file(file: &Path) -> Result<Self, CliError> {
-        let tokens = bearer_tokens::read_token_file(file)?;
-        let token = tokens.first().expect("a file that was read has a token");
-        let mut header_value =
-            HeaderValue::try_from(format!("Bearer {}", token.secret())).expect("a token is visible ASCII");
-        header_value.set_sensitive(true);
-        Ok(Self(header_value))
-    }
-}
-
-impl Middleware for BearerAuth {
-    fn handle(
-        &self,
-        mut request: Request<SendBody<'_>>,
-        next: MiddlewareNext<'_>,
-    ) -> Result<Response<Body>, ureq::Error> {
-        request.headers_mut().insert(AUTHORIZATION, self.0.clone());
-        next.handle(request)
-    }
 }
 
 impl From<RequestError> for CliError {
@@ -400,6 +382,11 @@ impl From<RequestError> for CliError {
                 "give the agent's API address with --api or TIDINGS_API",
             ),
             RequestError::Tls { message, fix } => Self::new(ExitKind::Failed, message, fix),
+            RequestError::TooLong => Self::new(
+                ExitKind::Failed,
+                "an argument is too long: the request exceeds the limit of 64 KiB for a URL",
+                "shorten the argument; a key may have 256 bytes, and a topic or a tag 128",
+            ),
         }
     }
 }

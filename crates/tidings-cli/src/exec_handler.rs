@@ -9,10 +9,9 @@ use tidings_api::error::CliError;
 use tidings_api::json_bodies::StatusBody;
 use tidings_api::likely_mistakes::print_warning;
 
-use crate::client::{AgentClient, ClientArgs, RequestError};
-use crate::key_and_status_commands::new_client;
+use crate::client::{AgentClient, RequestError};
 use crate::output;
-use crate::watch_command::RECONNECT_DELAY;
+use crate::watch_command::{KeyFilter, RECONNECT_DELAY};
 
 mod join_tracker;
 mod process;
@@ -63,14 +62,8 @@ pub fn parse_command(text: &str) -> Result<String, String> {
 }
 
 /// Runs `tidings watch --exec`.
-pub fn watch_keys(
-    command: &str,
-    prefix: &str,
-    only_changes: bool,
-    client_args: &ClientArgs,
-) -> Result<(), CliError> {
-    let client = new_client(client_args)?;
-    run(command, &client, &KeySource::start(client.clone(), prefix, only_changes))
+pub(crate) fn watch_keys(command: &str, client: &AgentClient, filter: &KeyFilter) -> Result<(), CliError> {
+    run(command, client, &KeySource::start(client.clone(), filter))
 }
 
 /// Runs `tidings services --watch --exec` for the list at the URL `path`.
@@ -152,11 +145,15 @@ fn describe_transient_error(error: &RequestError) -> Option<String> {
         | RequestError::ResponseTimeout { endpoint, .. } => {
             Some(format!("cannot reach the agent at {endpoint}"))
         }
-        RequestError::ErrorResponse(problem) => is_transient(problem.status).then(|| problem.detail.clone()),
+        RequestError::ErrorResponse(problem) => {
+            // A name is ambiguous only for as long as the other service is registered.
+            let may_pass = is_transient(problem.status) || problem.kind.ends_with(":ambiguous-service");
+            may_pass.then(|| problem.detail.clone())
+        }
         // A proxy in front of a restarting agent responds in its own format.
         RequestError::NotAnAgent { endpoint, status } => {
             is_transient(*status).then(|| format!("{endpoint} returned HTTP status {status}"))
         }
-        RequestError::Tls { .. } => None,
+        RequestError::Tls { .. } | RequestError::TooLong => None,
     }
 }

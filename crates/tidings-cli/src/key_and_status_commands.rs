@@ -22,7 +22,7 @@ use tidings_api::text_format::{escape_for_terminal, format_count, format_duratio
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::timestamps::elapsed_since;
 
-use crate::client::{AgentClient, ClientArgs, key_url_path, percent_encode};
+use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
 use crate::loopback_warning;
 use crate::member_commands::MemberCounts;
 use crate::output::{self, Column, OutputFormat};
@@ -33,6 +33,9 @@ use crate::{key_search, service_health, suspicion_table};
 pub struct StateArgs {
     /// List only the keys written by the named node
     node: Option<String>,
+    /// The same as NODE
+    #[arg(long, value_name = "NODE", conflicts_with = "node")]
+    owner: Option<String>,
     /// List only the keys that start with this text
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
@@ -49,11 +52,11 @@ pub struct StateArgs {
 /// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
 #[derive(Debug, Args)]
 pub struct WriteArgs {
-    /// The node whose key to change (@self means this node). Each node writes only its own keys, so this
+    /// The node whose key to change. Defaults to this node, or `@self`. Each node writes only its own keys, so this
     /// command asks the named node to make the change. The named node refuses unless its --allow-requests
     /// setting matches the key
-    #[arg(long, value_name = "NODE", default_value = "@self")]
-    pub(crate) owner: String,
+    #[arg(long, value_name = "NODE")]
+    pub(crate) owner: Option<String>,
     /// Make the change only if the key has not changed since you read it (compare-and-swap). Pass the
     /// `generation` and `version` numbers that `tidings get -o json` printed for the key, joined by a colon
     #[arg(long, value_name = "GENERATION:VERSION")]
@@ -92,11 +95,13 @@ pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
     let client = new_client(&args.client_args)?;
     let format = args.client_args.output_args.output;
     let prefix = args.key.as_deref().or(args.prefix.as_deref());
-    if prefix.is_some() && args.node.is_none() {
+    let node = args.node.as_ref().or(args.owner.as_ref());
+    if let (Some(prefix), None) = (prefix, node) {
         key_search::warn_if_not_joined(&client);
+        key_search::warn_if_key_names_node(&client, "state", prefix);
     }
     let path = format!("/v1/kv?live={}&prefix={}", args.live, percent_encode(prefix.unwrap_or_default()));
-    let mut body = match &args.node {
+    let mut body = match node {
         Some(node) => {
             let response = client.request_resolving_short_name(node, |node| {
                 client.get(&format!("{path}&owner={}", percent_encode(node)))
@@ -156,7 +161,11 @@ pub fn run_set(
     let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
     let path = write_request_path(write_args, key, lifetime);
     let expected_etag = if lifetime.if_absent { Some(ETag(ABSENT_REVISION)) } else { write_args.if_version };
-    let body = new_client_for_write(write_args, client_args)?.put(&path, &value, expected_etag)?;
+    let client = new_client_for_write(write_args, client_args)?;
+    let body = client.put(&path, &value, expected_etag)?;
+    if write_args.owner.is_none() {
+        key_search::warn_if_key_names_node(&client, "set", key);
+    }
     if let Some(warning) = describe_ignored_service_key(key, &value) {
         print_warning(&warning);
     }
@@ -167,15 +176,20 @@ pub fn run_set(
 
 /// Runs `tidings delete`, which deletes a key.
 pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client_for_write(write_args, client_args)?
-        .delete(&write_request_path(write_args, key, &KeyLifetimeArgs::default()), write_args.if_version)?;
+    let client = new_client_for_write(write_args, client_args)?;
+    let path = write_request_path(write_args, key, &KeyLifetimeArgs::default());
+    let body = client.delete(&path, write_args.if_version).inspect_err(|error| {
+        if write_args.owner.is_none() && matches!(error, RequestError::ErrorResponse(_)) {
+            key_search::warn_if_key_names_node(&client, "delete", key);
+        }
+    })?;
     output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
         Ok(format_write_receipt(&receipt, "deleted"))
     })
 }
 
 /// Runs `tidings status`, which prints the health of the agent's node. If `check` is true, any problem of the
-/// node makes the command fail. Failing services do not count, because they may be on other nodes.
+/// node makes the command fail. Failing instances count only if they are on this node.
 pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
     let body = client.get("/v1/status")?;
@@ -221,7 +235,7 @@ fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeA
     let ephemeral = if lifetime.ephemeral { "&ephemeral=true" } else { "" };
     format!(
         "{}?wait={}{ttl}{ephemeral}",
-        key_url_path(&write_args.owner, key),
+        key_url_path(write_args.owner.as_deref().unwrap_or("@self"), key),
         encode_duration(write_args.wait)
     )
 }
@@ -321,7 +335,7 @@ fn format_status_table(status: &StatusBody, service_health: &str, verbose: bool)
             escape_for_terminal(&one_way_node.name)
         ));
     }
-    let encryption_suffix = if status.encrypted { ", encrypted" } else { "" };
+    let encryption_suffix = if status.encrypted { ", encrypted" } else { ", not encrypted" };
     let member_counts = MemberCounts {
         live: status.live,
         suspected: status.silent,

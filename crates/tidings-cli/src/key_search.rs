@@ -3,12 +3,13 @@
 //! Agents filter keys only by prefix, so exact matches are selected here.
 
 use serde_json::Value;
+use tidings::NodeName;
 use tidings_api::error::CliError;
-use tidings_api::json_bodies::{MemberStateBody, NodeStateBody};
+use tidings_api::json_bodies::{MemberBody, MemberStateBody, NodeStateBody, StatusBody};
 use tidings_api::likely_mistakes::print_warning;
-use tidings_api::text_format::{format_truncated_list, is_short_hostname_of};
+use tidings_api::text_format::{format_truncated_list, is_short_hostname_of, shell_quote};
 
-use crate::client::{AgentClient, RequestError, percent_encode};
+use crate::client::{AgentClient, RequestError, expand_short_name, percent_encode};
 use crate::output;
 
 /// The number of nodes that a suggested fix names before it truncates the list.
@@ -32,11 +33,48 @@ pub(crate) fn warn_if_not_joined(client: &AgentClient) {
     }
 }
 
+/// Returns the full name of the node that `--owner` names, and warns if the agent knows no such node.
+pub(crate) fn resolve_owner(client: &AgentClient, owner: &str) -> Result<String, CliError> {
+    if owner == "@self" {
+        return Ok(output::parse_response::<StatusBody>(&client.get("/v1/status")?)?.name);
+    }
+    Ok(find_member(client, owner).unwrap_or_else(|| {
+        print_warning(&format!("no node named {owner} is known yet: `tidings members` lists the nodes"));
+        owner.to_owned()
+    }))
+}
+
+/// Warns if `key` has the form `NODE/KEY` with another node's name, which `command` takes as a plain key.
+pub(crate) fn warn_if_key_names_node(client: &AgentClient, command: &str, key: &str) {
+    let Some((name, rest)) = key.split_once('/') else { return };
+    if let Some(owner) = find_member(client, name)
+        && !resolve_owner(client, "@self").is_ok_and(|own_name| own_name == owner)
+    {
+        print_warning(&format!(
+            "`tidings {command}` takes {key:?} as the name of a key, although {name} is a node: for the key \
+             {rest:?} of that node, write {} --owner {}",
+            shell_quote(rest),
+            shell_quote(&owner)
+        ));
+    }
+}
+
+/// Returns the full name of the member with this full or short name. Errors are ignored, because the callers
+/// report them with their next request.
+fn find_member(client: &AgentClient, name: &str) -> Option<String> {
+    NodeName::new(name).ok()?;
+    let members: Vec<MemberBody> = serde_json::from_str(&client.get("/v1/members").ok()?).ok()?;
+    let names = || members.iter().map(|member| member.name.as_str());
+    names().find(|member| *member == name).or_else(|| expand_short_name(name, names())).map(str::to_owned)
+}
+
 /// Improves the error of `tidings get` by naming the nodes that do have `key`.
 pub(crate) fn explain_missing_key(client: &AgentClient, key: &str, mut error: RequestError) -> RequestError {
     if let RequestError::ErrorResponse(problem) = &mut error
         && problem.kind.ends_with(":no-such-key")
-        && let Some(fix) = suggest_owners(client, key).or_else(|| suggest_separate_owner(client, key))
+        && let Some(fix) = suggest_owners(client, key)
+            .or_else(|| suggest_separate_owner(client, key))
+            .or_else(|| suggest_listing(key))
     {
         problem.fix = fix;
     }
@@ -68,6 +106,16 @@ fn suggest_owners(client: &AgentClient, key: &str) -> Option<String> {
     } else {
         format!("{names} have this key: run `{get_command}`, or `{}` for all values", state_command(key))
     })
+}
+
+/// Recognises kubectl's `get nodes` and `get services`.
+fn suggest_listing(key: &str) -> Option<String> {
+    let command = match key {
+        "nodes" | "node" | "members" => "members",
+        "services" | "service" | "svc" | "endpoints" | "pods" => "services",
+        _ => return None,
+    };
+    Some(format!("`tidings get` reads a key: to list the cluster's {command}, run `tidings {command}`"))
 }
 
 /// Recognises `OWNER/KEY`, the form that `tidings wait --key` takes.
@@ -102,12 +150,4 @@ fn get_command(owner: &str, key: &str) -> String {
 fn state_command(key: &str) -> String {
     let separator = if key.starts_with('-') { '=' } else { ' ' };
     format!("tidings state --key{separator}{}", shell_quote(key))
-}
-
-/// Quotes `word` if necessary, so that a suggested command can be pasted into a shell.
-fn shell_quote(word: &str) -> String {
-    if word.chars().all(|c| c.is_alphanumeric() || "-_./:@".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -4,7 +4,6 @@
 //! As with `consul keyring`, a rotation has three steps: install, use and remove. Each step waits until all
 //! live nodes have applied and saved the change.
 
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use tidings::config::random_key;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{KeyringBody, MemberStateBody};
 use tidings_api::text_format::format_count;
+use tidings_api::user_input::{decode_text_file, read_file};
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::key_and_status_commands::new_client;
@@ -138,7 +138,8 @@ impl EncryptionKeySelector {
 }
 
 fn read_key_file(file: &Path) -> Result<String, CliError> {
-    fs::read_to_string(file).map_err(|error| unusable_key_file_error(file, &error.to_string()))
+    let text = read_file(file).map_err(|error| error.to_string()).and_then(decode_text_file);
+    text.map_err(|reason| unusable_key_file_error(file, &reason))
 }
 
 fn unusable_key_file_error(file: &Path, reason: &str) -> CliError {

@@ -1,6 +1,7 @@
 //! Implements `tidings maintenance`, which shows or changes the maintenance mode of the agent's node.
 
 use clap::Args;
+use tidings::Node;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::node_maintenance::NodeMaintenanceBody;
 
@@ -32,6 +33,13 @@ pub fn run(MaintenanceArgs { state, reason, client_args }: &MaintenanceArgs) -> 
         (None, None) => client.get(PATH)?,
         (Some(MaintenanceMode::Off), None) => client.put(PATH, b"off", None)?,
         (Some(MaintenanceMode::On), None) => client.put(PATH, b"on", None)?,
+        (Some(MaintenanceMode::On), Some(reason)) if reason.len() > Node::MAX_MAINTENANCE_REASON_BYTES => {
+            return Err(CliError::new(
+                ExitKind::Failed,
+                format!("the maintenance reason is too long ({} bytes)", reason.len()),
+                format!("shorten the reason to at most {} bytes", Node::MAX_MAINTENANCE_REASON_BYTES),
+            ));
+        }
         (Some(MaintenanceMode::On), Some(reason)) => {
             client.put(&format!("{PATH}?reason={}", percent_encode(reason)), b"on", None)?
         }

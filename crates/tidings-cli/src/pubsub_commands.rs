@@ -3,7 +3,7 @@
 //! A query is a message that subscribers answer, as in Serf. `subscribe --answer` produces the answers with a
 //! shell command.
 
-use std::io::{self, BufRead as _, Write as _};
+use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::ops::ControlFlow;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use tidings::Value;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{ProblemBody, ValueBody};
 use tidings_api::likely_mistakes::parse_duration_arg;
@@ -24,6 +25,10 @@ use crate::key_and_status_commands::{
 };
 use crate::output::{self, Column, OutputFormat};
 use crate::watch_command::follow_events;
+
+/// How much of a line or of a reply is read. That is enough for the largest value and a line ending, and shows
+/// whether there is more.
+const MAX_READ_BYTES: u64 = Value::MAX_LEN as u64 + 3;
 
 /// The arguments of `tidings publish`.
 #[derive(Debug, Args)]
@@ -143,11 +148,15 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
                 "give the message as an argument",
             )
         };
-        if stdin.read_until(b'\n', &mut line).map_err(read_error)? == 0 {
+        if stdin.by_ref().take(MAX_READ_BYTES).read_until(b'\n', &mut line).map_err(read_error)? == 0 {
             return Ok(());
         }
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
         let message = line.strip_suffix(b"\r").unwrap_or(line);
+        if message.len() > Value::MAX_LEN {
+            let message = format!("a line on stdin is too long: the limit is {} bytes", Value::MAX_LEN);
+            return Err(CliError::new(ExitKind::Failed, message, "publish shorter lines"));
+        }
         let receipt = client.post_bytes_patiently(&topic_url_path(&topic), message, &mut report_wait)?;
         print_receipt(&receipt, &client_args)?;
     }
@@ -224,15 +233,22 @@ fn answer_query_with_command(
     // Write on another thread and ignore errors, because the command does not have to read its stdin.
     let stdin_writer =
         thread::spawn(move || child_stdin.map(|mut child_stdin| child_stdin.write_all(&payload)));
-    let child_output = child.wait_with_output().map_err(run_error)?;
+    let mut output = Vec::new();
+    // Closing the pipe afterwards ends a command that would write for ever.
+    let read_result = child.stdout.take().map(|stdout| stdout.take(MAX_READ_BYTES).read_to_end(&mut output));
+    let status = child.wait().map_err(run_error)?;
+    read_result.transpose().map_err(run_error)?;
     drop(stdin_writer.join());
-    if !child_output.status.success() {
+    let answer = output.strip_suffix(b"\n").unwrap_or(&output);
+    if answer.len() > Value::MAX_LEN {
+        let limit = Value::MAX_LEN;
         return Err(command_error(format!(
-            "{command:?} failed ({}), so no reply was sent to {node}",
-            child_output.status
+            "{command:?} printed more than {limit} bytes, so no reply was sent"
         )));
     }
-    let answer = child_output.stdout.strip_suffix(b"\n").unwrap_or(&child_output.stdout);
+    if !status.success() {
+        return Err(command_error(format!("{command:?} failed ({status}), so no reply was sent to {node}")));
+    }
     client.post_bytes(&format!("{}/answers/{}", topic_url_path(topic), percent_encode(query_id)), answer)?;
     Ok(())
 }

@@ -10,15 +10,17 @@ use std::thread::sleep;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
-use tidings::services::{BalancingStrategy, Label, NODE_MAINTENANCE_REASON};
+use tidings::services::{BalancingStrategy, Label, NODE_MAINTENANCE_REASON, ServiceName};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::health_check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::instance_address::parse_required_port;
 use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
+use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{
-    closest_match, escape_for_terminal, format_count, format_duration, format_truncated_list,
+    closest_match, escape_for_terminal, format_count, format_duration, format_truncated_list, shell_quote,
 };
 use tidings_api::timestamps::elapsed_since;
+use tidings_api::user_input::parse_tag;
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::drain_command::{self, DrainArgs};
@@ -78,8 +80,8 @@ pub struct RegisterArgs {
     /// the port number
     #[arg(long, value_parser = parse_service_label)]
     id: Option<String>,
-    /// A tag that lookups can filter by, for example version=2. Can be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
+    /// A tag that lookups can filter by, for example version=2 or primary. Can be repeated
+    #[arg(long, value_name = "KEY[=VALUE]")]
     tag: Vec<String>,
     /// The instance's weight in load balancing, from 1 (the default) to 65535. An instance with weight 2 gets
     /// twice the traffic of an instance with weight 1
@@ -112,7 +114,7 @@ pub struct RegisterArgs {
 #[derive(Debug, Args)]
 pub struct InstanceSelector {
     /// The service name
-    #[arg(value_parser = parse_service_label)]
+    #[arg(value_parser = parse_service_name)]
     pub(crate) name: String,
     /// Act only on the instance with this ID, instead of all the service's instances on this node
     #[arg(long, value_parser = parse_service_label)]
@@ -132,15 +134,15 @@ pub enum MaintenanceMode {
 #[derive(Debug, Args)]
 pub struct ServicesArgs {
     /// List only the instances of this service
-    #[arg(value_parser = parse_service_label)]
+    #[arg(value_parser = parse_service_name)]
     name: Option<String>,
     /// List the instances that clients should use. Normally these are the live instances, which are passing
     /// and run on a reachable node. If a service has no live instance, the list falls back to instances that
     /// were last known to be passing, because they may still work
     #[arg(long)]
     live: bool,
-    /// List only instances with this tag, for example version=2. Can be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
+    /// List only instances with this tag, for example version=2 or primary. Can be repeated
+    #[arg(long, value_name = "KEY[=VALUE]")]
     tag: Vec<String>,
     /// Also show the result and output of each instance's last health check, fetched from the instance's node
     #[arg(long, conflicts_with = "watch")]
@@ -211,12 +213,11 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
 fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     let port = parse_required_port(&args.address)
         .map_err(|error| CliError::new(ExitKind::Usage, error.message, error.suggested_fix))?;
-    validate_tags(&args.tag)?;
     let id = args.id.clone().unwrap_or_else(|| port.to_string());
     let mut body = Map::new();
     let mut insert_field = |name: &str, value: Value| body.insert(name.to_owned(), value);
     insert_field("address", json!(args.address));
-    insert_field("tags", json!(args.tag));
+    insert_field("tags", json!(normalize_tags(&args.tag)?));
     for (name, value) in [
         ("weight", json!(args.weight)),
         ("zone", json!(args.zone)),
@@ -299,26 +300,22 @@ pub(crate) fn instance_url_path(name: &str, id: &str) -> String {
     format!("/v1/services/{}/{}", percent_encode(name), percent_encode(id))
 }
 
-/// Rejects a `--tag` that is not `KEY=VALUE`, such as a Consul-style plain tag. An empty tag, which an unset
-/// shell variable produces, is passed on to the agent unchecked.
+/// Converts each `--tag` to `KEY=VALUE`, which agents of all releases accept. An empty tag, which an unset
+/// shell variable produces, is dropped.
 ///
 /// This is not a clap value parser, because clap would exit with code 2. An invalid tag must exit with code
 /// 1, like the values that the agent refuses.
-fn validate_tags(tags: &[String]) -> Result<(), CliError> {
-    let Some(tag) = tags.iter().find(|tag| !tag.trim().is_empty() && !tag.contains('=')) else {
-        return Ok(());
+fn normalize_tags(tags: &[String]) -> Result<Vec<String>, CliError> {
+    let normalize = |tag: &String| match parse_tag(tag) {
+        Ok((key, value)) => Ok(format!("{key}={value}")),
+        Err(fix) => Err(CliError::new(ExitKind::Failed, format!("invalid tag {tag:?}"), fix)),
     };
-    Err(CliError::new(
-        ExitKind::Failed,
-        format!("invalid tag {tag:?}: a tag needs both a key and a value"),
-        "use --tag KEY=VALUE, for example --tag role=primary",
-    ))
+    tags.iter().filter(|tag| !tag.trim().is_empty()).map(normalize).collect()
 }
 
 /// Formats the query parameters that filter instances by `tags`, each with a leading `&`.
 fn tag_query_params(tags: &[String]) -> Result<String, CliError> {
-    validate_tags(tags)?;
-    Ok(tags.iter().map(|tag| format!("&tag={}", percent_encode(tag))).collect())
+    Ok(normalize_tags(tags)?.iter().map(|tag| format!("&tag={}", percent_encode(tag))).collect())
 }
 
 /// Fetches the instances that match `query` together with their last health check results, as a JSON array.
@@ -337,7 +334,7 @@ fn fetch_instances_with_checks(
     }
     let instances: Vec<InstanceBody> =
         output::parse_response(&client.get(&format!("/v1/services?{query}"))?)?;
-    let names: BTreeSet<_> = instances.iter().map(|instance| instance.service.as_str()).collect();
+    let names: BTreeSet<_> = instances.iter().map(InstanceBody::service_name).collect();
     let mut entries = Vec::new();
     for name in names {
         entries.extend(output::parse_response::<Vec<Box<RawValue>>>(&fetch_service(name)?)?);
@@ -362,6 +359,11 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
         } else {
             client.get(&path)?
         };
+        if matches!(args.name.as_deref(), Some("list" | "ls")) && body.trim() == "[]" {
+            print_warning(
+                "`tidings services` has no subcommands: to list all services, run it without a name",
+            );
+        }
         return output::print_list(format, &body, |instances: Vec<InstanceWithHealthCheck>| {
             match &args.name {
                 Some(name) if instances.is_empty() => describe_empty_lookup(name, &client),
@@ -406,12 +408,14 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
 /// filters excluded all its instances.
 fn describe_empty_lookup(name: &str, client: &AgentClient) -> Result<String, CliError> {
     let instances: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services")?)?;
-    if instances.iter().any(|instance| instance.service == name) {
+    if instances.iter().any(|instance| instance.service == name || instance.service_name() == name) {
         return Ok(format!(
-            "no instance of {name} matches the filters: run `tidings services {name}` to list all its instances"
+            "no instance of {name} matches the filters: run `tidings services {}` to list all its instances",
+            shell_quote(name)
         ));
     }
-    Ok(match closest_match(name, instances.iter().map(|instance| instance.service.as_str())) {
+    let suggestion = closest_match(name, instances.iter().map(InstanceBody::service_name));
+    Ok(match suggestion.map(escape_for_terminal) {
         Some(suggestion) => format!("no service named {name} is registered: did you mean {suggestion}?"),
         None => format!("no service named {name} is registered"),
     })
@@ -488,7 +492,8 @@ fn describe_instance_name(InstanceName { service, id, node }: &InstanceName) -> 
 }
 
 fn describe_instance(instance: &InstanceBody) -> String {
-    let InstanceBody { service, id, node, health, check, every, error, checked, reason, .. } = instance;
+    let InstanceBody { id, node, health, check, every, error, checked, reason, .. } = instance;
+    let service = escape_for_terminal(instance.service_name());
     let node_maintenance = reason.as_deref().filter(|reason| reason.starts_with(NODE_MAINTENANCE_REASON));
     let error = reason_suffix(node_maintenance.or(error.as_deref()));
     let subject = format!("{service} (ID {id}) on {node} at {}", format_instance_address(instance));
@@ -516,6 +521,11 @@ pub fn parse_service_label(text: &str) -> Result<String, String> {
     Label::new(text).map(|label| label.to_string()).map_err(|error| error.to_string())
 }
 
+/// Validates a command-line argument that names an existing service, possibly one of a Consul client.
+pub fn parse_service_name(text: &str) -> Result<String, String> {
+    ServiceName::new(text).map(|name| name.to_string()).map_err(|error| error.to_string())
+}
+
 /// The legend printed when the instance table marks an instance as "doubtful": it was last reported as
 /// passing, but its current health cannot be confirmed.
 const DOUBTFUL_LEGEND: &str =
@@ -533,8 +543,12 @@ fn format_instance_table(instances: &[InstanceWithHealthCheck], wide: bool) -> S
         columns.push(Column::LeftAligned("LAST CHECK"));
     }
     let to_row = |InstanceWithHealthCheck { instance, check }: &InstanceWithHealthCheck| {
-        let tags: Vec<_> = instance.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let InstanceBody { service, id, node, health, checked, live, doubtful, reason, .. } = instance;
+        let format_tag = |(key, value): (&String, &String)| {
+            if value.is_empty() { key.clone() } else { format!("{key}={value}") }
+        };
+        let tags: Vec<_> = instance.tags.iter().map(format_tag).collect();
+        let InstanceBody { id, node, health, checked, live, doubtful, reason, .. } = instance;
+        let service = escape_for_terminal(instance.service_name());
         let reason_suffix = reason_suffix(reason.as_deref());
         let liveness_text = match (live, doubtful) {
             (true, _) => "yes".to_owned(),
@@ -542,7 +556,7 @@ fn format_instance_table(instances: &[InstanceWithHealthCheck], wide: bool) -> S
             (false, false) => format!("no{reason_suffix}"),
         };
         let tags = if tags.is_empty() { "-".to_owned() } else { escape_for_terminal(&tags.join(",")) };
-        let mut row = vec![service.clone(), id.clone(), node.clone(), format_instance_address(instance)];
+        let mut row = vec![service, id.clone(), node.clone(), format_instance_address(instance)];
         row.extend([health_label(health, *checked, reason.as_deref()), liveness_text, tags]);
         if wide {
             let zone = escape_for_terminal(instance.zone.as_deref().unwrap_or("-"));

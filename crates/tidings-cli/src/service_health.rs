@@ -67,7 +67,7 @@ fn summarise(instances: &[InstanceBody]) -> String {
     }
     let mut counts_by_service = BTreeMap::<&str, InstanceCounts>::new();
     for instance in instances {
-        let counts = counts_by_service.entry(&instance.service).or_default();
+        let counts = counts_by_service.entry(instance.service_name()).or_default();
         counts.live += usize::from(instance.live);
         counts.total += 1;
     }

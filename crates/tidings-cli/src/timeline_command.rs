@@ -49,8 +49,9 @@ pub fn run(args: &TimelineArgs) -> Result<(), CliError> {
 fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
     let columns = ["TIME", "NODE", "INSTANCE", "CHANGE"].map(Column::LeftAligned);
     let rows = timeline.changes.iter().map(|change| {
+        let service = change.original_name.as_ref().or(change.service.as_ref());
         let instance =
-            change.service.iter().chain(&change.id).map(|name| escape_for_terminal(name)).collect::<Vec<_>>();
+            service.into_iter().chain(&change.id).map(|name| escape_for_terminal(name)).collect::<Vec<_>>();
         let instance = if instance.is_empty() { "-".to_owned() } else { instance.join(" ") };
         vec![change.at.clone(), escape_for_terminal(&change.node), instance, describe_change(change)]
     });

@@ -47,8 +47,11 @@ pub struct WaitArgs {
     pub(crate) services: Vec<ServiceCondition>,
     /// Wait until the node OWNER has written KEY, optionally with the given VALUE, for example
     /// api-1/color=green. If the key itself contains =, escape it as \=. Can be repeated
-    #[arg(long = "key", id = "keys", value_name = "OWNER/KEY[=VALUE]")]
-    pub(crate) keys: Vec<KeyCondition>,
+    #[arg(long = "key", id = "keys", value_name = "[OWNER/]KEY[=VALUE]")]
+    pub(crate) keys: Vec<String>,
+    /// The node that writes the keys in --key, which then have no OWNER/ (@self means this node)
+    #[arg(long, value_name = "NODE", requires = "keys")]
+    pub(crate) owner: Option<String>,
     /// How long to wait before giving up with exit code 4. The command always allows at least one second for
     /// the agent's reply, so 0s checks the conditions once
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration_arg)]
@@ -106,7 +109,7 @@ impl FromStr for KeyCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let syntax_error = || "expected OWNER/KEY or OWNER/KEY=VALUE, where OWNER is a node name".to_owned();
+        let syntax_error = || "write OWNER/KEY or OWNER/KEY=VALUE, or name the node with --owner".to_owned();
         let (owner, rest) = text.split_once('/').ok_or_else(syntax_error)?;
         // The value starts after the first `=` that is not escaped with a backslash.
         let separator =
@@ -126,6 +129,7 @@ impl FromStr for KeyCondition {
 /// Runs `tidings wait`. Polls the agent until all conditions hold, and fails if the timeout expires first.
 pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     let started_at = Instant::now();
+    let key_conditions = parse_key_conditions(args)?;
     let client = AgentClient::new(&args.client_args, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
     let mut should_report_progress = io::stderr().is_terminal();
     let mut own_instances = OwnInstancesCondition::default();
@@ -133,6 +137,9 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
         let remaining = args.timeout.saturating_sub(started_at.elapsed());
         let client = client.with_timeout(remaining.max(MIN_REQUEST_TIMEOUT));
         let evaluation = evaluate_conditions(args, &client).and_then(|mut conditions| {
+            for condition in &key_conditions {
+                conditions.push(evaluate_key_condition(condition, &client)?);
+            }
             if args.own_instances {
                 conditions.push(own_instances.evaluate(&client)?);
             }
@@ -161,17 +168,29 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     }
 }
 
+fn parse_key_conditions(args: &WaitArgs) -> Result<Vec<KeyCondition>, CliError> {
+    let parse = |text: &String| {
+        let with_owner = args.owner.as_ref().map_or_else(|| text.clone(), |owner| format!("{owner}/{text}"));
+        let usage_error =
+            |fix| CliError::new(ExitKind::Usage, format!("invalid value {text:?} for --key"), fix);
+        with_owner.parse().map_err(usage_error)
+    };
+    args.keys.iter().map(parse).collect()
+}
+
 /// Describes the number of live nodes. `tidings wait` counts suspected nodes as live, so the text also says
 /// how many of the live nodes are suspected.
 fn describe_live_count(live: usize, suspected: usize) -> String {
     if suspected == 0 {
         format!("{live} live")
     } else {
-        format!("{} live and {suspected} suspected", live.saturating_sub(suspected))
+        format!(
+            "{live} live, including {suspected} suspected, which count as live until they are unreachable"
+        )
     }
 }
 
-/// Fetches the current state from the agent, and evaluates each condition in `args` once.
+/// Fetches the current state from the agent, and evaluates the conditions on nodes and services once.
 fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<ConditionResult>, CliError> {
     let mut conditions = Vec::new();
     if args.members.is_some() || args.at_least.is_some() || args.converged {
@@ -227,9 +246,6 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
             holds: live_count >= *min_count,
             found: actual_text,
         });
-    }
-    for condition in &args.keys {
-        conditions.push(evaluate_key_condition(condition, client)?);
     }
     Ok(conditions)
 }

@@ -4,31 +4,82 @@
 //! `Last-Event-ID`. `tidings subscribe` uses the same reader.
 
 use std::collections::BTreeMap;
-use std::io::BufRead;
+use std::io::{BufRead, Read as _};
 use std::ops::ControlFlow;
 use std::thread::sleep;
 use std::time::Duration;
 
+use clap::Args;
 use tidings_api::error::CliError;
 use tidings_api::event::EventBody;
 use tidings_api::json_bodies::MemberBody;
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};
-use crate::key_and_status_commands::{REQUEST_TIMEOUT, format_value_preview};
+use crate::key_and_status_commands::{format_value_preview, new_client};
 use crate::output::{self, OutputFormat};
+use crate::{exec_handler, key_search};
+
+/// The arguments of `tidings watch`.
+#[derive(Debug, Args)]
+pub struct WatchArgs {
+    /// Print only keys that start with this prefix. Changes in node states are printed regardless
+    #[arg(default_value = "")]
+    prefix: String,
+    /// Accepted for the habit of etcdctl's users. The argument is always a prefix
+    #[arg(long = "prefix", id = "is_prefix", hide = true)]
+    _is_prefix: bool,
+    /// Print only the keys and the state of this node (@self means the agent's own node)
+    #[arg(long, value_name = "NODE")]
+    owner: Option<String>,
+    /// Skip writes that set a key to the value it already had
+    #[arg(long)]
+    changes: bool,
+    /// Run this shell command at the start and after each change, instead of printing. The command gets
+    /// all nodes and their matching keys on stdin, in the format of `tidings state -o json`. Changes
+    /// during a run are combined into one further run
+    #[arg(long, value_name = "COMMAND", value_parser = exec_handler::parse_command)]
+    exec: Option<String>,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// Selects the keys and changes that are watched.
+pub(crate) struct KeyFilter {
+    pub(crate) prefix: String,
+    /// The full name of the only node to watch.
+    pub(crate) owner: Option<String>,
+    pub(crate) only_changes: bool,
+}
+
+impl KeyFilter {
+    fn matches(&self, event: &EventBody) -> bool {
+        let is_about_stream = event.kind == "gap" || event.kind == "synced";
+        // Setting a key to the value that it already had is not a change.
+        let is_unchanged = self.only_changes && event.changed == Some(false);
+        !is_unchanged && (is_about_stream || self.owner.as_ref().is_none_or(|owner| *owner == event.node))
+    }
+}
 
 /// Runs `tidings watch`. Prints events until stdout is closed, or until the agent stops and is not back
 /// within about ten seconds.
-pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+pub fn run(args: &WatchArgs) -> Result<(), CliError> {
+    let WatchArgs { prefix, owner, changes, exec, client_args, .. } = args;
+    let client = new_client(client_args)?;
+    let owner = owner.as_deref().map(|owner| key_search::resolve_owner(&client, owner)).transpose()?;
+    if owner.is_none() {
+        key_search::warn_if_key_names_node(&client, "watch", prefix);
+    }
+    let filter = KeyFilter { prefix: prefix.clone(), owner, only_changes: *changes };
+    if let Some(command) = exec {
+        return exec_handler::watch_keys(command, &client, &filter);
+    }
     let path = format!("/v1/events?prefix={}", percent_encode(prefix));
-    let client = AgentClient::new(client_args, REQUEST_TIMEOUT)?;
     let mut phase = None;
     follow_events(&client, &path, |json| {
         let event: EventBody = output::parse_response(json)?;
         match client_args.output_args.output {
-            // Setting a key to the value that it already had is not a change.
-            _ if only_changes && event.changed == Some(false) => {}
+            _ if !filter.matches(&event) => {}
             OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut phase)?,
             OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
         }
@@ -106,15 +157,14 @@ pub(crate) fn follow_events(
 ///
 /// Events with an `event:` name carry information about the stream itself, so only their ID is used.
 fn read_sse_events(
-    stream: impl BufRead,
+    mut stream: impl BufRead,
     last_event_id: &mut String,
     on_event: &mut impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
 ) -> Result<ControlFlow<()>, CliError> {
     let mut event_id = None;
     let mut event_name = None;
     let mut data = None;
-    for line in stream.lines() {
-        let Ok(line) = line else { return Ok(ControlFlow::Continue(())) };
+    while let Some(Ok(line)) = stream.by_ref().take(MAX_LINE_BYTES).lines().next() {
         if !line.is_empty() {
             let (field, value) = line.split_once(':').unwrap_or((&line, ""));
             let value = value.strip_prefix(' ').unwrap_or(value).to_owned();
@@ -172,6 +222,8 @@ fn format_event(event: &EventBody) -> String {
     parts.join("  ")
 }
 
+/// The maximum length of a line in an event stream. It is ample for an event with the largest value.
+const MAX_LINE_BYTES: u64 = 16 << 20;
 /// The maximum number of retries when the agent is unreachable. With [`RECONNECT_DELAY`] between them, the
 /// retries take ten seconds, which is enough for the agent to restart.
 pub(crate) const MAX_RECONNECT_ATTEMPTS: u32 = 40;

@@ -4,6 +4,7 @@
 //! Consul servers around it. SIGHUP reloads the configuration. SIGTERM and SIGINT make the node leave the
 //! cluster or stop for a restart, after which the process exits.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use tidings::{Builder, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::ReadyBody;
 use tidings_api::listen_address::ApiAddress;
+use tidings_api::text_format::escape_for_terminal;
 use tidings_consul::Instance;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::config::reload_request::ReloadRequest;
-use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
+use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
 use crate::dns::{DnsServer, DnsSockets};
@@ -52,10 +54,13 @@ pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
     settings.print_warnings();
     limits::raise_open_file_limit();
     let builder = node_builder(&settings.config)?;
-    let consul_definitions = settings.config.load_consul_definitions()?;
+    let consul_definitions = ConsulDefinitions::read(&settings.config, BTreeMap::new())?;
+    for warning in consul_definitions.warnings() {
+        tracing::warn!("{}", escape_for_terminal(warning));
+    }
     let runtime = build_runtime(WORKER_THREADS)?;
     let result =
-        runtime.block_on(run_node_and_servers(builder, settings, &consul_definitions, flags, log_handle));
+        runtime.block_on(run_node_and_servers(builder, settings, consul_definitions, flags, log_handle));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
     result
@@ -206,7 +211,7 @@ async fn handle_signals(
 async fn run_node_and_servers(
     builder: Builder,
     settings: ResolvedConfig,
-    consul_definitions: &[Instance],
+    consul_definitions: ConsulDefinitions,
     flags: &AgentFlags,
     log_handle: LogHandle,
 ) -> Result<(), CliError> {
@@ -224,7 +229,7 @@ async fn run_node_and_servers(
     #[cfg(feature = "consul")]
     let consul_listener = consul::ConsulListener::bind(config, &connections).await?;
     let builder = http_listener_setup::advertise_api_address(builder, &api_address);
-    let node_startup = start_node(builder, config, consul_definitions, name_conflict_deadline);
+    let node_startup = start_node(builder, config, &consul_definitions.instances, name_conflict_deadline);
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
         never = startup_gate.serve(&listeners, &connections, &access) => match never {},
@@ -244,6 +249,7 @@ async fn run_node_and_servers(
     let state = AppState::new(node.clone(), Arc::clone(&event_log), app_config);
     let state = Arc::new(state.with_reload_sender(reload_sender.clone()));
 
+    state.report_consul_definitions(&consul_definitions).await;
     let routes = http::router(Router::new(), Arc::clone(&state));
     startup_gate.open(routes.clone());
     tokio::spawn(http::cluster_join_logging::log_join_progress(Arc::clone(&state)));
@@ -255,8 +261,8 @@ async fn run_node_and_servers(
     #[cfg(not(feature = "consul"))]
     let consul_address = None;
     #[cfg(feature = "consul")]
-    let consul_api = consul_listener.serve(&state, consul_definitions, reload_sender).await;
-    announce_ready(&node, &state, dns_sockets.as_ref().map(|dns| dns.address), consul_address);
+    let consul_api = consul_listener.serve(&state, &consul_definitions.instances, reload_sender).await;
+    announce_ready(&node, &state, config, dns_sockets.as_ref().map(|dns| dns.address), consul_address);
     if let Some(sockets) = dns_sockets {
         let dns_server = DnsServer {
             node: node.clone(),
@@ -276,6 +282,7 @@ async fn run_node_and_servers(
         flags,
         log_handle,
         running_config: settings.config,
+        consul_hcl_files: consul_definitions.hcl_files,
         #[cfg(feature = "consul")]
         consul_api,
     };
@@ -359,7 +366,13 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
 }
 
 /// Logs that the agent has started, and prints its addresses to stdout as one line of JSON.
-fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul: Option<SocketAddr>) {
+fn announce_ready(
+    node: &Node,
+    state: &AppState,
+    config: &AgentConfig,
+    dns: Option<SocketAddr>,
+    consul: Option<SocketAddr>,
+) {
     let name = node.name().to_string();
     let gossip_address = node.address();
     let api_address = state.api_address();
@@ -374,7 +387,7 @@ fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul
         dns,
         consul,
     };
-    tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, "started");
+    tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, encryption = %config.encryption, "started");
     if let Some(url) = state.ui_url() {
         tracing::info!("serving the web page at {url}");
     }

@@ -19,6 +19,7 @@ use crate::config::token_scope::TokenScope;
 use crate::log::LogFormat;
 use crate::services::LocalInstance;
 
+pub(crate) use consul_definitions::ConsulDefinitions;
 pub(crate) use gossip_address::AdvertiseAddress;
 pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 
@@ -27,9 +28,11 @@ pub mod cassandra;
 mod consul_definitions;
 mod gossip_address;
 mod help_groups;
+mod ineffective_settings;
 mod misplaced_setting;
 pub mod precedence;
 pub(crate) mod reload_request;
+mod service_tags;
 pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
@@ -82,6 +85,8 @@ pub struct AgentConfig {
     pub consul_datacenter: String,
     /// The directory with Consul's service definition files. Always `None` without the `consul` feature.
     pub consul_config_dir: Option<PathBuf>,
+    /// Whether checks in `consul_config_dir` may run scripts.
+    pub allows_consul_scripts: bool,
     pub previous_node_name: Option<String>,
     /// How long the agent waits at startup for another process to release the node's name or data directory.
     pub name_conflict_timeout: Duration,
@@ -162,6 +167,7 @@ impl Default for AgentConfig {
             #[cfg(feature = "consul")]
             consul_datacenter: "dc1".to_owned(),
             consul_config_dir: None,
+            allows_consul_scripts: false,
             previous_node_name: None,
             name_conflict_timeout: Duration::ZERO,
             gossip_interval: core_defaults.interval,
@@ -204,6 +210,25 @@ impl AgentConfig {
         return self.consul_address.is_some();
         #[cfg(not(feature = "consul"))]
         false
+    }
+
+    /// Returns a warning for each file that a setting names, and that this user cannot read.
+    pub fn unreadable_file_warnings(&self) -> Vec<String> {
+        let files = [
+            ("key_file", self.encryption_key_file.as_ref().filter(|_| self.encryption != Encryption::Off)),
+            ("api_token_file", self.api_token_file.as_ref()),
+            ("api_cert", self.api_tls_cert_file.as_ref()),
+            ("api_key", self.api_tls_key_file.as_ref()),
+        ];
+        let to_warning = |(key, path): (&str, Option<&PathBuf>)| {
+            // Opening the file instead would block on a pipe.
+            let error = std::io::Error::from(rustix::fs::access(path?, rustix::fs::Access::READ_OK).err()?);
+            Some(format!(
+                "cannot read {key} {}, without which the agent does not start: {error}",
+                path?.display()
+            ))
+        };
+        files.into_iter().filter_map(to_warning).collect()
     }
 
     /// Returns the names of the settings whose values differ between `self` and `other`.

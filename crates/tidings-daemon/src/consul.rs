@@ -5,8 +5,9 @@
 //! presents the instances of all nodes in Consul's data model. The `tidings-consul` crate parses the requests
 //! and builds the responses; this module supplies the I/O.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
@@ -47,6 +48,8 @@ pub(crate) struct ConsulApi {
     datacenter: String,
     catalog_view: CatalogView,
     reload_sender: mpsc::Sender<ReloadRequest>,
+    /// The warnings about registrations that are in the log already.
+    logged_warnings: Mutex<BTreeSet<String>>,
 }
 
 impl ConsulApi {
@@ -144,6 +147,7 @@ impl ConsulListener {
             datacenter,
             app_state: Arc::clone(state),
             reload_sender,
+            logged_warnings: Mutex::default(),
         });
         let (ready_sender, ready_receiver) = oneshot::channel();
         tokio::spawn(watchable_catalog::run_sync_loop(Arc::clone(&consul), ready_sender));

@@ -468,11 +468,18 @@ fn retention_cutoff() -> WallClock {
 /// Parses a gossiped service registration into the instance's health and the details to show with a health
 /// change. Returns `None` if the key and value are not a registration.
 fn parse_instance_health(key: &Key, value: &Value) -> Option<(NodeOrInstanceState, Box<InstanceDetail>)> {
-    Registration::parse_key(key.as_str())?;
+    let (service, _) = Registration::parse_key(key.as_str())?;
+    let original_name = Registration::original_name(&service, value);
     let Registration { health, reason, zone, tags, checked, .. } = Registration::from_value(value)?;
     Some((
         NodeOrInstanceState::from(health),
-        Box::new(InstanceDetail { failure_reason: reason, zone, tags, has_health_check: checked }),
+        Box::new(InstanceDetail {
+            original_name,
+            failure_reason: reason,
+            zone,
+            tags,
+            has_health_check: checked,
+        }),
     ))
 }
 

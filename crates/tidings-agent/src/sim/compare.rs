@@ -11,6 +11,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::user_input::{decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 
 use super::run::{fail_on_violation, read_scenario, replay_command};
@@ -240,9 +241,14 @@ fn list_scenario_files(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
 
 fn read_baseline(path: &Path) -> Result<Baseline, CliError> {
     let hint = "record a new baseline with --update";
-    let text = fs::read_to_string(path).map_err(|error| {
-        CliError::new(ExitKind::Usage, format!("cannot read the baseline {}: {error}", path.display()), hint)
-    })?;
+    let text =
+        read_file(path).map_err(|error| error.to_string()).and_then(decode_text_file).map_err(|error| {
+            CliError::new(
+                ExitKind::Usage,
+                format!("cannot read the baseline {}: {error}", path.display()),
+                hint,
+            )
+        })?;
     toml::from_str(&text).map_err(|error| {
         CliError::new(
             ExitKind::Usage,

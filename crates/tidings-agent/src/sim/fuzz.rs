@@ -25,7 +25,8 @@ pub(crate) struct FuzzArgs {
     /// The range of random seeds to generate scenarios from, for example 0..1000 (the end is excluded)
     #[arg(long, value_name = "A..B", value_parser = parse_seed_range)]
     seeds: Range<u64>,
-    /// The number of threads, which affects only the speed and not the results [default: one per CPU core]
+    /// The number of threads, which affects only the speed and not the results. At most four per CPU core are
+    /// used [default: one per CPU core]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     threads: Option<u16>,
     /// Split the seeds into N parts and run only part K, for example 3/16, to spread the work over several
@@ -38,6 +39,8 @@ pub(crate) struct FuzzArgs {
 
 /// The maximum number of random seeds in the range given to `--seeds`.
 const MAX_SEEDS_PER_CAMPAIGN: u64 = 1_000_000_000;
+/// The limit on `--threads`, relative to the number of CPU cores.
+const MAX_THREADS_PER_CORE: usize = 4;
 
 fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
     let bounds = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
@@ -63,7 +66,9 @@ fn parse_shard(text: &str) -> Result<Shard, String> {
 pub(crate) fn run(args: &FuzzArgs) -> Result<(), CliError> {
     let mut campaign = Campaign::new(args.seeds.clone());
     campaign.shard = args.shard.unwrap_or_default();
-    campaign.threads = args.threads.map_or(campaign.threads, usize::from);
+    // The default is one thread per core. Many more would only use up memory.
+    let max_threads = campaign.threads * MAX_THREADS_PER_CORE;
+    campaign.threads = args.threads.map_or(campaign.threads, |threads| max_threads.min(threads.into()));
     let progress_bar = ProgressBar::new(campaign.len());
     let style = ProgressStyle::with_template("{elapsed:>4} {bar:24} {pos}/{len} seeds, {eta} left");
     progress_bar.set_style(style.expect("the progress bar template is valid"));

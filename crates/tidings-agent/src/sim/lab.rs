@@ -49,9 +49,9 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "SHARE", value_parser = parse_loss_rate, allow_negative_numbers = true,
           help_heading = SPREAD_HELP_HEADING)]
     loss: Option<f64>,
-    /// How many times to repeat each measurement [default: chosen by each experiment, so that its results are
-    /// reliable]
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    /// How many times to repeat each measurement, up to 1000000 [default: chosen by each experiment, so that
+    /// its results are reliable]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     runs: Option<u32>,
     /// Seed for the random number generator; the same seed gives the same results on every machine
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]

@@ -6,7 +6,6 @@
 mod json;
 mod summary;
 
-use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, parse_duration_arg};
 use tidings_api::text_format::escape_for_terminal;
-use tidings_api::user_input::decode_text_file;
+use tidings_api::user_input::{decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError, ScenarioFile};
 use tidings_sim::swarm;
@@ -59,7 +58,7 @@ pub(crate) struct ReplayArgs {
 
 /// Reads and parses the TOML scenario in `file`.
 pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
-    let bytes = fs::read(file).map_err(|error| {
+    let bytes = read_file(file).map_err(|error| {
         let message = format!("cannot read the scenario file {}: {error}", file.display());
         CliError::new(
             ExitKind::Usage,

@@ -190,7 +190,7 @@ impl Generator {
                 ("Check", json!({ "TTL": "10m", "Status": "fine" })),
                 ("Proxy", json!({ "MeshGateway": {}, "Expose": {} })),
                 ("TaggedAddresses", json!({ "wan": { "Address": "127.0.0.3", "Port": 443 } })),
-                ("Weights", json!({ "Passing": 0, "Warning": 1 })),
+                ("Weights", json!({ "Passing": -1, "Warning": 1 })),
                 ("Address", json!("0.0.0.0")),
                 ("Port", json!("eighty")),
             ]);

@@ -59,9 +59,7 @@ fn invalid_flag_values_get_advice_about_flags() {
     for command in
         [&["services", "pay"][..], &["pick", "pay"], &["service", "register", "pay", "--address", ":80"]]
     {
-        agent
-            .run_cli(&[command, &["--tag", "primary"]].concat())
-            .assert_failed(1, "fix: use --tag KEY=VALUE");
+        agent.run_cli(&[command, &["--tag", "role＝primary"]].concat()).assert_failed(1, "type `=` instead");
     }
     agent.run_cli(&["timeline", "--since", "25h"]).assert_failed(1, "for example --since 10m");
 }

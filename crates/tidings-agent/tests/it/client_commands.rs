@@ -189,7 +189,7 @@ fn status_reports_all_documented_fields() {
     assert_eq!(status["digest"].as_str().map(str::len), Some(16));
     let brief_status = agent.run_cli_ok(&["status"]);
     let verbose_status = agent.run_cli_ok(&["status", "--verbose"]);
-    assert!(brief_status.contains("node        api-1 in cluster blue\n"), "{brief_status}");
+    assert!(brief_status.contains("node        api-1 in cluster blue, not encrypted\n"), "{brief_status}");
     assert!(
         !brief_status.contains("digest") && verbose_status.contains("\ndigest      "),
         "{verbose_status}"

@@ -128,6 +128,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("consul", "127.0.0.1:7"),
         ("consul_datacenter", "south"),
         ("consul_config_dir", empty_dir.path().to_str().expect("UTF-8")),
+        ("consul_local_script_checks", "on"),
         ("renamed_from", "api-0"),
         ("wait_for_name", "1m"),
         ("interval", "250ms"),
@@ -151,7 +152,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("leave_on_terminate", "off"),
         ("compression", "off"),
         ("datagram", "1400B"),
-        ("max_keys", "6"),
+        ("max_keys", "60"),
         ("max_bytes", "64KiB"),
         ("grace", "1m"),
         ("forget_after", "2h"),
@@ -164,7 +165,9 @@ fn flags_environment_and_file_each_support_every_setting() {
     for omitted_key in ["seed", "neighbour"] {
         let given_settings: Vec<_> = settings.into_iter().filter(|(key, _)| *key != omitted_key).collect();
         for (layer, output) in show_config_per_source(&given_settings) {
-            assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
+            assert_eq!(output.exit_code, Some(0));
+            // None of the files exists.
+            assert!(output.stderr.lines().all(|line| line.contains("cannot read")), "{}", output.stderr);
             let lines = output.stdout.lines().skip(1);
             let rows = lines.map(|line| line.split_whitespace().take(3).collect::<Vec<_>>());
             // Services can be defined only in the file.
@@ -212,66 +215,67 @@ fn show_config_per_source(settings: &[(&str, &str)]) -> [(&'static str, CommandO
 fn config_table_shows_the_origin_of_each_value() {
     let output = show_config(&["--name", "api-1"], &[("TIDINGS_SEED", "a:1,b:2")]);
     expect_test::expect![[r#"
-        KEY                    VALUE               FROM
-        name                   api-1               flag --name
-        listen                 auto                default
-        advertise              -                   default
-        seed                   a:1,b:2             environment TIDINGS_SEED
-        neighbour              -                   default
-        api                    127.0.0.1:8435      default
-        api_host               -                   default
-        api_token_file         -                   default
-        api_token_for          writes              default
-        api_cert               -                   default
-        api_key                -                   default
-        ui                     on                  default
-        cluster                tidings             default
-        key_file               -                   default
-        encryption             on                  default
-        data_dir               -                   default
-        zone                   -                   default
-        weight                 1                   default
-        dns                    off                 default
-        service                -                   default
-        cassandra_seed         -                   default
-        cassandra_cluster      Test Cluster        default
-        cassandra_partitioner  Murmur3Partitioner  default
-        cassandra_listen       -                   default
-        cassandra_advertise    -                   default
-        consul                 off                 default
-        consul_datacenter      dc1                 default
-        consul_config_dir      -                   default
-        renamed_from           -                   default
-        wait_for_name          0s                  default
-        interval               1s                  default
-        mode                   push-pull           default
-        fanout                 1                   default
-        rumors                 ring                default
-        hold                   20ms                default
-        push_datagrams         2500                default
-        rumor_datagrams        512                 default
-        rumor_bytes            512KiB              default
-        retention              1m                  default
-        topic_keys             8192                default
-        topic_bytes            2MiB                default
-        topic_overflow         refuse              default
-        topic_datagrams        2048                default
-        topic_rate             2MiB                default
-        flow_control           on                  default
-        patience               2                   default
-        crash_watch            on                  default
-        leave_on_interrupt     on                  default
-        leave_on_terminate     on                  default
-        compression            on                  default
-        datagram               1200B               default
-        max_keys               16384               default
-        max_bytes              8MiB                default
-        grace                  1h                  default
-        forget_after           24h                 default
-        ready_alone_after      30s                 default
-        log_level              info                default
-        log_format             text                default
-        allow_requests         -                   default
+        KEY                         VALUE               FROM
+        name                        api-1               flag --name
+        listen                      auto                default
+        advertise                   -                   default
+        seed                        a:1,b:2             environment TIDINGS_SEED
+        neighbour                   -                   default
+        api                         127.0.0.1:8435      default
+        api_host                    -                   default
+        api_token_file              -                   default
+        api_token_for               writes              default
+        api_cert                    -                   default
+        api_key                     -                   default
+        ui                          on                  default
+        cluster                     tidings             default
+        key_file                    -                   default
+        encryption                  off                 default
+        data_dir                    -                   default
+        zone                        -                   default
+        weight                      1                   default
+        dns                         off                 default
+        service                     -                   default
+        cassandra_seed              -                   default
+        cassandra_cluster           Test Cluster        default
+        cassandra_partitioner       Murmur3Partitioner  default
+        cassandra_listen            -                   default
+        cassandra_advertise         -                   default
+        consul                      off                 default
+        consul_datacenter           dc1                 default
+        consul_config_dir           -                   default
+        consul_local_script_checks  off                 default
+        renamed_from                -                   default
+        wait_for_name               0s                  default
+        interval                    1s                  default
+        mode                        push-pull           default
+        fanout                      1                   default
+        rumors                      ring                default
+        hold                        20ms                default
+        push_datagrams              2500                default
+        rumor_datagrams             512                 default
+        rumor_bytes                 512KiB              default
+        retention                   1m                  default
+        topic_keys                  8192                default
+        topic_bytes                 2MiB                default
+        topic_overflow              refuse              default
+        topic_datagrams             2048                default
+        topic_rate                  2MiB                default
+        flow_control                on                  default
+        patience                    2                   default
+        crash_watch                 on                  default
+        leave_on_interrupt          on                  default
+        leave_on_terminate          on                  default
+        compression                 on                  default
+        datagram                    1200B               default
+        max_keys                    16384               default
+        max_bytes                   8MiB                default
+        grace                       1h                  default
+        forget_after                24h                 default
+        ready_alone_after           30s                 default
+        log_level                   info                default
+        log_format                  text                default
+        allow_requests              -                   default
     "#]]
     .assert_eq(&output.stdout);
     let jsonl = show_config(&["--name", "api-1", "-o", "jsonl"], &[]).stdout;

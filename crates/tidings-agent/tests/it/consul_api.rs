@@ -16,6 +16,7 @@ use crate::harness::{Agent, HttpResponse, http_request, sleep_between_polls};
 use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
 
 mod definition_files;
+mod definition_forms;
 mod dns;
 mod http_checks;
 mod lookups;
@@ -26,6 +27,7 @@ mod real_consul_command;
 mod real_tls_servers;
 mod registrations;
 mod server_compatibility;
+mod service_names;
 mod tls_and_grpc_checks;
 
 const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];

@@ -41,8 +41,18 @@ fn doctor_reports_no_problems_if_the_seed_responds() {
     assert_eq!(
         fields,
         [
-            "cluster", "datagram", "gossip", "listen", "loopback", "name", "notes", "ok", "reasons",
-            "running", "seeds"
+            "cluster",
+            "datagram",
+            "encrypted",
+            "gossip",
+            "listen",
+            "loopback",
+            "name",
+            "notes",
+            "ok",
+            "reasons",
+            "running",
+            "seeds"
         ]
     );
     assert_eq!(

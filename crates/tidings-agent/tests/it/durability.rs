@@ -236,3 +236,20 @@ fn agent_reports_disk_failure_until_the_disk_recovers() {
     agent.run_cli_ok(&["set", "color", "blue"]);
     assert!(agent.run_cli_ok(&["status"]).contains("\ndisk        healthy\n"));
 }
+
+#[test]
+fn a_change_request_names_the_owners_failing_disk() {
+    let dir = TempDir::new().unwrap();
+    let owner = Agent::start("ann", &["--data-dir", dir.path().to_str().unwrap(), "--allow-requests", "*"]);
+    let requester = Agent::start_with_seed("bob", &owner, &[]);
+    requester.wait_for_live_members(2);
+    for file in ["state-0", "state-1", "journal"].map(|name| dir.path().join(name)) {
+        fs::remove_file(&file).and_then(|()| fs::create_dir(&file)).unwrap();
+    }
+    // The first request reveals the failure, and the second is refused at once.
+    for path in ["/v1/kv/ann/lease?ttl=1h&wait=3s", "/v1/kv/ann/session?ephemeral=true&wait=1h"] {
+        let response = requester.request("PUT", path, b"");
+        response.assert_problem_json(507, "no-room");
+        assert!(response.body.contains("its disk is full or failing"), "{}", response.body);
+    }
+}

@@ -232,3 +232,41 @@ fn manual_example_keeps_an_nginx_upstream_up_to_date() {
     agent.run_cli_ok(&["service", "deregister", "web"]);
     wait_for_status(502);
 }
+
+#[test]
+fn a_watch_of_one_owner_lists_only_that_node() {
+    let ann = Agent::start("ann", &[]);
+    let bob = Agent::start_with_seed("bob", &ann, &[]);
+    ann.run_cli_ok(&["set", "color", "green"]);
+    bob.run_cli_ok(&["set", "color", "red"]);
+    ann.wait_for_key("bob/color");
+    let nodes = Watch::start(&ann, &["watch", "--prefix", "col", "--owner", "bob"], "cat; echo").next_json();
+    assert_eq!((nodes.as_array().map(Vec::len), &nodes[0]["entries"][0]["value"]), (Some(1), &json!("red")));
+    Watch::start(&ann, &["watch", "bob/color"], "true").wait_for_warning("write color --owner bob");
+
+    let args = ["watch", "--owner", "bob", "-o", "jsonl", "--api", &ann.api_endpoint];
+    let mut watch = tidings_command().args(args).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let snapshot: String = lines.take_while(|line| !line.contains("synced")).collect();
+    watch.kill().and_then(|()| watch.wait()).unwrap();
+    assert!(snapshot.contains("red") && !snapshot.contains("ann"), "{snapshot}");
+}
+
+#[test]
+fn a_watch_outlives_the_replacement_of_its_token() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("token");
+    fs::write(&file, "a".repeat(16)).unwrap();
+    let token_flag = format!("--api-token-file={}", file.display());
+    let agent = Agent::start("a", &[&token_flag, "--api-token-for", "all"]);
+    let watch = Watch::start(&agent, &[&WATCH_WEB[..], &[&token_flag]].concat(), "cat");
+    assert_eq!(watch.next_json(), json!([]));
+    let [old_token, new_token] = ["a", "b"].map(|letter| letter.repeat(16));
+    // This is the procedure in the manual: the agent accepts both tokens before a client sends the new one.
+    for tokens in [format!("{old_token}\n{new_token}"), new_token] {
+        fs::write(&file, tokens).unwrap();
+        agent.run_cli_ok(&["reload", &token_flag]);
+    }
+    agent.run_cli_ok(&["service", "register", "web", "--address", ":80", &token_flag]);
+    assert_eq!(watch.next_json()[0]["port"], 80);
+}

@@ -255,7 +255,7 @@ fn exercise_service_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     client.request(ann, 404, "DELETE /v1/services/web/1", b"");
     client.request(ann, 404, "GET /v1/route/k?service=web", b"");
     client.request(ann, 400, "PUT /v1/services/web/1", b"{}");
-    client.request(ann, 400, "GET /v1/services/a_b", b"");
+    client.request(ann, 400, "GET /v1/services/%20", b"");
     client.request(ann, 400, "GET /v1/services/%ff", b"");
     client.request(ann, 400, "GET /v1/services?live=perhaps", b"");
 }

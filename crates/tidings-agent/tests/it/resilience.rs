@@ -39,7 +39,7 @@ pub(crate) fn try_get(agent: &Agent, path: &str) -> Option<HttpResponse> {
 
 /// Returns the current value of the agent's metric `name`.
 pub(crate) fn metric_value(agent: &Agent, name: &str) -> f64 {
-    let metrics = try_get(agent, "/metrics").expect("the agent answers").body;
+    let metrics = agent.request("GET", "/metrics", b"").body;
     let value = metrics
         .lines()
         .find_map(|line| line.strip_prefix(name))

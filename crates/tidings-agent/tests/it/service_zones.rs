@@ -28,7 +28,10 @@ fn instance_registered_before_its_node_had_a_zone_is_reported_in_that_zone() {
 fn invalid_lookup_parameter_gets_advice_for_that_parameter() {
     let agent = Agent::start("a", &[]);
     for (path, expected_fix) in [
-        ("/v1/services/pay?tag=primary", "write the tag as KEY=VALUE, for example version=2"),
+        (
+            "/v1/services/pay?tag=role%EF%BC%9Dprimary",
+            "`＝` (U+FF1D) is a full-width character; type `=` instead",
+        ),
         ("/v1/services/pay?live=maybe", "use true or false"),
         ("/v1/services/pay/pick?by=luck", "use adaptive, two-choices, least-load, round-robin or random"),
         ("/v1/route/key?n=0", "use a number of 1 or more"),

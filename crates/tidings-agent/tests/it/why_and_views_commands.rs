@@ -132,7 +132,7 @@ fn cli_tables_distinguish_suspected_from_live_nodes() {
     let views = ann.run_cli_ok(&["views"]);
     assert!(views.ends_with("\nsuspected by ann: bob\n") && !views.contains("all nodes are live"), "{views}");
     let wait_output = ann.run_cli_ok(&["wait", "--members", "2"]);
-    assert!(wait_output.starts_with("1 live and 1 suspected, after "), "{wait_output}");
+    assert!(wait_output.starts_with("2 live, including 1 suspected, "), "{wait_output}");
 
     // In JSON, a suspected node still counts as live.
     assert_eq!(ann.member("bob")["state"], "live");

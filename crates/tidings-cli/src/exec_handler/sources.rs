@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::thread::{self, sleep};
 
+use serde_json::Value;
 use tidings_api::event::EventBody;
 use tidings_api::json_bodies::{MemberStateBody, NodeStateBody};
 
@@ -12,7 +13,7 @@ use super::{FetchError, Snapshot, WatchSource};
 use crate::client::{AgentClient, percent_encode};
 use crate::key_and_status_commands::REQUEST_TIMEOUT;
 use crate::output;
-use crate::watch_command::{BLOCKING_QUERY_WAIT, RECONNECT_DELAY, follow_events};
+use crate::watch_command::{BLOCKING_QUERY_WAIT, KeyFilter, RECONNECT_DELAY, follow_events};
 
 /// A list of service instances, watched with blocking queries. Its fingerprint is the entity tag.
 pub(super) struct InstanceSource {
@@ -40,6 +41,8 @@ impl WatchSource for InstanceSource {
 /// All nodes with their keys under a prefix, watched through the event stream.
 pub(super) struct KeySource {
     path: String,
+    /// The only node to list. It is selected here, because the agent would refuse a node that it does not know.
+    owner: Option<String>,
     /// Whether to ignore writes that leave a key's value as it was.
     only_changes: bool,
     /// Holds at most one wakeup, however many events have arrived.
@@ -48,18 +51,24 @@ pub(super) struct KeySource {
 
 impl KeySource {
     /// Starts a thread that follows the events, because the agent disconnects a client that stops reading.
-    pub(super) fn start(client: AgentClient, prefix: &str, only_changes: bool) -> Self {
-        let prefix = percent_encode(prefix);
+    pub(super) fn start(client: AgentClient, filter: &KeyFilter) -> Self {
+        let only_changes = filter.only_changes;
+        let prefix = percent_encode(&filter.prefix);
         let events_path = format!("/v1/events?prefix={prefix}");
         let (sender, wakeups) = mpsc::sync_channel(1);
         thread::spawn(move || wake_on_events(&client, &events_path, only_changes, &sender));
-        Self { path: format!("/v1/kv?prefix={prefix}"), only_changes, wakeups }
+        Self { path: format!("/v1/kv?prefix={prefix}"), owner: filter.owner.clone(), only_changes, wakeups }
     }
 }
 
 impl WatchSource for KeySource {
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
-        let json = client.get(&self.path)?;
+        let mut json = client.get(&self.path)?;
+        if let Some(owner) = &self.owner {
+            let mut nodes: Vec<Value> = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
+            nodes.retain(|node| node["name"] == **owner);
+            json = Value::Array(nodes).to_string();
+        }
         let nodes: Vec<NodeStateBody> = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
         let mut hasher = DefaultHasher::new();
         for node in &nodes {

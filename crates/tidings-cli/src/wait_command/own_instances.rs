@@ -77,14 +77,14 @@ fn find_local_obstacle(client: &AgentClient) -> Result<Option<String>, CliError>
     }
     let instances: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services?node=@self")?)?;
     let mut pending = Vec::new();
-    for service in instances.iter().map(|instance| &instance.service).collect::<BTreeSet<_>>() {
+    for service in instances.iter().map(InstanceBody::service_name).collect::<BTreeSet<_>>() {
         let path = format!("/v1/services/{}?node=@self&checks=true", percent_encode(service));
         let checked: Vec<InstanceWithHealthCheck> = output::parse_response(&client.get(&path)?)?;
         for InstanceWithHealthCheck { instance, check } in checked {
             // After a planned restart, an instance is live before its check has run.
             let awaits_check = check.is_some_and(|check| check.what.is_some() && check.passed.is_none());
             if instance.health != "maintenance" && (!instance.live || awaits_check) {
-                pending.push(format!("{}/{}", instance.service, instance.id));
+                pending.push(format!("{}/{}", instance.service_name(), instance.id));
             }
         }
     }

@@ -3,6 +3,7 @@
 //! The settings that can change at run time are applied to the running agent. Changes to other settings only
 //! cause a warning that a restart is needed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 
 use super::node_error_to_cli_error;
 use crate::config::reload_request::ReloadRequest;
-use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
+use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 use crate::http::access_control::AccessControl;
 use crate::http::app_state::AppState;
 use crate::log::LogHandle;
@@ -33,6 +34,8 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) log_handle: LogHandle,
     /// The settings that are currently in effect. Service definitions are tracked by the registry instead.
     pub(super) running_config: AgentConfig,
+    /// The text of the HCL files in `consul_config_dir` that are in effect, by path.
+    pub(super) consul_hcl_files: BTreeMap<String, String>,
     #[cfg(feature = "consul")]
     pub(super) consul_api: Option<Arc<crate::consul::ConsulApi>>,
 }
@@ -41,7 +44,7 @@ pub(super) struct ConfigReloader<'a> {
 struct ConfigFiles {
     settings: ResolvedConfig,
     access: AccessControl,
-    consul_definitions: Vec<Instance>,
+    consul_definitions: ConsulDefinitions,
 }
 
 /// The settings from which [`AccessControl`] is loaded.
@@ -55,12 +58,15 @@ const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's
 /// blocking pool.
-async fn read_config_files(flags: AgentFlags) -> Result<ConfigFiles, CliError> {
+async fn read_config_files(
+    flags: AgentFlags,
+    consul_hcl_files: BTreeMap<String, String>,
+) -> Result<ConfigFiles, CliError> {
     let read_files = move || {
         let settings = ResolvedConfig::resolve(&flags)?;
         settings.config.validate()?;
         let access = AccessControl::load(&settings.config)?;
-        let consul_definitions = settings.config.load_consul_definitions()?;
+        let consul_definitions = ConsulDefinitions::read(&settings.config, consul_hcl_files)?;
         Ok(ConfigFiles { settings, access, consul_definitions })
     };
     let (sender, receiver) = oneshot::channel();
@@ -102,6 +108,7 @@ impl ConfigReloader<'_> {
             }
             Err(CliError::Message { message, fix, .. }) => {
                 *message = format!("{message} (already applied: {})", report.changed.join(", "));
+                message.extend(report.warnings.iter().map(|warning| format!("; warning: {warning}")));
                 tracing::error!(%fix, "cannot reload the whole configuration: {message}");
             }
             Err(CliError::BrokenPipe) => {}
@@ -116,17 +123,21 @@ impl ConfigReloader<'_> {
     /// the report is also accurate after an error.
     async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<(), CliError> {
         let ConfigFiles { settings, access, consul_definitions } =
-            read_config_files(self.flags.clone()).await?;
+            read_config_files(self.flags.clone(), self.consul_hcl_files.clone()).await?;
         let new_config = &settings.config;
         let to_cli_error = |error: tidings::Error| node_error_to_cli_error(&error);
         // The steps that are most likely to fail come first, so that the settings then stay as they are.
         // The contents of the key, token and certificate files may have changed even if their paths have not.
-        if self.node.reload_keys().await.map_err(to_cli_error)? {
-            report.changed.push("key_file".to_owned());
-        }
-        if self.apply_consul_definitions(&consul_definitions).await? {
+        let (have_keys_changed, lockout_warning) =
+            self.node.reload_keys_and_check_peers().await.map_err(to_cli_error)?;
+        report.changed.extend(have_keys_changed.then(|| "key_file".to_owned()));
+        report.warnings.extend(lockout_warning);
+        if self.apply_consul_definitions(&consul_definitions.instances).await? {
             report.changed.push("consul_config_dir".to_owned());
         }
+        report.warnings.extend(consul_definitions.warnings().cloned());
+        self.state.report_consul_definitions(&consul_definitions).await;
+        self.consul_hcl_files = consul_definitions.hcl_files;
         let (mut access_keys, mut other_keys): (Vec<_>, Vec<_>) = self
             .running_config
             .changed_settings(new_config)
@@ -181,6 +192,7 @@ impl ConfigReloader<'_> {
                 self.log_handle.set_level(&new.log_level);
                 running.log_level.clone_from(&new.log_level);
             }
+            "consul_local_script_checks" => running.allows_consul_scripts = new.allows_consul_scripts,
             "leave_on_interrupt" => running.leaves_on_interrupt = new.leaves_on_interrupt,
             "leave_on_terminate" => running.leaves_on_terminate = new.leaves_on_terminate,
             "patience" => {

@@ -26,7 +26,15 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
     ),
     (
         Some("Service discovery"),
-        &["zone", "weight", "dns", "consul", "consul_datacenter", "consul_config_dir"],
+        &[
+            "zone",
+            "weight",
+            "dns",
+            "consul",
+            "consul_datacenter",
+            "consul_config_dir",
+            "consul_local_script_checks",
+        ],
     ),
     (Some("Logging"), &["log_level", "log_format"]),
     (Some("Failure detection"), &["interval", "patience", "crash_watch", "forget_after"]),

@@ -15,17 +15,20 @@ use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, ValueHint, value
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use tidings::diagnostics::Encryption;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, print_warning};
 use tidings_api::listen_address::{ApiAddress, parse_port_only};
 use tidings_api::text_format::TYPO_SIMILARITY_THRESHOLD;
-use tidings_api::user_input::{decode_text_file, parse_list};
+use tidings_api::user_input::{decode_text_file, parse_list, read_file};
 use toml::Spanned;
 
 use crate::config::AgentConfig;
 use crate::config::help_groups::{CONFIG_FLAG_ID, HELP_GROUPS};
+use crate::config::ineffective_settings::describe_missing_effect;
 use crate::config::misplaced_setting::{MisplacedSetting, find_misplaced_setting};
+use crate::config::service_tags::{SuspiciousTag, restore_tag_text};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
 use crate::config::value_diagnostics::{collect_warnings, describe_refusal};
 use crate::config::value_trimming_and_name_checks::{is_kubernetes_service_variable, trim_and_unquote_value};
@@ -84,13 +87,17 @@ impl ResolvedConfig {
     /// An unknown key in the file is an error. An unknown `TIDINGS_` variable only causes a warning, because
     /// container platforms set some of those.
     pub fn resolve(flags: &AgentFlags) -> Result<Self, CliError> {
-        let file_layer = flags.config_file.as_deref().map(read_config_file).transpose()?.unwrap_or_default();
+        let mut warnings = unknown_env_var_warnings();
+        let file_layer = match &flags.config_file {
+            Some(path) => read_config_file(path, &mut warnings)?,
+            None => ConfigLayer::new(),
+        };
         let mut settings = Self {
             config: AgentConfig::default(),
             api_address_from_file: None,
             config_file: flags.config_file.clone(),
             origins: BTreeMap::new(),
-            warnings: unknown_env_var_warnings(),
+            warnings,
         };
         // Parse `api` last, because it accepts an `https://` address only if a certificate is configured.
         let (api_setting, other_settings): (Vec<_>, Vec<_>) =
@@ -118,7 +125,29 @@ impl ResolvedConfig {
         for instance in services {
             instance.registration.zone = instance.registration.zone.take().or_else(|| zone.clone());
         }
+        settings.resolve_encryption()?;
+        for (key, origin) in &settings.origins {
+            let problem = describe_missing_effect(key, &settings.config);
+            settings.warnings.extend(problem.map(|problem| format!("{key} ({origin}): {problem}")));
+        }
         Ok(settings)
+    }
+
+    /// Turns encryption off if there is no key file, unless the user has asked for encryption.
+    fn resolve_encryption(&mut self) -> Result<(), CliError> {
+        if self.config.encryption_key_file.is_some() {
+            return Ok(());
+        }
+        let requested = std::mem::replace(&mut self.config.encryption, Encryption::Off);
+        let Some(origin) = self.origins.get("encryption").filter(|_| requested != Encryption::Off) else {
+            return Ok(());
+        };
+        Err(CliError::new(
+            ExitKind::Usage,
+            format!("encryption is set to \"{requested}\" ({origin}), but key_file is not set"),
+            "set key_file to a file with a key from `tidings keyring generate`, or remove `encryption` to \
+             run without encryption",
+        ))
     }
 
     /// Chooses the API address when both `TIDINGS_API` and the configuration file give one. Returns the value
@@ -305,7 +334,7 @@ impl RawSetting {
     fn invalid_list_items(&self, setting: &SettingSpec) -> Vec<Value> {
         let items = self.value.as_array().cloned().unwrap_or_else(|| vec![self.value.clone()]);
         let split_item = |item: Value| match item.as_str() {
-            Some(text) => text.split(',').map(|part| trim_and_unquote_value(json!(part))).collect(),
+            Some(text) => text.split([',', '\n']).map(|part| trim_and_unquote_value(json!(part))).collect(),
             None => vec![item],
         };
         let is_invalid = |item: &Value| {
@@ -418,20 +447,24 @@ fn raw_setting_from_matches(setting: &SettingSpec, matches: &ArgMatches) -> Opti
     Some(RawSetting { value, source_text, origin, service_table_start_lines: Vec::new() })
 }
 
-fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
-    let usage_error = |message: String, fix: String| CliError::new(ExitKind::Usage, message, fix);
-    let bytes = std::fs::read(path).map_err(|error| {
+fn read_config_text(path: &Path) -> Result<String, CliError> {
+    let bytes = read_file(path).map_err(|error| {
         let message = format!("cannot read the configuration file {}: {error}", path.display());
-        usage_error(
-            message,
-            "check the path given to --config, and that this user is allowed to read the file".to_owned(),
-        )
+        let fix = "check the path given to --config, and that this user is allowed to read the file";
+        CliError::new(ExitKind::Usage, message, fix)
     })?;
-    let text = decode_text_file(bytes).map_err(|fix| {
-        usage_error(format!("the configuration file {} is not a text file", path.display()), fix)
-    })?;
-    let line_of_offset = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-    let table: BTreeMap<Spanned<String>, Spanned<Value>> = toml::from_str(&text).map_err(|error| {
+    decode_text_file(bytes).map_err(|fix| {
+        let message = format!("the configuration file {} is not a text file", path.display());
+        CliError::new(ExitKind::Usage, message, fix)
+    })
+}
+
+fn read_config_file(path: &Path, warnings: &mut Vec<String>) -> Result<ConfigLayer, CliError> {
+    let usage_error = |message: String, fix: String| CliError::new(ExitKind::Usage, message, fix);
+    let text = read_config_text(path)?;
+    let line_ends: Vec<_> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+    let line_of_offset = |offset: usize| line_ends.partition_point(|line_end| *line_end < offset) + 1;
+    let mut table: BTreeMap<Spanned<String>, Spanned<Value>> = toml::from_str(&text).map_err(|error| {
         let line_number = line_of_offset(error.span().map_or(0, |span| span.start));
         let message = format!("invalid TOML at {}:{line_number}: {}", path.display(), error.message());
         let fix = text.lines().nth(line_number - 1).and_then(describe_lookalike_in_syntax);
@@ -446,6 +479,16 @@ fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
             line_of_offset(offset)
         );
         return Err(usage_error(message, format!("move `{key}` above the first table in the file")));
+    }
+    let suspicious_tags =
+        table.get_mut("service").map(|services| restore_tag_text(&text, services.get_mut()));
+    for SuspiciousTag { name, offset } in suspicious_tags.unwrap_or_default() {
+        warnings.push(format!(
+            "`{name}` at {}:{} is only a tag, because it follows [service.tags]: move the line further up, \
+             or write the tags as `tags = {{ ... }}` if it is meant as a tag",
+            path.display(),
+            line_of_offset(offset)
+        ));
     }
     let table_offsets = service_table_offsets(&text);
     let mut layer = ConfigLayer::new();
@@ -582,7 +625,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tidings.toml");
         std::fs::write(&path, "[[service]]\nname = \"web\"\nport = 80\n\nseed = [\"a:1\"]\n").unwrap();
-        let Err(CliError::Message { message, fix, .. }) = read_config_file(&path) else {
+        let Err(CliError::Message { message, fix, .. }) = read_config_file(&path, &mut Vec::new()) else {
             panic!("the file must be refused");
         };
         assert!(message.contains("tidings.toml:5 is a top-level setting"), "{message}");

@@ -285,7 +285,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         value_name: "ON|ACCEPT|OFF",
         help: "Whether traffic between nodes must be encrypted with the encryption keys in --key-file. `on` \
                rejects unencrypted traffic. `accept` allows both encrypted and unencrypted traffic, so that \
-               you can roll out encryption to a running cluster. `off` disables encryption",
+               you can roll out encryption to a running cluster. `off` disables encryption. Without \
+               --key-file, traffic is never encrypted, and `on` and `accept` are refused",
         valid_values_hint: "on, accept or off",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?),
@@ -475,14 +476,27 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "consul_config_dir",
         value_name: "DIR",
-        help: "A directory of Consul's JSON service definitions, such as /etc/consul.d. The agent registers \
-               these services at startup and on each reload",
+        help: "A directory of Consul's service definitions in JSON or HCL, such as /etc/consul.d. The agent \
+               registers these services at startup and on each reload",
         valid_values_hint: "the path of a directory",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(&mut config.consul_config_dir, Some(parse_path(value.as_str()?)?))
         },
         to_json: |config| json!(config.consul_config_dir),
+    },
+    #[cfg(feature = "consul")]
+    SettingSpec {
+        key: "consul_local_script_checks",
+        value_name: "ON|OFF",
+        help: "Whether health checks in --consul-config-dir may run scripts, as the agent's user. Script \
+               checks are never accepted over HTTP",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.allows_consul_scripts, parse_on_off(value)?)
+        },
+        to_json: |config| json!(if config.allows_consul_scripts { "on" } else { "off" }),
     },
     SettingSpec {
         key: "renamed_from",
@@ -991,7 +1005,8 @@ fn parse_key_patterns(value: &Value) -> Option<Vec<String>> {
 }
 
 fn parse_seeds(value: &Value) -> Option<Vec<String>> {
-    parse_list(value)?.into_iter().map(|seed| is_valid_seed(seed).then(|| seed.to_owned())).collect()
+    let seeds = parse_list(value)?.into_iter().filter(|line| !line.starts_with('#'));
+    seeds.map(|seed| is_valid_seed(seed).then(|| seed.to_owned())).collect()
 }
 
 fn is_valid_seed(text: &str) -> bool {

@@ -15,7 +15,7 @@ const MIN_PLAUSIBLE_BYTES: usize = 512;
 
 /// Parses a duration such as `500ms`, `1s` or `2m`.
 pub(super) fn parse_duration(value: &Value) -> Option<Duration> {
-    humantime::parse_duration(value.as_str()?).ok()
+    tidings_api::user_input::parse_duration(value.as_str()?).ok()
 }
 
 /// Formats a duration in a form that [`parse_duration`] accepts, such as `500ms`, `24h` or `7d`.

@@ -6,7 +6,7 @@ use tidings_api::likely_mistakes::{
     describe_unexpanded_variable,
 };
 use tidings_api::listen_address::{add_missing_ipv6_brackets, parse_port_only};
-use tidings_api::user_input::{parse_list, trim_and_unquote};
+use tidings_api::user_input::{parse_duration, parse_list, trim_and_unquote};
 
 use crate::config::settings_table::SettingSpec;
 use crate::config::units::{describe_invalid_size, describe_missing_size_unit};
@@ -21,7 +21,8 @@ pub(super) fn describe_refusal(setting: &SettingSpec, text: &str) -> Option<Stri
     let text = trim_and_unquote(text);
     describe_lookalike(text).or_else(|| describe_unexpanded_variable(text)).or_else(|| {
         match setting.value_name {
-            "DURATION" => describe_month_unit(text),
+            "DURATION" => describe_month_unit(text)
+                .or_else(|| parse_duration(text).err().filter(|e| e.contains("limit"))),
             "SIZE" => describe_invalid_size(text),
             name if name.contains(":PORT") => describe_invalid_address(text),
             _ => None,

@@ -6,7 +6,7 @@
 mod agent_commands;
 mod host_info;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use axum::Router;
 use axum::body::to_bytes;
@@ -16,7 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tidings::services::{Directory, Label, LookupState};
-use tidings_api::text_format::redact_url_credentials;
+use tidings_api::text_format::{escape_for_terminal, redact_url_credentials};
 use tidings_consul::{
     AgentCommand, ApiRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
 };
@@ -27,6 +27,8 @@ use crate::services::NotReadyError;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.
 const MAX_BODY_BYTES: usize = 256 << 10;
+/// The number of warnings about registrations that are remembered, so that each is logged only once.
+const MAX_REMEMBERED_WARNINGS: usize = 1_000;
 const NOT_JOINED_REASON: &str = "this node has not joined its cluster yet";
 const ISOLATED_REASON: &str = "this node has lost contact with the other nodes, so their health is unknown";
 
@@ -47,11 +49,12 @@ impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
         let (parts, body) = request.into_parts();
         let bad_request = |message: &str| request_error_response(RequestError::bad_request(message));
-        if parts.uri.path() == "/" {
+        let path = remove_repeated_slashes(parts.uri.path());
+        if path == "/" {
             // Scripts and load balancers request this path to see whether the agent is up.
             return Ok("Consul Agent".into_response());
         }
-        let Some(path) = parts.uri.path().strip_prefix("/v1/") else {
+        let Some(path) = path.strip_prefix("/v1/") else {
             let message = "this port serves the Consul-compatible API of a Tidings agent: use a path that \
                  starts with /v1/";
             return Err(request_error_response(RequestError::new(404, message)));
@@ -87,9 +90,29 @@ impl ConsulApi {
             ApiRequest::Change(change) => self
                 .apply_write_detached(change, body)
                 .await
-                .map(|()| StatusCode::OK.into_response())
+                .map(|warnings| self.write_response(warnings))
                 .map_err(request_error_response),
         }
+    }
+
+    /// Builds the response to a successful write. Few clients show headers, so the warnings are logged too.
+    fn write_response(&self, warnings: Vec<String>) -> Response {
+        let mut response = StatusCode::OK.into_response();
+        for warning in warnings {
+            let warning = escape_for_terminal(&warning);
+            if let Ok(value) = HeaderValue::try_from(&warning) {
+                response.headers_mut().append("x-tidings-warning", value);
+            }
+            // Many clients repeat their registration every few seconds.
+            let mut logged = self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+            if logged.len() >= MAX_REMEMBERED_WARNINGS {
+                logged.clear();
+            }
+            if logged.insert(warning.clone()) {
+                tracing::warn!("{warning}");
+            }
+        }
+        response
     }
 
     async fn handle_read_request(&self, read_request: &ReadRequest) -> Result<Response, Response> {
@@ -177,6 +200,22 @@ impl ConsulApi {
             () = self.catalog_view.wait_for_new_response(scope, read_request) => Ok(()),
         }
     }
+}
+
+/// Removes the extra slashes that a base URL with a trailing slash causes. Only the first three segments are
+/// affected, because a name or an ID further on may contain any slashes.
+fn remove_repeated_slashes(mut path: &str) -> String {
+    let mut normalized = String::new();
+    for _ in 0..3 {
+        let rest = path.trim_start_matches('/');
+        if rest.len() == path.len() {
+            break;
+        }
+        let (segment, remainder) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        normalized.extend(["/", segment]);
+        path = remainder;
+    }
+    normalized + path
 }
 
 /// Translates the headers that Consul accepts in place of query parameters.

@@ -5,22 +5,29 @@
 //! that the client can read its own write.
 
 use axum::body::Bytes;
-use tidings_consul::{Instance, RequestError, WriteRequest};
+use tidings_consul::{Instance, RequestError, WriteRequest, parse_check_service_id, validate_check};
 
 use crate::consul::ConsulApi;
 use crate::http::problem_details::Problem;
 use crate::services::{ConsulWrite, ConsulWriteError, LocalInstance};
 
 impl ConsulApi {
-    /// Applies a write request, which completes even if the client disconnects.
+    /// Applies a write request, which completes even if the client disconnects. Returns a warning for each
+    /// part of the request that is ignored.
     pub(super) async fn apply_write_detached(
         &self,
         request: WriteRequest,
         body: Bytes,
-    ) -> Result<(), RequestError> {
+    ) -> Result<Vec<String>, RequestError> {
+        let mut warnings = Vec::new();
+        let mut add_warnings = |service_id: &str, texts: Vec<String>| {
+            warnings.extend(texts.iter().map(|text| format!("service \"{service_id:.128}\": {text}")));
+        };
         let write = match request {
             WriteRequest::Register { replaces_checks } => {
-                self.build_registration(Instance::from_register_body(&body)?, replaces_checks)?
+                let (instance, texts) = Instance::from_register_body_with_warnings(&body)?;
+                add_warnings(instance.id(), texts);
+                self.build_registration(instance, replaces_checks)?
             }
             WriteRequest::Deregister(id) => ConsulWrite::Deregister {
                 published_key: self.catalog_view.resolve_consul_service_id(&id),
@@ -29,13 +36,17 @@ impl ConsulApi {
             WriteRequest::Maintain { id, is_on, reason } => {
                 ConsulWrite::SetMaintenance { id, reason: is_on.then_some(reason) }
             }
-            WriteRequest::RegisterCheck => ConsulWrite::RegisterCheck(body.into()),
+            WriteRequest::RegisterCheck => {
+                let texts = validate_check(&body)?;
+                add_warnings(&parse_check_service_id(&body)?, texts);
+                ConsulWrite::RegisterCheck(body.into())
+            }
             WriteRequest::DeregisterCheck(check_id) => ConsulWrite::DeregisterCheck(check_id),
             WriteRequest::Hear { check: check_id, status, output } => {
                 ConsulWrite::Heartbeat { check_id, status, output }
             }
         };
-        self.apply(write).await.map(drop)
+        self.apply(write).await.map(|_| warnings)
     }
 
     /// Validates `instance`, and returns the write that registers it.

@@ -6,6 +6,8 @@ pub(super) enum ConsulName<'a> {
     Service {
         service: &'a str,
         tag: Option<String>,
+        /// The name of one of the instances' ports.
+        port: Option<&'a str>,
     },
     Node(String),
     /// An IP address in hexadecimal.
@@ -18,6 +20,43 @@ pub(super) enum ConsulName<'a> {
 impl<'a> ConsulName<'a> {
     /// Parses the lower-case labels before `consul`. Returns `None` if they have no supported form.
     pub(super) fn parse(labels: &[&'a str], local_datacenter: &str) -> Option<Self> {
+        Self::parse_classic(labels, local_datacenter)
+            .or_else(|| Self::parse_labelled(labels, local_datacenter))
+    }
+
+    /// Parses the newer form, in which pairs such as `admin.port` and `dc1.dc` follow the name.
+    fn parse_labelled(mut labels: &[&'a str], local_datacenter: &str) -> Option<Self> {
+        let mut port_name = None;
+        let mut is_local = true;
+        loop {
+            labels = match *labels {
+                [ref rest @ .., name, "port"] => {
+                    port_name = Some(name);
+                    rest
+                }
+                [ref rest @ .., name, kind @ ("dc" | "ns" | "ap" | "peer" | "sg")] => {
+                    is_local &= match kind {
+                        "dc" => name.eq_ignore_ascii_case(local_datacenter),
+                        "ns" | "ap" => name == "default",
+                        _ => false,
+                    };
+                    rest
+                }
+                ["port" | "dc" | "ns" | "ap" | "peer" | "sg"] => return Some(Self::EmptyNonTerminal),
+                _ => break,
+            };
+        }
+        match Self::parse_local(labels)? {
+            Self::Service { .. } | Self::Node(_) if !is_local => Some(Self::OtherDatacenter),
+            Self::Service { service, tag, .. } => Some(Self::Service { service, tag, port: port_name }),
+            name @ (Self::Node(_) | Self::Address(_) | Self::EmptyNonTerminal | Self::OtherDatacenter) => {
+                Some(name)
+            }
+        }
+    }
+
+    /// Parses the form in which only the name of a datacentre may follow.
+    fn parse_classic(labels: &[&'a str], local_datacenter: &str) -> Option<Self> {
         let (datacenter, rest) = labels.split_last()?;
         if datacenter.eq_ignore_ascii_case(local_datacenter) {
             return Self::parse_local(rest).or_else(|| Self::parse_local(labels));
@@ -39,10 +78,12 @@ impl<'a> ConsulName<'a> {
                 if service.starts_with('_') && protocol.starts_with('_') =>
             {
                 let tag = (protocol != "_tcp").then(|| protocol[1..].to_owned());
-                Self::Service { service: &service[1..], tag }
+                Self::Service { service: &service[1..], tag, port: None }
             }
-            [service, "service"] => Self::Service { service, tag: None },
-            [ref tag @ .., service, "service"] => Self::Service { service, tag: Some(tag.join(".")) },
+            [service, "service"] => Self::Service { service, tag: None, port: None },
+            [ref tag @ .., service, "service"] => {
+                Self::Service { service, tag: Some(tag.join(".")), port: None }
+            }
             [ref node @ .., "node"] => Self::Node(node.join(".")),
             [address, "addr"] => Self::Address(address),
             _ => return None,

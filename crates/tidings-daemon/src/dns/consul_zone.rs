@@ -68,8 +68,8 @@ impl ConsulResolver<'_> {
             _ => return Ok(DnsLookupResult::NO_DATA),
         };
         Ok(match ConsulName::parse(subdomain, self.catalog.datacenter()) {
-            Some(ConsulName::Service { service, tag }) => {
-                self.resolve_service(name, service, tag.as_deref()).await?
+            Some(ConsulName::Service { service, tag, port }) => {
+                self.resolve_service(name, service, tag.as_deref(), port).await?
             }
             Some(ConsulName::Node(node)) => self.resolve_node(&node).await?,
             Some(ConsulName::Address(label)) => resolve_hex_address(label),
@@ -94,15 +94,19 @@ impl ConsulResolver<'_> {
         Ok(DnsLookupResult::without_records(has_subdomains))
     }
 
-    /// Resolves `name` to the instances of `service` that have `tag` and are not critical.
+    /// Resolves `name` to the instances of `service` that have `tag` and the named `port`, and are not critical.
     async fn resolve_service(
         &self,
         name: &DnsName,
         service: &str,
         tag: Option<&str>,
+        port: Option<&str>,
     ) -> Result<DnsLookupResult, NotReadyError> {
         let covers_cluster = self.catalog.is_complete().await;
-        let endpoints = self.catalog.service_endpoints(service);
+        let mut endpoints = self.catalog.service_endpoints(service);
+        if let Some(port) = port {
+            endpoints.retain_mut(|endpoint| select_port(endpoint, port));
+        }
         let directory = self.server.catalog.directory_if_ready().await?;
         if !covers_cluster && directory.has_joined() {
             // The node joined after the endpoints were read, so they may be only some of the service's.
@@ -188,4 +192,11 @@ impl ConsulResolver<'_> {
             _ => self.zone.address_target(ip),
         })
     }
+}
+
+/// Makes `endpoint` use its port with the given `name`. Returns `false` if it has no such port.
+fn select_port(endpoint: &mut ServiceEndpoint, name: &str) -> bool {
+    let named_port = endpoint.named_ports.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name));
+    endpoint.port = named_port.map_or(0, |(_, port)| *port);
+    named_port.is_some()
 }

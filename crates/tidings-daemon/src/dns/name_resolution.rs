@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use domain::base::iana::Rtype;
-use tidings::services::{ClientKind, Instance, Label, LookupError, TrafficShare, ZonePreference};
+use tidings::services::{ClientKind, Instance, LookupError, ServiceName, TrafficShare, ZonePreference};
 
 use super::DnsServer;
 use super::records::{
@@ -47,15 +47,16 @@ impl DnsServer {
     /// straight to the returned addresses. An SRV query gets the instances of all zones, because its client
     /// treats the response as the complete list.
     async fn resolve_service(&self, name: &str, tag: Option<&str>, query_type: Rtype) -> DnsLookupResult {
-        let Ok(name) = Label::new(name) else { return DnsLookupResult::NoSuchName };
+        let Ok(name) = ServiceName::new(name) else { return DnsLookupResult::NoSuchName };
         let Ok(directory) = self.catalog.directory_if_ready().await else { return DnsLookupResult::NotReady };
         let matches_tag = |instance: &Instance| tag.is_none_or(|tag| has_tag(instance, tag));
         let lookup = if query_type == Rtype::SRV {
-            directory.lookup(ClientKind::Balancer, Some(&name), matches_tag)
+            directory.lookup_named(ClientKind::Balancer, Some(&name), matches_tag)
         } else {
             // A doubtful instance is no fallback for a live one of the other IP version, because a dual-stack
             // client asks for both, and may prefer the dead address.
-            let usable = directory.lookup(ClientKind::Caller, Some(&name), matches_tag).unwrap_or_default();
+            let usable =
+                directory.lookup_named(ClientKind::Caller, Some(&name), matches_tag).unwrap_or_default();
             let usable: BTreeSet<_> =
                 usable.into_iter().map(|instance| (&instance.node, &instance.id)).collect();
             // An IPv4 client has no use for a zone that has only IPv6 instances, and vice versa.
@@ -67,22 +68,23 @@ impl DnsServer {
             let filter = |instance: &Instance| {
                 usable.contains(&(&instance.node, &instance.id)) && has_queried_ip_version(instance)
             };
-            let traffic_shares = directory.traffic_shares(&name, &ZonePreference::Near, filter);
+            let traffic_shares = directory.traffic_shares_named(&name, &ZonePreference::Near, filter);
             traffic_shares.map(|shares| {
                 TrafficShare::choose_weighted(&shares, random_u64())
                     .map(|share| share.instances.clone())
                     .unwrap_or_default()
             })
         };
+        let all_instances = directory.instances_named(&name).unwrap_or_default();
         let mut instances = match lookup {
             Ok(named) => named,
-            Err(LookupError::Unknown) => return DnsLookupResult::NotReady,
+            Err(LookupError::Unknown | LookupError::Ambiguous) => return DnsLookupResult::NotReady,
             Err(LookupError::NoSuchService) => return DnsLookupResult::NoSuchName,
-            Err(_) if directory.instances_of(&name).iter().any(matches_tag) => {
+            Err(_) if all_instances.iter().any(matches_tag) => {
                 return DnsLookupResult::NO_DATA;
             }
             Err(_) => {
-                let mut all_tags = directory.instances_of(&name).iter().flat_map(tag_names);
+                let mut all_tags = all_instances.iter().flat_map(tag_names);
                 let has_subdomains =
                     tag.is_some_and(|tag| all_tags.any(|candidate| is_subdomain_of(&candidate, tag)));
                 return DnsLookupResult::without_records(has_subdomains);

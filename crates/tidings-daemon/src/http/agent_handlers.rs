@@ -22,6 +22,8 @@ use crate::http::problem_details::{Problem, ProblemKind};
 pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
     let mut warnings = state.access_control().warnings(&state.api_address);
     warnings.extend(lost_log_lines_warning());
+    warnings.extend(state.consul_definition_notes.lock().unwrap_or_else(PoisonError::into_inner).clone());
+    warnings.extend(state.shared_label_notes().await);
     let mut status = state.node.status().await?;
     let members = state.node.members().await?;
     status.disk = state.registry.disk_health(status.disk);

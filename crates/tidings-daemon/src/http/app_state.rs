@@ -12,6 +12,7 @@ use tidings_api::timestamps;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
+use crate::config::ConsulDefinitions;
 use crate::config::reload_request::ReloadRequest;
 use crate::http::access_control::AccessControl;
 use crate::http::cluster_views_cache::ClusterViewsCache;
@@ -50,6 +51,8 @@ pub struct AppState {
     pub(super) started_at_rfc3339: String,
     /// The source of the seeds: a flag, an environment variable or a file. `None` if no seeds are configured.
     pub(super) seeds_setting_origin: Mutex<Option<String>>,
+    /// What the agent ignores in Consul's definition files, for the notes in the status.
+    pub(super) consul_definition_notes: Mutex<Vec<String>>,
     /// The settings that determine the gossip address. `None` in `tidings demo`, because other machines are
     /// not meant to join the demo's nodes.
     gossip_address_settings: Option<GossipAddressSettings>,
@@ -113,6 +116,7 @@ impl AppState {
             started_at,
             started_at_rfc3339: timestamps::timestamp_now(),
             seeds_setting_origin: Mutex::new(seeds_source),
+            consul_definition_notes: Mutex::default(),
             gossip_address_settings: gossip_settings,
             reload_sender: None,
         }
@@ -121,6 +125,16 @@ impl AppState {
     /// Sets the channel through which `POST /v1/reload` reaches the agent's main loop.
     pub(crate) fn with_reload_sender(self, sender: mpsc::Sender<ReloadRequest>) -> Self {
         Self { reload_sender: Some(sender), ..self }
+    }
+
+    /// Shows the warnings about Consul's definition files in the status, in place of the earlier ones.
+    pub(crate) async fn report_consul_definitions(&self, definitions: &ConsulDefinitions) {
+        self.consul_definition_notes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&definitions.notes);
+        // This fails only if the node has stopped, and then there is no status.
+        let _ = self.node.set_warnings("consul_config_dir", definitions.problems.clone()).await;
     }
 
     /// Returns a message that tells the user that other machines cannot join this node, because it gossips on

@@ -58,8 +58,10 @@ impl AppState {
 }
 
 async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Request, next: Next) -> Response {
-    // Consul clients send the token in their own header, and older ones in the query.
-    if !request.headers().contains_key(header::AUTHORIZATION)
+    // Consul clients send the token in their own header, and older ones in the query. They may also send
+    // basic authentication, which is meant for a proxy.
+    let scheme = request.headers().get(header::AUTHORIZATION).and_then(|value| value.as_bytes().get(..7));
+    if !scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "))
         && let Some(token) = consul_token_as_bearer(&request)
     {
         request.headers_mut().insert(header::AUTHORIZATION, token);

@@ -19,7 +19,7 @@ use crate::http::app_state::AppState;
 use crate::http::extractors::{PathParams, expand_bare_query_flags};
 use crate::http::kv_write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::service_handlers::{instance_not_found, parse_label};
+use crate::http::service_handlers::{instance_not_found, parse_label, parse_service_name};
 
 /// The default time to wait for other nodes to confirm the drain.
 const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ pub(super) async fn drain_instance(
     if wait > MAX_BLOCKING_WAIT {
         return Err(bad_request("the wait time exceeds the maximum of one hour".to_owned()));
     }
-    let service = parse_label(&service)?;
+    let service = parse_service_name(&service)?.label().clone();
     let id = parse_label(&id)?;
     let started_at = Instant::now();
     let Some(report) = state.registry.drain(&service, &id, wait).await? else {

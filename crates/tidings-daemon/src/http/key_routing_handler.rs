@@ -6,11 +6,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
-use tidings::services::{Instance, Label, LookupError, LookupState};
+use tidings::services::{Instance, LookupError, LookupState, ServiceName};
 use tidings_api::json_bodies::KeyAssigneeBody;
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::decode_path_suffix;
+use crate::http::not_found_errors::ambiguous_service_problem;
 use crate::http::problem_details::Problem;
 use crate::http::service_handlers::ServiceParams;
 use crate::services::NotReadyError;
@@ -52,16 +53,17 @@ async fn assign_to_instances(
     state: &AppState,
     key: &str,
     count: usize,
-    service: &Label,
+    service: &ServiceName,
     params: &ServiceParams,
 ) -> Result<Vec<KeyAssigneeBody>, Problem> {
     let directory = state.service_directory().await?;
     let filter = params.instance_filter(state.node.name().as_str());
-    let ring = match directory.ring(service, |instance| filter.matches_in(&directory, instance)) {
+    let ring = match directory.ring_named(service, |instance| filter.matches_in(&directory, instance)) {
         Ok(ring) => ring,
         Err(LookupError::Unknown) => {
-            return Err(NotReadyError::from_directory(&directory, Some(service)).into());
+            return Err(NotReadyError::from_directory(&directory, Some(service.label())).into());
         }
+        Err(LookupError::Ambiguous) => return Err(ambiguous_service_problem(service, &directory)),
         Err(LookupError::NoSuchService) => return Err(state.service_not_found(service).await),
         Err(_) => return Ok(Vec::new()),
     };

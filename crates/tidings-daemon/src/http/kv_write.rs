@@ -14,11 +14,11 @@ use axum::http::request::Parts;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::requests::{ABSENT_REVISION, Request, RequestError, RequestOutcome};
-use tidings::{Error, Generation, Key, Lifetime, Value, Version, WriteError};
+use tidings::{Error, Generation, Key, Lifetime, NodeName, Value, Version, WriteError};
 use tidings_api::etag::ETag;
 use tidings_api::json_bodies::WriteReceiptBody;
 use tidings_api::likely_mistakes::{describe_ignored_service_key, describe_month_unit};
-use tidings_api::text_format::escape_for_terminal;
+use tidings_api::text_format::{escape_for_terminal, shell_quote};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::http::app_state::AppState;
@@ -149,8 +149,11 @@ impl AppState {
                 ProblemKind::WriteRefused,
                 format!("node {owner} does not allow other nodes to change its key {key:?}"),
                 format!(
-                    "write the key through the agent on {owner}, or restart that agent with \
-                     --allow-requests {key}"
+                    "write the key through the agent on {owner}, or add a pattern such as {} to `allow` in the \
+                     [requests] table of that agent's configuration file and run `tidings reload` there; the \
+                     flag is --allow-requests {}",
+                    serde_json::Value::from(key.as_str()),
+                    shell_quote(&key)
                 ),
             )),
             Ok(RequestOutcome::Absent) | Err(Error::Write(WriteError::Absent { .. })) => {
@@ -184,15 +187,36 @@ impl AppState {
                     }
                 };
                 let fix = format!(
-                    "read the current version with `tidings get {owner} {key} -o json`, then try again"
+                    "read the current version with `tidings get {owner} {} -o json`, then try again",
+                    shell_quote(&key)
                 );
                 Err(Problem::new(ProblemKind::RevisionConflict, detail, fix))
             }
             Err(Error::Name(_) | Error::Request(RequestError::UnknownOwner { .. })) => {
                 Err(self.node_not_found(&owner).await)
             }
+            Err(Error::NoAnswer { owner, wait }) => Err(self.explain_missing_answer(owner, wait).await),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Builds the error response for a change request that timed out. The request itself may have revealed
+    /// that the owner's disk is failing.
+    async fn explain_missing_answer(&self, owner: NodeName, wait: Duration) -> Problem {
+        let descriptions = self.node.descriptions().await.unwrap_or_default();
+        if !descriptions.get(&owner).is_some_and(|description| description.disk_failing) {
+            return Error::NoAnswer { owner, wait }.into();
+        }
+        Problem::new(
+            ProblemKind::InsufficientStorage,
+            format!(
+                "{owner} cannot answer the change request, because its disk is full or failing; the request \
+                 was withdrawn, but the change may still be applied"
+            ),
+            format!(
+                "free some space on the disk of {owner}, or repair it, then read the key before you retry"
+            ),
+        )
     }
 }
 
@@ -259,11 +283,12 @@ pub(super) mod optional_duration_serde {
 
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer};
+    use tidings_api::user_input::parse_duration;
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {
         let text = String::deserialize(deserializer)?;
-        humantime::parse_duration(&text).map(Some).map_err(D::Error::custom)
+        parse_duration(&text).map(Some).map_err(D::Error::custom)
     }
 }

@@ -14,6 +14,7 @@ use cpu_time::ProcessTime;
 use tidings::diagnostics::{DiskHealth, Status, Traffic};
 use tidings::membership::UnreachableCause;
 use tidings::services::{Health, Label};
+use tidings_core::StateSize;
 
 use crate::http::app_state::AppState;
 use crate::http::problem_details::Problem;
@@ -104,6 +105,7 @@ pub(super) async fn get_metrics(
         key_count,
     );
     add_activity_metrics(&mut writer, &status, &state);
+    add_state_size_metrics(&mut writer, state.node.state_size_and_limits().await?);
     add_service_metrics(&mut writer, state.registry.list_instance_health().await);
     #[cfg(feature = "cassandra")]
     add_cassandra_metrics(&mut writer);
@@ -197,6 +199,21 @@ fn add_membership_metrics(
         ),
     ] {
         writer.add_counter(name, help, to_f64(change_counts.counts_by_cause(change_kind).values().sum()));
+    }
+}
+
+fn add_state_size_metrics(writer: &mut MetricsWriter, (size, limits): (StateSize, StateSize)) {
+    for (name, help, value) in [
+        ("tidings_own_keys", "Number of this node's keys that count against max_keys.", size.keys),
+        ("tidings_own_keys_max", "The setting max_keys: how many keys this node may have.", limits.keys),
+        (
+            "tidings_own_bytes",
+            "Size of this node's keys and values that count against max_bytes.",
+            size.bytes,
+        ),
+        ("tidings_own_bytes_max", "The setting max_bytes: how large this node's state may be.", limits.bytes),
+    ] {
+        writer.add_gauge(name, help, to_f64(value as u64));
     }
 }
 

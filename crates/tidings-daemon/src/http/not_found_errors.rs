@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use tidings::Member;
-use tidings::services::{Directory, Label, LookupState, ZonePreference};
-use tidings_api::text_format::{closest_match, format_truncated_list};
+use tidings::services::{Directory, Label, LookupState, ServiceName, ZonePreference};
+use tidings_api::text_format::{closest_match, format_truncated_list, shell_quote};
 
 use crate::http::app_state::AppState;
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -14,6 +14,8 @@ use crate::services::InstanceFilter;
 
 /// The maximum number of availability zones that an error response lists.
 const MAX_LISTED_ZONES: usize = 5;
+/// The maximum number of services that a message about a shared label lists.
+const MAX_LISTED_SERVICES: usize = 5;
 
 impl AppState {
     /// Returns an error response unless the node has joined its cluster. Until then, it cannot tell whether
@@ -53,12 +55,42 @@ impl AppState {
     }
 
     /// Builds the error response for a service that no node has registered.
-    pub(super) async fn service_not_found(&self, name: &Label) -> Problem {
+    pub(super) async fn service_not_found(&self, name: &ServiceName) -> Problem {
         let directory = self.catalog.current_directory().await.unwrap_or_default();
-        let others = directory.service_names().filter(|other| *other != name).map(Label::as_str);
-        let fix = format_suggestion(closest_match(name.as_str(), others), "tidings services");
+        let others = directory.service_names().filter(|other| *other != name.label()).map(Label::as_str);
+        let suggestion =
+            directory.names_with_label(name.label()).next().or_else(|| closest_match(name.as_str(), others));
+        let fix = format_suggestion(suggestion, "tidings services");
         Problem::new(ProblemKind::NoSuchService, format!("no service named {name} is registered"), fix)
     }
+
+    /// Returns a note for each label that one of this node's Consul instances shares with another service.
+    pub(super) async fn shared_label_notes(&self) -> Vec<String> {
+        let labels = self.registry.labels_of_renamed_instances().await;
+        if labels.is_empty() {
+            return Vec::new();
+        }
+        let directory = self.catalog.current_directory().await.unwrap_or_default();
+        let shared = labels.iter().filter(|label| directory.names_with_label(label).nth(1).is_some());
+        let to_note = |label| {
+            let names = list_names_with_label(&directory, label);
+            format!("the services {names} share the label {label}: look each up by its own name")
+        };
+        shared.take(MAX_LISTED_SERVICES).map(to_note).collect()
+    }
+}
+
+fn list_names_with_label(directory: &Directory, label: &Label) -> String {
+    format_truncated_list(&Vec::from_iter(directory.names_with_label(label)), MAX_LISTED_SERVICES)
+}
+
+/// Builds the error response for a lookup by a label that several services have.
+pub(super) fn ambiguous_service_problem(name: &ServiceName, directory: &Directory) -> Problem {
+    Problem::new(
+        ProblemKind::AmbiguousService,
+        format!("the name {name} matches several services"),
+        format!("use one of their own names: {}", list_names_with_label(directory, name.label())),
+    )
 }
 
 /// Builds the error response for the node `name`, which is not among `members`.
@@ -79,13 +111,14 @@ pub(super) fn still_joining_problem() -> Problem {
 
 /// Builds the error response for a known service that has no live instance matching `filter`.
 pub(super) fn no_live_instance_problem(
-    service: &Label,
+    service: &ServiceName,
     filter: &InstanceFilter,
     directory: &Directory,
 ) -> Problem {
-    let mut fix = format!("run `tidings services {service}` to see the state of each instance");
+    let mut fix =
+        format!("run `tidings services {}` to see the state of each instance", shell_quote(service.as_str()));
     let filter_description = if let ZonePreference::Zone(requested_zone) = &filter.zone_preference {
-        let instances = directory.instances_of(service).iter();
+        let instances = directory.instances_named(service).unwrap_or_default().iter();
         let zones: BTreeSet<_> = instances.filter_map(|instance| directory.instance_zone(instance)).collect();
         if zones.is_empty() {
             "omit the zone, because no instance of this service has one".clone_into(&mut fix);

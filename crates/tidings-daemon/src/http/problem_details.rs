@@ -44,6 +44,7 @@ pub enum ProblemKind {
     InvalidKey,
     InvalidService,
     NoSuchService,
+    AmbiguousService,
     NoLiveInstance,
     WriteRefused,
     RevisionConflict,
@@ -104,6 +105,7 @@ impl ProblemKind {
             Self::InvalidKey => (StatusCode::BAD_REQUEST, "bad-key", "Invalid key"),
             Self::InvalidService => (StatusCode::BAD_REQUEST, "bad-service", "Invalid service definition"),
             Self::NoSuchService => (StatusCode::NOT_FOUND, "no-such-service", "No such service"),
+            Self::AmbiguousService => (StatusCode::CONFLICT, "ambiguous-service", "Ambiguous service name"),
             Self::NoLiveInstance => (StatusCode::SERVICE_UNAVAILABLE, "none-live", "No live instance"),
             Self::WriteRefused => (StatusCode::FORBIDDEN, "refused", "Write refused"),
             Self::RevisionConflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Version conflict"),
@@ -146,8 +148,7 @@ impl ProblemKind {
 }
 
 impl Problem {
-    /// Converts an error from publishing a message. Queries fail with the same errors, but `topic_overflow`
-    /// does not apply to them.
+    /// Converts an error from publishing a message, and names the agent's settings in the fix.
     pub(super) fn from_publish_error(error: Error) -> Self {
         if !matches!(error, Error::Publish(PublishError::Full { .. })) {
             return error.into();
@@ -256,7 +257,7 @@ impl From<Error> for Problem {
             ProblemKind::OwnerTimeout
         } else if let Error::NoInstance(_) = &error {
             ProblemKind::NoLiveInstance
-        } else if let Error::Disk(_) = &error {
+        } else if let Error::Disk(_) | Error::OwnerDiskFailing { .. } = &error {
             // Clients recognise a disk failure by this kind, so it is used even if the disk is not full.
             ProblemKind::InsufficientStorage
         } else {
@@ -282,6 +283,14 @@ fn agent_specific_fix(error: &Error) -> Option<&'static str> {
         Some("run `tidings keyring list` to see the installed encryption keys")
     } else if let Error::NoKeys = error {
         Some("enable encryption by starting the agent with --key-file FILE")
+    } else if let Error::Topic(_) = error {
+        Some("use a topic name of 1 to 128 bytes without control characters")
+    } else if let Error::Name(_) = error {
+        Some("run `tidings members` to list the node names")
+    } else if let Error::Service(_) | Error::Registration(_) = error {
+        Some("correct the service definition")
+    } else if let Error::Write(WriteError::Empty) = error {
+        Some("give at least one key")
     } else if let Error::Stopped = error {
         Some("restart the agent")
     } else if let Error::Disk(message) = error {
@@ -340,7 +349,7 @@ fn classify_write_error(cause: &WriteError) -> ProblemKind {
     }
 }
 
-/// The suggested fix for an invalid key. It is also the fallback for errors that have no fix of their own.
+/// The suggested fix for an invalid key, which is the only remaining error without a fix of its own.
 const INVALID_KEY_HINT: &str = "use a key name of 1 to 256 bytes without control characters";
 
 impl From<NotReadyError> for Problem {

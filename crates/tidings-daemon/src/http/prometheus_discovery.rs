@@ -14,11 +14,13 @@ use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidings::NodeName;
-use tidings::services::{ClientKind, Directory, Health, Instance, Label, LookupError, MemberStatus};
+use tidings::services::{ClientKind, Directory, Health, Instance, LookupError, MemberStatus, ServiceName};
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::expand_bare_query_flags;
+use crate::http::not_found_errors::ambiguous_service_problem;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::service_handlers::parse_service_name;
 use crate::services::NotReadyError;
 
 /// One Prometheus scrape target and its labels.
@@ -33,7 +35,7 @@ pub(super) struct TargetGroup {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct PrometheusSdParams {
     /// The service whose instances to list, or `None` to list the agents themselves.
-    service: Option<Label>,
+    service: Option<ServiceName>,
     tags: Vec<(String, String)>,
     /// Whether to omit targets that are not live.
     live_only: bool,
@@ -51,10 +53,7 @@ impl PrometheusSdParams {
             let invalid_value = |fix: &str| bad_request(format!("invalid value {value:?} for `{name}`"), fix);
             match name.as_str() {
                 _ if value.is_empty() => {}
-                "service" => {
-                    let fix = "use a service name of 1 to 63 characters from a-z, 0-9 and -";
-                    params.service = Some(Label::new(value).map_err(|_| invalid_value(fix))?);
-                }
+                "service" => params.service = Some(parse_service_name(value)?),
                 "tag" => {
                     let (key, value) = value.split_once('=').unwrap_or((value, ""));
                     params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
@@ -82,12 +81,15 @@ pub(super) async fn list_targets(
         return Ok(Json(agent_target_groups(&state, params.live_only).await?));
     };
     let client_kind = if params.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
-    match directory.lookup(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
+    match directory.lookup_named(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
         Ok(instances) => {
             let groups = instances.into_iter().map(|instance| instance_target_group(&directory, instance));
             Ok(Json(groups.collect()))
         }
-        Err(LookupError::Unknown) => Err(NotReadyError::from_directory(&directory, Some(service)).into()),
+        Err(LookupError::Unknown) => {
+            Err(NotReadyError::from_directory(&directory, Some(service.label())).into())
+        }
+        Err(LookupError::Ambiguous) => Err(ambiguous_service_problem(service, &directory)),
         Err(_) => Ok(Json(Vec::new())),
     }
 }
@@ -168,7 +170,7 @@ mod tests {
 
     #[test]
     fn parses_valid_queries_and_rejects_invalid_ones() {
-        let web_service = || Some(Label::new("web").expect("a label"));
+        let web_service = || Some(ServiceName::new("web").expect("a label"));
         assert_eq!(parse_query("?service="), Ok(PrometheusSdParams::default()));
         assert_eq!(
             parse_query("?service=Web&live"),
@@ -183,8 +185,6 @@ mod tests {
             parse_query("?tag=a=b=c&tag=canary"),
             Ok(PrometheusSdParams { tags, ..PrometheusSdParams::default() })
         );
-        for invalid_query in ["?service=a_b", "?service=web&live=perhaps"] {
-            assert_eq!(parse_query(invalid_query), Err(ProblemKind::BadRequest), "{invalid_query}");
-        }
+        assert_eq!(parse_query("?service=web&live=perhaps"), Err(ProblemKind::BadRequest));
     }
 }

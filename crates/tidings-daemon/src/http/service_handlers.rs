@@ -18,19 +18,20 @@ use serde::{Serialize, Serializer as _};
 use tidings::Error;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
-    ZonePreference,
+    ServiceName, ZonePreference,
 };
 use tidings_api::health_check::InstanceWithHealthCheck;
 use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::json_bodies::{InstanceBody, InstanceName};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tidings_api::user_input::parse_tag;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::matches_if_none_match;
 use crate::http::extractors::{PathParams, SELF_ALIAS, expand_bare_query_flags};
-use crate::http::not_found_errors::no_live_instance_problem;
+use crate::http::not_found_errors::{ambiguous_service_problem, no_live_instance_problem};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::services::{
     CheckSchedule, HealthCheck, InstanceFilter, LocalInstanceStatus, NotReadyError, RegistrationSource,
@@ -50,7 +51,8 @@ pub(super) struct ServiceParams {
     /// Whether to return only the instances that can receive requests now.
     #[schemars(with = "Option<bool>")]
     live: bool,
-    /// Returns only instances that have this tag, given as `KEY=VALUE`. May be repeated.
+    /// Returns only instances that have this tag, given as `KEY=VALUE`, or as `KEY` if the value is empty. May
+    /// be repeated.
     #[schemars(rename = "tag", with = "Option<Vec<String>>")]
     tags: Vec<(String, String)>,
     /// Returns only the instances of the given node. Takes a node name or `@self`.
@@ -69,7 +71,7 @@ pub(super) struct ServiceParams {
     by: BalancingStrategy,
     /// Considers only the instances of this service.
     #[schemars(with = "Option<String>")]
-    pub(super) service: Option<Label>,
+    pub(super) service: Option<ServiceName>,
     /// Whether to fetch the latest health check result of each instance from its node.
     #[schemars(with = "Option<bool>")]
     checks: bool,
@@ -92,11 +94,7 @@ impl ServiceParams {
                 _ if value.is_empty() => {}
                 "checks" => params.checks = value.parse().map_err(|_| invalid_value("use true or false"))?,
                 "live" => params.live = value.parse().map_err(|_| invalid_value("use true or false"))?,
-                "tag" => {
-                    let fix = "write the tag as KEY=VALUE, for example version=2";
-                    let (key, value) = value.split_once('=').ok_or_else(|| invalid_value(fix))?;
-                    params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
-                }
+                "tag" => params.tags.push(parse_tag(value).map_err(|fix| invalid_value(&fix))?),
                 "node" => params.node = Some(value.to_owned()),
                 "zone" => {
                     params.zone = value.parse().map_err(|_| invalid_value("use a zone name or `any`"))?;
@@ -111,7 +109,7 @@ impl ServiceParams {
                     let fix = "use adaptive, two-choices, least-load, round-robin or random";
                     params.by = value.parse().map_err(|_| invalid_value(fix))?;
                 }
-                "service" => params.service = Some(parse_label(value)?),
+                "service" => params.service = Some(parse_service_name(value)?),
                 "n" => {
                     let count = value.parse().ok().filter(|count| *count > 0);
                     params.max_nodes = Some(count.ok_or_else(|| invalid_value("use a number of 1 or more"))?);
@@ -126,20 +124,32 @@ impl ServiceParams {
     /// node that `@self` stands for.
     ///
     /// # Errors
-    /// Fails if this node cannot know the instances yet.
+    /// Fails if `service` is ambiguous, or if this node cannot know the instances yet.
     fn select_instances<'a>(
         &self,
         directory: &'a Directory,
         client_kind: ClientKind,
-        service: Option<&Label>,
+        service: Option<&ServiceName>,
         local_name: &str,
-    ) -> Result<Vec<&'a Instance>, NotReadyError> {
+    ) -> Result<Vec<&'a Instance>, Problem> {
         let filter = self.instance_filter(local_name);
-        match directory.lookup(client_kind, service, |instance| filter.matches_in(directory, instance)) {
-            Ok(instances) => Ok(instances),
-            Err(LookupError::Unknown) => Err(NotReadyError::from_directory(directory, service)),
-            Err(_) => Ok(Vec::new()),
+        let lookup =
+            directory.lookup_named(client_kind, service, |instance| filter.matches_in(directory, instance));
+        match (lookup, service) {
+            (Ok(instances), _) => Ok(instances),
+            (Err(LookupError::Unknown), _) if !self.is_local_query(local_name) => {
+                Err(NotReadyError::from_directory(directory, service.map(ServiceName::label)).into())
+            }
+            (Err(LookupError::Ambiguous), Some(service)) => {
+                Err(ambiguous_service_problem(service, directory))
+            }
+            (Err(_), _) => Ok(Vec::new()),
         }
+    }
+
+    /// Returns whether only the instances of the local node are wanted, which that node always knows.
+    fn is_local_query(&self, local_name: &str) -> bool {
+        self.node.as_deref().is_some_and(|node| node == SELF_ALIAS || node == local_name)
     }
 
     /// Builds the filter for the tag, node and zone parameters, with `@self` resolved to `local_name`.
@@ -172,7 +182,7 @@ pub(super) async fn list_service_instances(
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    list_instances(&state, &headers, &uri, Some(&parse_label(&service)?)).await
+    list_instances(&state, &headers, &uri, Some(&parse_service_name(&service)?)).await
 }
 
 /// Lists the instances of one service, or of all services. If the client sends the `ETag` of the list that it
@@ -181,7 +191,7 @@ async fn list_instances(
     state: &AppState,
     headers: &HeaderMap,
     uri: &Uri,
-    service: Option<&Label>,
+    service: Option<&ServiceName>,
 ) -> Result<Response, Problem> {
     let params = ServiceParams::from_uri(uri)?;
     if params.checks && (service.is_none() || !params.wait.is_zero()) {
@@ -195,27 +205,21 @@ async fn list_instances(
     }
     let deadline = Instant::now() + params.wait;
     let local_name = state.node.name().as_str();
-    // A node always knows its own instances.
-    let is_local_query = params.node.as_deref().is_some_and(|node| node == SELF_ALIAS || node == local_name);
+    let label = service.map(ServiceName::label);
     let mut subscription = None;
     loop {
-        let directory = if is_local_query {
+        let directory = if params.is_local_query(local_name) {
             state.catalog.directory_unless_stopping().await?
         } else {
             state.service_directory().await?
         };
         let client_kind = if params.live { ClientKind::Balancer } else { ClientKind::Reader };
-        let instances = match params.select_instances(&directory, client_kind, service, local_name) {
-            Err(NotReadyError::NotJoined | NotReadyError::ServiceDiscoveryPending(_)) if is_local_query => {
-                Vec::new()
-            }
-            instances => instances?,
-        };
+        let instances = params.select_instances(&directory, client_kind, service, local_name)?;
         let etag = compute_etag(&directory, &instances);
         // Check results differ on every request, so the ETag does not apply to them.
         if params.checks || !matches_if_none_match(headers, &etag)? {
             let timeline = state.event_log.timeline().await;
-            let checks = match service.filter(|_| params.checks) {
+            let checks = match label.filter(|_| params.checks) {
                 Some(service) => {
                     state
                         .remote_check_cache
@@ -249,7 +253,7 @@ async fn list_instances(
                 .watcher_permits
                 .try_acquire()
                 .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
-            subscription = Some((permit, state.catalog.subscribe(service).await?));
+            subscription = Some((permit, state.catalog.subscribe(label).await?));
             // The list may have changed before the subscription started, so it is read once more.
             continue;
         }
@@ -297,9 +301,9 @@ pub(super) async fn get_or_pick_instance(
     uri: Uri,
 ) -> Result<Json<InstanceBody>, Problem> {
     if id == PICK_PATH_SEGMENT {
-        return pick_instance(&state, &parse_label(&service)?, &ServiceParams::from_uri(&uri)?).await;
+        return pick_instance(&state, &parse_service_name(&service)?, &ServiceParams::from_uri(&uri)?).await;
     }
-    let service = parse_label(&service)?;
+    let service = parse_service_name(&service)?.label().clone();
     let id = parse_label(&id)?;
     let Some(status) = state.registry.find_instance(&service, &id).await else {
         return Err(instance_not_found(&state, &service, &id).await);
@@ -309,7 +313,7 @@ pub(super) async fn get_or_pick_instance(
 
 async fn pick_instance(
     state: &AppState,
-    service: &Label,
+    service: &ServiceName,
     params: &ServiceParams,
 ) -> Result<Json<InstanceBody>, Problem> {
     let directory = state.service_directory().await?;
@@ -326,8 +330,9 @@ async fn pick_instance(
             Ok(Json(InstanceBody { load, ..instance_body(&directory, &picked) }))
         }
         Err(Error::NoInstance(LookupError::Unknown)) => {
-            Err(NotReadyError::from_directory(&directory, Some(service)).into())
+            Err(NotReadyError::from_directory(&directory, Some(service.label())).into())
         }
+        Err(Error::NoInstance(LookupError::Ambiguous)) => Err(ambiguous_service_problem(service, &directory)),
         Err(Error::NoInstance(LookupError::NoSuchService)) => Err(state.service_not_found(service).await),
         Err(Error::NoInstance(_)) => Err(no_live_instance_problem(service, &filter, &directory)),
         Err(error) => Err(error.into()),
@@ -383,7 +388,7 @@ pub(super) async fn deregister_instance(
     State(state): State<Arc<AppState>>,
     PathParams((service, id)): PathParams<(String, String)>,
 ) -> Result<Json<InstanceName>, Problem> {
-    let service = parse_label(&service)?;
+    let service = parse_service_name(&service)?.label().clone();
     let id = parse_label(&id)?;
     let was_registered = state.registry.deregister(&service, &id).await?;
     if was_registered {
@@ -399,7 +404,7 @@ pub(super) async fn set_maintenance(
     PathParams((service, id)): PathParams<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceBody>, Problem> {
-    let service = parse_label(&service)?;
+    let service = parse_service_name(&service)?.label().clone();
     let id = parse_label(&id)?;
     let is_on = read_maintenance_mode(body).await?;
     let Some(status) = state.registry.set_maintenance(&service, &id, is_on).await? else {
@@ -414,7 +419,7 @@ pub(super) async fn report_load(
     PathParams((service, id)): PathParams<(String, String)>,
     body: Body,
 ) -> Result<Json<InstanceName>, Problem> {
-    let service = parse_label(&service)?;
+    let service = parse_service_name(&service)?.label().clone();
     let id = parse_label(&id)?;
     let text = read_text_body(body).await?;
     let active_requests = text.trim().parse().map_err(|_| {
@@ -528,6 +533,11 @@ async fn read_text_body(body: Body) -> Result<String, Problem> {
 
 pub(super) fn parse_label(text: &str) -> Result<Label, Problem> {
     Label::new(text).map_err(|error| InstanceDefinitionError::from(error).into())
+}
+
+/// Parses the name of an existing service, which a Consul client may have chosen.
+pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Problem> {
+    ServiceName::new(text).map_err(|error| InstanceDefinitionError::from(error).into())
 }
 
 impl From<InstanceDefinitionError> for Problem {

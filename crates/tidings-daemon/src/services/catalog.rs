@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tidings::services::{
     Balancer, BalancingStrategy, Directory, DirectoryReader, DirectorySubscription, Instance, Label,
-    LookupState, Membership, ZonePreference,
+    LookupState, Membership, ServiceName, ZonePreference,
 };
 use tidings::{Error, Node};
 use tokio::sync::{Mutex, OnceCell, watch};
@@ -72,7 +72,7 @@ pub struct ServiceCatalog {
     /// before the [`LookupState`] shows it.
     is_leaving: watch::Sender<bool>,
     reader: OnceCell<DirectoryReader>,
-    balancers: Mutex<BalancerCache<(Label, BalancingStrategy, InstanceFilter), Balancer>>,
+    balancers: Mutex<BalancerCache<(ServiceName, BalancingStrategy, InstanceFilter), Balancer>>,
 }
 
 impl ServiceCatalog {
@@ -182,13 +182,13 @@ impl ServiceCatalog {
     pub(crate) async fn cached_balancer(
         &self,
         directory: &Directory,
-        service: &Label,
+        service: &ServiceName,
         strategy: BalancingStrategy,
         filter: InstanceFilter,
     ) -> Result<Balancer, Error> {
         let mut balancers = self.balancers.lock().await;
         let cache_key = (service.clone(), strategy, filter.clone());
-        let instance_count = directory.instances_of(service).len();
+        let instance_count = directory.instances_named(service).map_or(0, <[_]>::len);
         if let Some(balancer) = balancers.remove(&cache_key) {
             balancers.insert(cache_key, balancer.clone(), instance_count);
             return Ok(balancer);

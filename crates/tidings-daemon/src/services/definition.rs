@@ -11,12 +11,14 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidings::services::{Health, Label, Registration};
 use tidings_api::instance_address::{
     Host, InstanceDefinitionError, missing_port_error, parse_host_and_port, parse_port,
 };
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, describe_month_unit};
+use tidings_api::user_input::parse_tag;
 
 use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
 use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
@@ -64,6 +66,9 @@ pub(crate) struct ServiceDefinition {
     #[serde(rename = "node")]
     #[schemars(skip)]
     _node: Option<IgnoredAny>,
+    #[serde(rename = "original_name")]
+    #[schemars(skip)]
+    _original_name: Option<IgnoredAny>,
     #[serde(rename = "live")]
     #[schemars(skip)]
     _live: Option<IgnoredAny>,
@@ -97,12 +102,18 @@ enum ScalarText {
     Flag(bool),
 }
 
-/// Tags, given either as an object or as a list of `KEY=VALUE` strings.
+/// Tags, given either as an object or as a list of `KEY=VALUE` or `KEY` strings.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum TagsInput {
     Object(BTreeMap<String, ScalarText>),
     List(Vec<String>),
+}
+
+/// The tags of a request as they were written, so that the version `1.10` does not become `1.1`.
+#[derive(Deserialize)]
+struct RawTags {
+    tags: BTreeMap<String, Box<RawValue>>,
 }
 
 /// The fields of a service definition, each with a description of its valid values for error messages.
@@ -142,13 +153,26 @@ impl fmt::Display for ScalarText {
 impl ServiceDefinition {
     /// Parses the JSON body of a registration request.
     pub(crate) fn from_json(text: &str) -> Result<Self, InstanceDefinitionError> {
-        serde_json::from_str(text).map_err(|error| match serde_json::from_str(text) {
+        let parsed = serde_json::from_str::<Self>(text);
+        let mut definition = parsed.map_err(|error| match serde_json::from_str(text) {
             Ok(fields) => explain_deserialize_error(&fields, &error),
             Err(_) => InstanceDefinitionError::new(
                 format!("the request body is not valid JSON ({error})"),
                 describe_lookalike_in_syntax(text).unwrap_or_else(|| EXPECTED_OBJECT_HINT.to_owned()),
             ),
-        })
+        })?;
+        if let (Some(TagsInput::Object(tags)), Ok(raw)) = (&mut definition.tags, serde_json::from_str(text)) {
+            let RawTags { tags: raw_tags } = raw;
+            for (key, value) in tags.iter_mut().filter(|(_, value)| matches!(value, ScalarText::Number(_))) {
+                *value = ScalarText::Plain(raw_tags[key].get().to_owned());
+            }
+        }
+        Ok(definition)
+    }
+
+    /// Returns whether a definition has a field with this name.
+    pub(crate) fn has_field(name: &str) -> bool {
+        FIELD_HINTS.iter().any(|(field, _)| *field == name)
     }
 
     /// Parses a `[[service]]` table of the configuration file.
@@ -279,17 +303,11 @@ impl TagsInput {
             Self::Object(tags) => tags.into_iter().map(|(key, value)| (key, value.to_string())).collect(),
             Self::List(tags) => {
                 let tags = tags.into_iter().filter(|tag| !tag.trim().is_empty());
-                let parse_tag = |tag: String| {
-                    let (key, value) = tag.split_once('=').ok_or_else(|| {
-                        InstanceDefinitionError::new(
-                            format!("invalid tag {tag:?}"),
-                            "write the tag as KEY=VALUE, for example version=2",
-                        )
-                        .with_lookalike_fix(&tag)
-                    })?;
-                    Ok((key.to_owned(), value.trim().to_owned()))
+                let split_tag = |tag: String| {
+                    parse_tag(&tag)
+                        .map_err(|fix| InstanceDefinitionError::new(format!("invalid tag {tag:?}"), fix))
                 };
-                tags.map(parse_tag).collect::<Result<_, InstanceDefinitionError>>()?
+                tags.map(split_tag).collect::<Result<_, _>>()?
             }
         };
         let mut tag_map = BTreeMap::new();
@@ -487,7 +505,7 @@ mod tests {
             (json!({"service": [], "port": 1}), "[] for `service`: use 1 to 63"),
             (json!({"name": "web", "service": "web", "port": 1}), "each field only once"),
             (json!(5), "with a [[service]] line"),
-            (json!({"name": "web", "port": 1, "tags": ["a"]}), "as KEY=VALUE"),
+            (json!({"name": "web", "port": 1, "tags": ["a＝b"]}), "type `=` instead"),
             (json!({"name": "web", "port": 1, "check": "tcp://:1", "every": 5}), "including the unit"),
             (json!({"name": "a_b", "port": 1}), "cannot contain '_'"),
         ] {

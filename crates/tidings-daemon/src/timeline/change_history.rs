@@ -63,6 +63,7 @@ pub(super) struct TimelineChange {
 
 #[derive(Debug, Clone)]
 pub(super) struct InstanceDetail {
+    pub(super) original_name: Option<String>,
     pub(super) failure_reason: Option<String>,
     pub(super) zone: Option<String>,
     pub(super) tags: BTreeMap<String, String>,
@@ -446,7 +447,11 @@ impl TimelineChange {
         let ChangeSubject { node, instance_key: key } = &self.subject;
         let name_bytes = node.as_str().len() + key.as_ref().map_or(0, |key| key.as_str().len());
         let detail_bytes = self.instance_detail.as_ref().map_or(0, |detail| {
-            let text_bytes = detail.failure_reason.iter().chain(&detail.zone).map(String::len).sum::<usize>();
+            let text_bytes = [&detail.original_name, &detail.failure_reason, &detail.zone]
+                .into_iter()
+                .flatten()
+                .map(String::len)
+                .sum::<usize>();
             let tag_bytes =
                 |(key, value): (&String, &String)| key.len() + value.len() + 2 * size_of::<String>();
             size_of::<InstanceDetail>() + text_bytes + detail.tags.iter().map(tag_bytes).sum::<usize>()
@@ -489,6 +494,7 @@ impl TimelineChange {
             node,
             state: None,
             service: Some(service.to_string()),
+            original_name: detail.and_then(|detail| detail.original_name.clone()),
             id: Some(id.to_string()),
             health: state,
             was: previous_state,
@@ -526,7 +532,13 @@ mod tests {
             let state =
                 if time_ms % 2 == 0 { NodeOrInstanceState::Failing } else { NodeOrInstanceState::Passing };
             let tags = BTreeMap::from([("tag".to_owned(), "x".repeat(tag_len))]);
-            let detail = InstanceDetail { failure_reason: None, zone: None, tags, has_health_check: None };
+            let detail = InstanceDetail {
+                original_name: None,
+                failure_reason: None,
+                zone: None,
+                tags,
+                has_health_check: None,
+            };
             TimelineChange {
                 instance_detail: Some(Box::new(detail)),
                 ..TimelineChange::new(WallClock(time_ms), subject.clone(), state)

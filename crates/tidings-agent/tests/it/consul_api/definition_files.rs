@@ -12,10 +12,10 @@ const WEB: &str = r#"{"service": {"name": "web", "port": 80, "check": {"ttl": "1
 const DB: &str = r#"{"services": [{"name": "db", "port": 5432}]}"#;
 
 /// A Consul configuration directory, which also holds the agent's log and data directory.
-struct ConfigDir(TempDir);
+pub(super) struct ConfigDir(pub(super) TempDir);
 
 impl ConfigDir {
-    fn new(files: &[(&str, &str)]) -> Self {
+    pub(super) fn new(files: &[(&str, &str)]) -> Self {
         let dir = Self(TempDir::new().expect("a directory"));
         for (name, text) in files {
             dir.write(name, text);
@@ -31,7 +31,7 @@ impl ConfigDir {
         fs::remove_file(self.0.path().join(name)).expect("the file exists");
     }
 
-    fn flags(&self) -> Vec<&str> {
+    pub(super) fn flags(&self) -> Vec<&str> {
         [CONSUL_FLAGS, ["--consul-config-dir", self.0.path().to_str().expect("UTF-8")]].concat()
     }
 
@@ -68,7 +68,6 @@ fn registers_definitions_as_consul_reads_them() {
         ("db.json", DB),
         ("override.json", &DB.replace("5432", "5433")),
         ("web.json.bak", WEB),
-        ("web.hcl", r#"service { name = "web" }"#),
     ]);
     let agent = dir.start_agent();
     assert_eq!(ids(&agent, "agent/services"), ["api", "db"]);
@@ -79,11 +78,72 @@ fn registers_definitions_as_consul_reads_them() {
     let checks = consul_get(&agent, "agent/checks");
     assert_eq!(checks["service:api:2"]["Name"], "single");
     assert_eq!(checks["disk"]["ServiceID"], "db");
+}
 
-    let advice = format!("consul services register {}/web.hcl", dir.0.path().display());
-    wait_for_log(&dir.0.path().join("log"), &[&advice]);
-    let output = dir.show_config();
-    assert!(output.exit_code == Some(0) && output.stderr.contains(&advice), "{}", output.stderr);
+#[test]
+fn an_unusable_hcl_file_is_reported_and_takes_nothing_away() {
+    let check = r#"check { id = "disk" service_id = "db" ttl = "1h" }"#;
+    let sidecar = r#"service { name = "mesh" connect { sidecar_service {} } }"#;
+    let dir = ConfigDir::new(&[("db.json", DB), ("check.hcl", check), ("mesh.hcl", sidecar)]);
+    let agent = dir.start_agent();
+    assert_eq!([ids(&agent, "agent/services"), ids(&agent, "agent/checks")], [["db"], ["disk"]]);
+    let skipped = format!(
+        "skipping {}/mesh.hcl: service \"mesh\": Tidings has no service mesh",
+        dir.0.path().display()
+    );
+    agent.run_cli(&["status", "--check"]).assert_failed(1, &skipped);
+    assert!(agent.run_cli_ok(&["reload"]).contains(&skipped));
+    assert!(dir.show_config().stderr.contains(&skipped));
+
+    dir.remove("mesh.hcl");
+    dir.write("check.hcl", &check.replace('}', ""));
+    assert!(agent.run_cli_ok(&["reload"]).contains("warning: keeping the previous version of"));
+    assert_eq!(ids(&agent, "agent/checks"), ["disk"]);
+
+    dir.remove("check.hcl");
+    dir.write("agent.hcl", "server = maybe");
+    assert!(agent.run_cli_ok(&["reload"]).contains("agent.hcl: invalid HCL"));
+    assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
+    agent.run_cli_ok(&["status", "--check"]);
+}
+
+#[test]
+fn ignored_settings_that_change_answers_are_reported() {
+    let dir = ConfigDir::new(&[
+        (
+            "a.json",
+            r#"{"dns_config": {"only_passing": true}, "node_meta": {"Name": "db-1"}, "datacenter": "DC1"}"#,
+        ),
+        ("b.hcl", "datacenter = \"eu\"\nnode_name = \"a\"\nacl { enabled = false }"),
+    ]);
+    let warnings = dir.show_config().stderr;
+    let settings: Vec<_> =
+        warnings.lines().filter_map(|line| line.split("setting ").nth(1)?.split(' ').next()).collect();
+    assert_eq!(settings, ["dns_config.only_passing", "node_meta", "datacenter"], "{warnings}");
+    assert!(dir.start_agent().run_cli_ok(&["status", "--check"]).contains("node_meta is ignored"));
+}
+
+#[test]
+fn scripts_run_only_from_files_and_only_while_they_are_allowed() {
+    let script = r#"service { name = "db" port = 1 check { args = ["echo", "$HOME; a"] interval = "1h" } }"#;
+    let dir = ConfigDir::new(&[("db.hcl", script), ("tidings.toml", "")]);
+    let config_flag = format!("--config={}/tidings.toml", dir.0.path().display());
+    let agent = Agent::start("a", &[dir.flags(), vec![&config_flag]].concat());
+    agent.run_cli(&["status", "--check"]).assert_failed(1, "set `consul_local_script_checks` to on");
+
+    dir.write("tidings.toml", "consul_local_script_checks = true");
+    assert_eq!(agent.run_cli_json(&["reload"])["needs_restart"], json!([]));
+    let checks =
+        repeat_blocking_query_until(&agent, "health/checks/db", |checks| checks[0]["Status"] == "passing");
+    assert_eq!(checks[0]["Output"], "$HOME; a\n");
+    let over_http = json!({"Name": "web", "Check": {"Args": ["true"], "Interval": "1h"}});
+    assert_eq!(consul_request(&agent, "PUT", "agent/service/register", &over_http).status, 400);
+
+    // A registration over HTTP keeps the instance's script, which must still end with the permission.
+    consul_put(&agent, "agent/service/register", &json!({"Name": "db", "Port": 2}));
+    dir.write("tidings.toml", "");
+    agent.run_cli_ok(&["reload"]);
+    assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
 }
 
 #[test]
@@ -128,7 +188,7 @@ fn invalid_file_is_named_and_changes_nothing() {
     let agent = dir.start_agent();
     dir.write("db.json", DB);
     for (text, reason) in [
-        ("", "invalid JSON"),
+        ("{", "invalid JSON"),
         ("[]", "the file is not a JSON object"),
         (r#"{"Name": "web"}"#, r#"unknown top-level key "Name""#),
         (&WEB.replace("service", "servce"), r#"unknown top-level key "servce""#),

@@ -247,3 +247,24 @@ fn large_answers_are_truncated_to_the_client_buffer() {
     // The additional records are the node's address and the OPT record.
     assert_eq!((counts.ancount(), counts.arcount()), (40, 2));
 }
+
+#[test]
+fn newer_names_select_a_datacentre_and_a_named_port() {
+    let agent = Agent::start("n1", &FLAGS);
+    let ports = json!([{"Name": "http", "Port": 80, "Default": true}, {"Name": "Admin", "Port": 81}]);
+    consul_put(&agent, "agent/service/register", &json!({"Name": "web", "Ports": ports}));
+    for (question, expected) in [
+        ("web.service.dc1.dc.consul SRV", "SRV 1 1 80 n1.node.dc1.consul"),
+        ("web.service.admin.port.consul SRV", "SRV 1 1 81 n1.node.dc1.consul"),
+        ("_web._tcp.service.admin.port.default.ns.dc1.dc.consul SRV", "SRV 1 1 81 n1.node.dc1.consul"),
+        ("n1.node.dc1.dc.consul A", "A 127.0.0.1"),
+        ("web.service.other.port.consul A", "NXDOMAIN"),
+        ("web.service.dc2.dc.consul A", "SERVFAIL"),
+        ("web.service.eu.peer.consul A", "SERVFAIL"),
+        ("service.admin.port.consul A", "NODATA"),
+        ("dc1.dc.consul A", "NODATA"),
+        ("dc.consul A", "NODATA"),
+    ] {
+        assert_eq!(answer_summary(agent.dns_address.unwrap(), question), expected, "{question}");
+    }
+}

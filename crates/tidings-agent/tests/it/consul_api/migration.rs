@@ -13,14 +13,21 @@ use crate::doc_example_parser::read_page;
 use crate::harness::{Agent, CommandOutput, http_request, reserve_address, wait_for_log};
 
 /// A Consul server on loopback, which is killed when this handle is dropped.
-struct RealConsul {
+pub(super) struct RealConsul {
     process: Child,
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     dir: TempDir,
 }
 
 impl RealConsul {
     fn start() -> Self {
+        let service =
+            r#"service { name = "web" id = "file" port = 80 check { ttl = "1h" status = "passing" } }"#;
+        Self::with_files(&[("web.hcl", service)])
+    }
+
+    /// Starts Consul with these further `files` in its configuration directory.
+    pub(super) fn with_files(files: &[(&str, &str)]) -> Self {
         let dir = TempDir::new().expect("a directory");
         let address = reserve_address();
         let config = json!({
@@ -30,8 +37,11 @@ impl RealConsul {
                 "http": address.port(), "server": reserve_address().port(),
                 "serf_lan": reserve_address().port(), "serf_wan": -1, "dns": -1,
             },
-            "service": {"name": "web", "id": "file", "port": 80, "check": {"ttl": "1h", "status": "passing"}},
+            "enable_local_script_checks": true,
         });
+        for (name, text) in files {
+            fs::write(dir.path().join(name), text).expect("the file is written");
+        }
         fs::write(dir.path().join("consul.json"), config.to_string()).expect("the file is written");
         let log_path = dir.path().join("log");
         let log = fs::File::create(&log_path).expect("the file is created");
@@ -144,8 +154,9 @@ fn real_consul_instances_keep_their_states_checks_and_weights() {
         consul.run_script_ok(&agent, &["copy"]);
         repeat_blocking_query_until(&agent, "health/service/web", |instances| states(instances) == expected);
         assert!(consul.run_script(&agent, &["finish", "file"]).stderr.contains("at Tidings: service:file"));
-        fs::copy(consul.dir.path().join("consul.json"), dir.path().join("consul.json"))
-            .expect("it is copied");
+        for name in ["consul.json", "web.hcl"] {
+            fs::copy(consul.dir.path().join(name), dir.path().join(name)).expect("it is copied");
+        }
         consul_put(&agent, "agent/reload", &Value::Null);
         // The file's initial status must not revive the instance.
         assert_eq!(consul.run_script(&agent, &["finish", "file"]).exit_code, Some(1));

@@ -190,3 +190,31 @@ fn unsupported_parameters_are_refused_by_name_unless_they_have_default_values() 
     assert_eq!(sorted_ids(&instances), ["w1", "w2"]);
     consul_get(&agent, "agent/members?wan=False&segment=_all");
 }
+
+#[test]
+fn doubled_slashes_and_informational_routes_are_served() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    consul_put(&agent, "agent/service/register", &json!({"Name": "web", "ID": "http://a//b"}));
+    for path in ["//v1/status/leader", "/v1//status//leader", "//v1/agent/service/http://a//b"] {
+        let request_line = format!("GET {path} HTTP/1.1");
+        let response = http_request(agent.consul_address.unwrap(), &request_line, &["Host: localhost"], b"");
+        assert_eq!(response.status, 200, "{path}");
+    }
+    assert_eq!(consul_get(&agent, "agent/version")["HumanVersion"], "1.15.0");
+    assert_eq!(consul_get(&agent, "agent/metrics")["Gauges"], json!([]));
+    assert_eq!(consul_get(&agent, "coordinate/nodes"), json!([]));
+}
+
+#[test]
+fn basic_authentication_does_not_hide_the_token() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "0123456789abcdef").unwrap();
+    let token_flags = ["--api-token-for", "all", "--api-token-file", file.path().to_str().unwrap()];
+    let agent = Agent::start("a", &[&CONSUL_FLAGS[..], &token_flags].concat());
+    for (token, status) in [("X-Consul-Token: 0123456789abcdef", 200), ("X-Consul-Token: wrong", 403)] {
+        let headers = ["Host: localhost", "Authorization: Basic YTpi", token];
+        let response =
+            http_request(agent.consul_address.unwrap(), "GET /v1/agent/self HTTP/1.1", &headers, b"");
+        assert_eq!(response.status, status);
+    }
+}

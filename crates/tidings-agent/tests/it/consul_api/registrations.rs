@@ -41,24 +41,84 @@ fn harmless_deviations_from_consul_are_accepted() {
     assert_eq!([&checks["service:web"]["Type"], &checks["unnamed"]["Type"]], ["ttl", "ttl"]);
 }
 
+/// Release 0.1.0 accepted all of these, so they must keep working.
+#[test]
+fn ignorable_mistakes_are_accepted_with_a_warning() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let target = reserve_address().to_string();
+    let tcp = |field: &str, value: Value| json!({"TCP": target, "Interval": "1h", field: value});
+    let http = format!("http://{target}");
+    for (field, value, warning) in [
+        ("Tag", json!("a"), "unknown field \"tag\""),
+        ("Weight", json!(2), "unknown field \"weight\""),
+        ("Cache", json!({"ttl": 3}), "unknown field \"cache\""),
+        ("Ports", json!([80, 443]), "ports must be"),
+        ("Ports", json!({"http": 80}), "ports must be"),
+        ("Locality", json!("eu"), "locality must be"),
+        ("EnableTagOverride", json!("no"), "enabletagoverride must be"),
+        ("SocketPath", json!(["a"]), "socketpath must be"),
+        ("Address", json!("[::]"), "the node's address is used"),
+        ("Weights", json!({"Passing": 0, "Warning": 1}), "weight 0 counts as 1"),
+        ("Weights", json!({"Passing": "0"}), "weight 0 counts as 1"),
+        ("Check", json!({"TTL": "9999999999999999999s"}), "292 years"),
+        ("Check", tcp("Headers", json!({"a": ["b"]})), "unknown field \"headers\""),
+        ("Check", tcp("HTTPS", json!(true)), "unknown field \"https\""),
+        ("Check", tcp("GRPC", json!(target)), "ignoring grpc"),
+        ("Check", tcp("UDP", json!(target)), "ignoring udp"),
+        ("Check", tcp("H2PING", json!(target)), "ignoring h2ping"),
+        ("Check", tcp("OSService", json!("db")), "ignoring osservice"),
+        ("Check", tcp("TCPUseTLS", json!("no")), "tcpusetls must be"),
+        ("Check", tcp("Notes", json!(["a"])), "notes must be"),
+        ("Check", tcp("OutputMaxSize", json!(-1)), "outputmaxsize must be"),
+        ("Check", tcp("FailuresBeforeWarning", json!("few")), "failuresbeforewarning must be"),
+        ("Check", tcp("FailuresBeforeWarning", json!(2)), "ignoring failuresbeforewarning"),
+        ("Check", json!({"HTTP": http, "Interval": "1h", "DisableRedirects": "no"}), "disableredirects must"),
+        ("Check", json!({"HTTP": http, "Interval": "1h", "TLSServerName": {"a": 1}}), "tlsservername must"),
+    ] {
+        let response = consul_request(&agent, "PUT", REGISTER, &json!({"Name": "web", field: value}));
+        assert_eq!(response.status, 200, "{warning}: {}", response.body);
+        assert!(response.headers.contains(warning), "{warning}: {}", response.headers);
+    }
+    for connect in [json!(false), json!(""), json!([])] {
+        consul_put(&agent, &format!("{REGISTER}?peer=a&wan=1"), &json!({"Name": "web", "Connect": connect}));
+    }
+    consul_put(&agent, "agent/check/register", &json!({"ServiceID": "web", "TTL": "1h"}));
+    consul_put(&agent, "agent/check/pass/Service%20'web'%20check", &Value::Null);
+}
+
+#[test]
+fn a_heartbeat_for_the_default_id_of_a_probe_goes_to_the_only_ttl_check() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let tcp = json!({"TCP": reserve_address(), "Interval": "1h"});
+    consul_put(&agent, REGISTER, &json!({"Name": "web", "Check": {"TTL": "1h"}, "Checks": [tcp]}));
+    consul_put(&agent, "agent/check/pass/service:web:2", &Value::Null);
+    let checks = consul_get(&agent, "agent/checks");
+    assert_eq!(
+        [&checks["service:web:1"]["Status"], &checks["service:web:2"]["Status"]],
+        ["passing", "critical"]
+    );
+
+    consul_put(&agent, "agent/check/register", &json!({"Name": "second", "ServiceID": "web", "TTL": "1h"}));
+    assert_eq!(consul_request(&agent, "PUT", "agent/check/pass/service:web:2", &Value::Null).status, 500);
+}
+
 #[test]
 fn invalid_and_unsupported_options_are_refused_by_name() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     for (field, value, expected) in [
         ("Chek", json!({"TTL": "1h"}), "Chek"),
         ("Namespace", json!("team"), "Namespace"),
-        ("Address", json!("[::]"), "Invalid service address"),
-        ("Weights", json!({"Passing": 0, "Warning": 1}), "Invalid Weights"),
         ("Adress", json!("127.0.0.2"), "Adress"),
+        ("Prot", json!(80), "Prot"),
         ("TTL", json!("1h"), "TTL"),
+        ("Check", json!({"TTL": "1h", "HTTPS": "https://localhost/"}), "HTTPS"),
+        ("Check", json!({"TTL": "1h", "GRPC": "localhost:1"}), "Interval must be > 0"),
+        ("Check", json!({"TTL": "1h", "UDP": "localhost:1"}), "UDP"),
         ("HealthChecks", json!([{"TTL": "1h"}]), "HealthChecks"),
         ("Health", json!({"Args": ["true"], "Interval": "1h"}), "Health"),
-        ("Check", json!({"TTL": "1h", "Staus": "passing"}), "Staus"),
         ("Check", json!({"TTL": "soon"}), "invalid duration"),
-        ("Check", json!({"TTL": "9999999999999999999s"}), "invalid duration"),
         ("Check", json!({"TCP": reserve_address(), "TTL": "1h", "Interval": "1h"}), "Interval and TTL"),
         ("Check", json!({"TTL": "1h", "AliasService": "db"}), "AliasService"),
-        ("Check", json!({"TTL": "1h", "FailuresBeforeWarning": 2}), "FailuresBeforeCritical"),
         ("Check", json!({"GRPC": "localhost", "Interval": "1h"}), "HOST:PORT/SERVICE"),
     ] {
         let response = consul_request(&agent, "PUT", REGISTER, &json!({"Name": "web", field: value}));

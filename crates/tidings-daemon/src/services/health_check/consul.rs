@@ -1,4 +1,4 @@
-//! Runs one HTTP, TCP or gRPC health check. Follows Consul's rules for building the request, following
+//! Runs one HTTP, TCP, gRPC or script check. Follows Consul's rules for building the request, following
 //! redirects and interpreting status codes.
 //!
 //! The output of a check is gossiped, so the output never includes the request's credentials, query string,
@@ -12,7 +12,7 @@ use tidings_consul::{Check, CheckKind, CheckOptions, GrpcTarget, HttpCheckReques
 use url::{ParseError, Position, Url};
 
 use super::tls::{self, TlsOptions};
-use super::{CheckError, PinnedHost, grpc, http, tcp};
+use super::{CheckError, PinnedHost, grpc, http, shell_command, tcp};
 
 const MAX_REDIRECTS: usize = 10;
 
@@ -27,6 +27,9 @@ pub(crate) async fn run_check(
     options: &CheckOptions,
     pinned: Option<&PinnedHost>,
 ) -> Result<(Status, String), CheckError> {
+    if let Some(args) = &options.script {
+        return shell_command::run_script_check(args, check.limit).await;
+    }
     let tls = options.use_tls.then(|| TlsOptions {
         skip_verify: options.tls_skip_verify,
         server_name: options.tls_server_name.clone(),

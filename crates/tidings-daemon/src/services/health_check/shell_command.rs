@@ -1,13 +1,15 @@
-//! Health checks that run a shell command.
+//! Health checks that run a shell command or a script.
 //!
-//! The command runs under `sh` in its own process group, so that it and its children can be killed when the
-//! check times out.
+//! The command runs in its own process group, so that it and its children can be killed when the check times
+//! out.
 
+use std::ffi::OsStr;
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use tidings_consul::Status;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
@@ -19,13 +21,34 @@ const MAX_FIRST_LINE_BYTES: usize = 200;
 
 /// Runs `command`, and passes if it exits with code 0 within `time_limit`.
 pub(super) async fn run_command_check(command: &str, time_limit: Duration) -> Result<(), CheckError> {
-    CheckDeadline::after(time_limit).run(run_command(command)).await
+    let (status, output) = CheckDeadline::after(time_limit).run(run_shell("eval \"$0\"", &[command])).await?;
+    if status.success() { Ok(()) } else { Err(failure(status, &output)) }
 }
 
-async fn run_command(command: &str) -> Result<(), CheckError> {
+/// Runs the program `args[0]` with the other `args`, which no shell interprets. Returns its output, and a status
+/// as Consul and Nagios define it: passing for exit code 0, and a warning for 1.
+pub(super) async fn run_script_check(
+    args: &[String],
+    time_limit: Duration,
+) -> Result<(Status, String), CheckError> {
+    let (status, output) =
+        CheckDeadline::after(time_limit).run(run_shell("exec \"$0\" \"$@\"", args)).await?;
+    let text = String::from_utf8_lossy(&output.captured_bytes).into_owned();
+    match status.code() {
+        Some(0) => Ok((Status::Passing, text)),
+        Some(1) => Ok((Status::Warning, text)),
+        Some(_) | None => Err(failure(status, &output)),
+    }
+}
+
+/// Runs `script` under `sh`, with `args` as its parameters from `$0` on.
+async fn run_shell(
+    script: &str,
+    args: &[impl AsRef<OsStr>],
+) -> Result<(ExitStatus, OutputCapture), CheckError> {
     let mut shell = Command::new("sh");
     // Redirect stderr to stdout, so that the output contains both.
-    shell.args(["-c", "exec 2>&1; eval \"$0\"", command]);
+    shell.args(["-c", &format!("exec 2>&1; {script}")]).args(args);
     shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let spawn_result = shell.process_group(0).kill_on_drop(true).spawn();
     // If the shell can't be started, nothing was checked, so this is an agent failure whatever the cause.
@@ -35,20 +58,18 @@ async fn run_command(command: &str) -> Result<(), CheckError> {
     let mut output = OutputCapture { stdout: child.stdout.take(), captured_bytes: Vec::new() };
     let exit_result = output.read_until_exit(&mut child).await;
     group_guard.0 = None;
-    match exit_result {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => {
-            let first_line = output.first_line();
-            let reason = format!("its command ended with {status}");
-            let error = if is_fork_failure(&first_line) {
-                CheckError::inconclusive(reason, first_line)
-            } else {
-                CheckError::new(reason, first_line)
-            };
-            Err(error.with_output(&output.captured_bytes))
-        }
-        Err(error) => Err(CheckError::inconclusive("its command was lost", error)),
-    }
+    Ok((exit_result.map_err(|error| CheckError::inconclusive("its command was lost", error))?, output))
+}
+
+fn failure(status: ExitStatus, output: &OutputCapture) -> CheckError {
+    let first_line = output.first_line();
+    let reason = format!("its command ended with {status}");
+    let error = if is_fork_failure(&first_line) {
+        CheckError::inconclusive(reason, first_line)
+    } else {
+        CheckError::new(reason, first_line)
+    };
+    error.with_output(&output.captured_bytes)
 }
 
 /// Kills a command's process group when dropped. It is disarmed by setting the group to `None` once the

@@ -51,6 +51,7 @@ impl<'a> Change<'a> {
         mut instance: LocalInstance,
         replaced: Option<&InstanceKey>,
     ) -> Result<InstanceState, Error> {
+        self.warn_if_key_is_taken(&instance);
         let replaced = replaced.cloned().unwrap_or_else(|| instance.key());
         let (service, id) = &replaced;
         // If an agent wrote the key but the saved instance was lost, keep its maintenance mode, which only an
@@ -64,6 +65,25 @@ impl<'a> Change<'a> {
             instance.set_maintenance(true);
         }
         Ok(self.entries.next_state(instance, &replaced, now()))
+    }
+
+    /// Logs a warning if `instance` displaces an instance of another service. That happens only if one was
+    /// registered natively and the other by a Consul client, with the same ID and with names that share a label.
+    fn warn_if_key_is_taken(&self, instance: &LocalInstance) {
+        let Some(holder) = self.entries.get(&instance.key()) else { return };
+        let ((Some(consul_instance), None) | (None, Some(consul_instance))) =
+            (holder.consul_instance(), instance.consul_instance())
+        else {
+            return;
+        };
+        let LocalInstance { service, id, .. } = instance;
+        let name = consul_instance.service_name();
+        if !name.eq_ignore_ascii_case(service) {
+            tracing::warn!(
+                "the services {service} and {name:?} both use the instance ID {id} on this node, so the later \
+                 registration replaces the earlier one: give one of the instances another ID"
+            );
+        }
     }
 
     /// Installs the `state` of a registration, with the `effects` of any events since it was prepared.

@@ -3,10 +3,12 @@
 //! Both kinds of ID are unique on a node, so one write can change several instances. Each write holds the
 //! registry for all of them, and returns the keys that it has published or deleted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidings::Error;
-use tidings_consul::{Instance, RequestError, Status, parse_check_id, parse_check_service_id};
+use tidings::services::Label;
+use tidings_consul::{Instance, RequestError, Status, parse_check_service_id};
 
 use super::ServiceRegistry;
 use super::change::{Change, IfRefused};
@@ -78,6 +80,17 @@ impl ServiceRegistry {
     /// see them.
     pub(crate) async fn consul_instances(&self) -> Vec<LocalInstance> {
         self.entries.lock().await.iter().filter_map(|(_, state)| state.to_visible_consul_instance()).collect()
+    }
+
+    /// Returns the labels of the instances whose Consul client chose a service name that is not that label.
+    pub(crate) async fn labels_of_renamed_instances(&self) -> BTreeSet<Label> {
+        let entries = self.entries.lock().await;
+        let renamed = entries.iter().filter(|((label, _), state)| {
+            state
+                .consul_instance()
+                .is_some_and(|instance| !instance.service_name().eq_ignore_ascii_case(label))
+        });
+        renamed.map(|((label, _), _)| label.clone()).collect()
     }
 
     /// Applies `write` and waits until it is saved. The write completes even if the caller is dropped.
@@ -175,7 +188,6 @@ impl Change<'_> {
     }
 
     async fn register_check(&mut self, body: &[u8]) -> WriteResult {
-        let check_id = parse_check_id(body)?;
         let service_id = parse_check_service_id(body)?;
         let unknown_service = || RequestError::unknown_service(&service_id);
         let key = self.find_key(&service_id, None).ok_or_else(unknown_service)?;
@@ -183,9 +195,9 @@ impl Change<'_> {
         let CheckDefinitions::Consul(instance) = &mut local.checks else {
             return Err(unknown_service().into());
         };
-        let is_new_to_instance = instance.find_check(&check_id).is_none();
-        instance.add_check(body)?;
-        if is_new_to_instance {
+        let previous_check_count = instance.checks().len();
+        let check_id = instance.add_check_and_return_id(body)?;
+        if instance.checks().len() > previous_check_count {
             self.inherit_moved_check_result(instance, &check_id);
         }
         self.commit_consul_instance(local, None).await?;
@@ -237,23 +249,24 @@ impl Change<'_> {
         Ok(vec![key])
     }
 
-    /// Records a heartbeat for every instance that has a TTL check with the ID `check_id`.
+    /// Records a heartbeat for every instance that has a TTL check for which `check_id` stands.
     async fn record_heartbeat(&mut self, check_id: &str, status: Status, output: &str) -> WriteResult {
-        let mut holders = self.entries.holders_of_check(check_id);
+        let holders = self.entries.holders_of_check(check_id);
         if holders.is_empty() {
             return Err(RequestError::unknown_check(check_id).into());
         }
-        holders.retain(|key| {
-            let check = self.entries.get(key).and_then(|state| state.consul_instance()?.find_check(check_id));
-            check.is_some_and(tidings_consul::Check::is_ttl)
-        });
-        if holders.is_empty() {
+        let with_ttl_check = |key: InstanceKey| {
+            let check = self.entries.get(&key)?.consul_instance()?.heartbeat_target(check_id)?;
+            Some((check.id.clone(), key))
+        };
+        let targets: Vec<_> = holders.into_iter().filter_map(with_ttl_check).collect();
+        if targets.is_empty() {
             return Err(RequestError::not_a_ttl_check(check_id).into());
         }
         let mut published_keys = Vec::new();
-        for key in holders {
+        for (check_id, key) in targets {
             let heartbeat = |state: &mut InstanceState| {
-                let effects = state.on_consul_heartbeat(check_id, status, output, now());
+                let effects = state.on_consul_heartbeat(&check_id, status, output, now());
                 published_keys.extend(effects.should_publish.then(|| state.key()));
                 effects
             };

@@ -9,6 +9,7 @@ use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
+use tidings_api::user_input::read_pem_file;
 
 use crate::services::health_check::{CheckError, CheckErrorKind};
 
@@ -121,11 +122,8 @@ fn empty_unless_inconclusive<T>(result: Result<Vec<T>, CheckError>) -> Result<Ve
 
 /// Reads the certificates of a PEM file. A missing file counts as empty.
 fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> {
-    match fs::read(path) {
-        Ok(bytes) => {
-            let pem = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-            Ok(CertificateDer::pem_slice_iter(pem).flatten().collect())
-        }
+    match read_pem_file(path) {
+        Ok(pem) => Ok(CertificateDer::pem_slice_iter(&pem).flatten().collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(read_error(path, &error)),
     }

@@ -57,7 +57,8 @@ impl ReloadBody {
     /// Says which settings changed, for the log and for `tidings reload`.
     pub fn describe_changes(&self) -> String {
         let settings = if self.changed.is_empty() { "nothing".to_owned() } else { self.changed.join(", ") };
-        format!("reloaded the configuration: {settings} changed")
+        let scope = if self.needs_restart.is_empty() { "" } else { " in the running agent" };
+        format!("reloaded the configuration: {settings} changed{scope}")
     }
 
     /// Says which settings need a restart, or returns `None` if none does.

@@ -178,10 +178,18 @@ pub fn run_set(
 pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client_for_write(write_args, client_args)?;
     let path = write_request_path(write_args, key, &KeyLifetimeArgs::default());
-    let body = client.delete(&path, write_args.if_version).inspect_err(|error| {
-        if write_args.owner.is_none() && matches!(error, RequestError::ErrorResponse(_)) {
-            key_search::warn_if_key_names_node(&client, "delete", key);
+    let body = client.delete(&path, write_args.if_version).map_err(|error| {
+        let is_refused_locally =
+            write_args.owner.is_none() && matches!(error, RequestError::ErrorResponse(_));
+        let mut error = CliError::from(error);
+        // The agent's own advice could lead the user to delete this node's key of the shorter name.
+        if is_refused_locally
+            && let CliError::Message { fix, .. } = &mut error
+            && let Some(hint) = key_search::owner_flag_hint(&client, key)
+        {
+            *fix = hint;
         }
+        error
     })?;
     output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
         Ok(format_write_receipt(&receipt, "deleted"))

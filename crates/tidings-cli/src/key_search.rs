@@ -46,17 +46,18 @@ pub(crate) fn resolve_owner(client: &AgentClient, owner: &str) -> Result<String,
 
 /// Warns if `key` has the form `NODE/KEY` with another node's name, which `command` takes as a plain key.
 pub(crate) fn warn_if_key_names_node(client: &AgentClient, command: &str, key: &str) {
-    let Some((name, rest)) = key.split_once('/') else { return };
-    if let Some(owner) = find_member(client, name)
-        && !resolve_owner(client, "@self").is_ok_and(|own_name| own_name == owner)
-    {
-        print_warning(&format!(
-            "`tidings {command}` takes {key:?} as the name of a key, although {name} is a node: for the key \
-             {rest:?} of that node, write {} --owner {}",
-            shell_quote(rest),
-            shell_quote(&owner)
-        ));
+    if let Some(hint) = owner_flag_hint(client, key) {
+        print_warning(&format!("`tidings {command}` takes all of {key:?} as the name of a key: {hint}"));
     }
+}
+
+/// Returns advice to use `--owner` if `key` has the form `NODE/KEY` with another node's name.
+pub(crate) fn owner_flag_hint(client: &AgentClient, key: &str) -> Option<String> {
+    let (name, rest) = key.split_once('/')?;
+    let owner = find_member(client, name)?;
+    let is_own_node = resolve_owner(client, "@self").is_ok_and(|own_name| own_name == owner);
+    let arguments = format!("{} --owner {}", shell_quote(rest), shell_quote(&owner));
+    (!is_own_node).then(|| format!("if you mean the key {rest:?} of node {name}, name it as `{arguments}`"))
 }
 
 /// Returns the full name of the member with this full or short name. Errors are ignored, because the callers

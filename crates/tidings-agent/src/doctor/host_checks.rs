@@ -120,8 +120,8 @@ impl HostCheckResults {
                 );
             }
             (Ok(status), None) => findings.problems.push(format!(
-                "the agent of another node, {}, already uses the API address {}: choose another address with \
-                 --api",
+                "the agent of another node, {}, already uses the API address {}: to diagnose that agent, pass \
+                 its --config or flags to this command; to run a second agent, choose another address with --api",
                 status.name, config.api_address
             )),
             (Err(error), None) if is_running => {

@@ -242,7 +242,7 @@ fn a_watch_of_one_owner_lists_only_that_node() {
     ann.wait_for_key("bob/color");
     let nodes = Watch::start(&ann, &["watch", "--prefix", "col", "--owner", "bob"], "cat; echo").next_json();
     assert_eq!((nodes.as_array().map(Vec::len), &nodes[0]["entries"][0]["value"]), (Some(1), &json!("red")));
-    Watch::start(&ann, &["watch", "bob/color"], "true").wait_for_warning("write color --owner bob");
+    Watch::start(&ann, &["watch", "bob/color"], "true").wait_for_warning("`color --owner bob`");
 
     let args = ["watch", "--owner", "bob", "-o", "jsonl", "--api", &ann.api_endpoint];
     let mut watch = tidings_command().args(args).stdout(Stdio::piped()).spawn().unwrap();

@@ -15,7 +15,8 @@ fn owner_names_another_nodes_key_in_every_command() {
     assert_eq!((nodes.as_array().unwrap().len(), nodes[0]["name"].as_str()), (1, Some("bob")));
     ann.run_cli(&["trace", "color", "--owner", "bob"]).assert_failed(2, "with the --api of that node");
 
-    let hint = "write color --owner bob";
+    let hint = "`color --owner bob`";
+    ann.run_cli(&["delete", "bob/color"]).assert_failed(1, "fix: if you mean the key");
     for args in [&["delete", "bob/color"][..], &["set", "bob/color", "red"], &["state", "--key", "bob/color"]]
     {
         assert!(ann.run_cli(args).stderr.contains(hint), "{args:?}");

@@ -1,13 +1,13 @@
 # Container image of the Tidings agent. Build it from the root of the repository:
 #   docker build -f deploy/Dockerfile -t tidings .
-#
-# This file has never been run on a real container engine. Test it before you rely on it.
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p tidings-agent
 
 FROM debian:bookworm-slim
+# HTTPS health checks need the certificate authorities.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 10001 tidings && install -d -o tidings -g tidings /var/lib/tidings
 COPY --from=build /src/target/release/tidings /usr/local/bin/tidings
 USER 10001

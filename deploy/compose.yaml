@@ -1,7 +1,5 @@
 # A three-node cluster on one host, for trying out Tidings:
 #   docker compose -f deploy/compose.yaml up --build
-#
-# This file has never been run on a real container engine. Test it before you rely on it.
 x-node: &node
   image: tidings
   # The image is built locally, so never look for it in a registry.
@@ -9,6 +7,7 @@ x-node: &node
   environment:
     # All nodes use the same list, because a node may be its own seed. Node names default to the hostnames.
     TIDINGS_SEED: node-1,node-2,node-3
+  read_only: true
   restart: unless-stopped
   # The agent needs up to eight seconds to drain its services and announce its departure.
   stop_grace_period: 15s

@@ -1,8 +1,6 @@
 # A three-node Tidings cluster in which each node has a stable name and its own volume.
 # Build deploy/Dockerfile, push the image to a registry that your cluster can pull from, set `image` below, and run:
 #   kubectl apply -f deploy/kubernetes.yaml
-#
-# These manifests have never been run on a real Kubernetes cluster. Test them before you rely on them.
 apiVersion: v1
 kind: Service
 metadata:

@@ -114,7 +114,10 @@ fn measure_kill_detection_time(program: &str) -> anyhow::Result<Option<Duration>
             missing.retain(|marker| !line.contains(marker.as_str()));
             missing.is_empty()
         };
-        node.wait_for_line(has_all_markers)?.context("not all nodes came together")?;
+        if node.wait_for_line(has_all_markers)?.is_none() {
+            eprintln!("{program}: in one run, some node never learned of all the others");
+            return Ok(None);
+        }
     }
     std::thread::sleep(WARM_UP);
     for node in &nodes {

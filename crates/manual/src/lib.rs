@@ -12,7 +12,5 @@ macro_rules! doctest_pages {
 doctest_pages! {
     Readme "README.md",
     ReadmeInChinese "README.zh-CN.md",
-    Library "docs/library.md",
-    Messages "docs/messages.md",
-    Services "docs/services.md"
+    Library "docs/library.md"
 }

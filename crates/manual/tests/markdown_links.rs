@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 /// The folders whose Markdown pages are checked, relative to the repository root.
-const CHECKED_FOLDERS: [&str; 3] = [".", "docs", "bench"];
+const CHECKED_FOLDERS: [&str; 4] = [".", "docs", "docs/reference", "bench"];
 
 /// The links and anchors of a Markdown page.
 #[derive(Default)]
@@ -94,7 +94,7 @@ fn all_relative_links_resolve() {
 #[test]
 fn missing_files_and_headings_are_detected() {
     let readme = repository_root().join("README.md");
-    assert!(!is_link_broken(&readme, "docs/operations.md#when-nodes-cant-connect"));
+    assert!(!is_link_broken(&readme, "docs/operations.md#production-checklist"));
     assert!(!is_link_broken(&readme, "#limits"));
     assert!(is_link_broken(&readme, "docs/operations.md#no-such-heading"));
     assert!(is_link_broken(&readme, "#no-such-heading"));

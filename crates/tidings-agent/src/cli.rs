@@ -1,7 +1,7 @@
 //! Defines the command line for clap: every command and its flags.
 //!
 //! The doc comments on commands and flags are the text of `--help`, the manual pages and
-//! `docs/command-line.md`. `main.rs` dispatches the parsed command.
+//! `docs/reference/commands.md`. `main.rs` dispatches the parsed command.
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};

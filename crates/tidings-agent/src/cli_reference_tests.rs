@@ -1,27 +1,36 @@
 //! Tests that keep the documentation in step with the command line.
 //!
-//! The command list in `docs/command-line.md` must match the one generated from clap's definitions, and every
+//! `docs/reference/commands.md` must match the page that is generated from clap's definitions, and every
 //! `tidings` command in a console example must parse. Chinese pages must have the same structure as the
 //! English ones.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command, CommandFactory as _};
+use tidings_daemon::config::settings_table::SETTINGS;
 
 use crate::cli::Cli;
 
-/// The heading at which the generated command list starts in `docs/command-line.md`. The list runs to the end
-/// of the page.
-const COMMAND_LIST_HEADING: &str = "## All commands\n";
+const INTRODUCTION: &str = "\
+# Commands
 
-/// Returns the IDs of the options that nearly every command shares, taken from the `tidings members` command.
-/// `docs/command-line.md` describes these options once instead of under each command.
-fn common_option_ids(root_command: &Command) -> BTreeSet<String> {
-    let members = root_command.find_subcommand("members").expect("the `members` command exists");
-    members.get_arguments().map(|arg| arg.get_id().to_string()).filter(|id| id != "all").collect()
+<!-- Generated from the code. To update this page, see CONTRIBUTING.md. -->
+
+Every command accepts `--help`. \"This node\" means the node of the agent that the command connects to.
+[The command line](../command-line.md) explains output formats and exit codes.
+
+## Client options
+
+The commands that connect to an agent share these options:
+";
+
+/// The flags that all client commands have. The reference describes them once instead of under each command.
+const CLIENT_FLAGS: [&str; 4] = ["api", "api-token-file", "api-ca", "output"];
+
+fn is_client_flag(arg: &Arg) -> bool {
+    arg.get_long().is_some_and(|flag| CLIENT_FLAGS.contains(&flag))
 }
 
 fn format_argument(arg: &Arg) -> String {
@@ -44,58 +53,47 @@ fn escape_table_cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ").replace('<', "&lt;")
 }
 
-fn write_command_reference(
-    command: &Command,
-    path: &str,
-    common_options: &BTreeSet<String>,
-    page: &mut String,
-) {
-    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    writeln!(page, "\n### `{path}`\n\n{}.", escape_table_cell(&about)).unwrap();
-    // The settings of an agent have a page of their own.
-    let takes_agent_settings =
-        path == "tidings agent" || path == "tidings doctor" || path == "tidings config show";
-    let is_listed = |arg: &&Arg| {
-        let id = arg.get_id().as_str();
-        id != "help"
-            && id != "version"
-            && !common_options.contains(id)
-            && !arg.is_hide_set()
-            && (!takes_agent_settings || id == "output")
-    };
-    let listed_args: Vec<_> = command.get_arguments().filter(is_listed).collect();
-    if takes_agent_settings {
-        page.push_str(
-            "\nThis command accepts every agent setting as a flag. See [Configuration](configuration.md).\n",
-        );
-    } else if !listed_args.is_empty() {
+fn write_argument_table(page: &mut String, args: &[&Arg]) {
+    if !args.is_empty() {
         page.push_str("\n| Argument or option | Default | Description |\n|---|---|---|\n");
-        for arg in listed_args {
-            let takes_value = arg.get_num_args().is_some_and(|range| range.takes_values());
-            let default_values: Vec<_> =
-                arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
-            let default_cell = if takes_value && !default_values.is_empty() {
-                format!("`{}`", default_values.join(" "))
-            } else {
-                String::new()
-            };
-            let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-            writeln!(
-                page,
-                "| `{}` | {default_cell} | {} |",
-                format_argument(arg).replace('|', "\\|"),
-                escape_table_cell(&help)
-            )
-            .unwrap();
-        }
     }
-    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
-        write_command_reference(
-            subcommand,
-            &format!("{path} {}", subcommand.get_name()),
-            common_options,
-            page,
-        );
+    for arg in args {
+        let mut description = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        let mut default_cell = String::new();
+        if arg.get_num_args().is_some_and(|range| range.takes_values()) {
+            for value in arg.get_default_values().iter().filter(|value| !value.is_empty()) {
+                write!(default_cell, "`{}`", value.display()).unwrap();
+            }
+            let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
+            let values: Vec<_> = values.map(|value| format!("`{}`", value.get_name())).collect();
+            if !values.is_empty() {
+                write!(description, ". Values: {}", values.join(", ")).unwrap();
+            }
+        }
+        let name = escape_table_cell(&format_argument(arg));
+        writeln!(page, "| `{name}` | {default_cell} | {} |", escape_table_cell(&description)).unwrap();
+    }
+}
+
+/// Describes each subcommand of `parent`, which is invoked as `parent_path`, and then its own subcommands.
+fn write_subcommands(page: &mut String, parent: &Command, parent_path: &str) {
+    for command in parent.get_subcommands().filter(|command| command.get_name() != "help") {
+        let path = format!("{parent_path} {}", command.get_name());
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        write!(page, "\n## `{path}`\n\n{about}.").unwrap();
+        let mut args: Vec<_> =
+            command.get_arguments().filter(|arg| arg.get_id() != "help" && !arg.is_hide_set()).collect();
+        let is_setting = |arg: &&Arg| SETTINGS.iter().any(|setting| arg.get_id() == setting.key);
+        if args.iter().any(|arg| arg.get_id() == "data_dir") {
+            page.push_str(" Accepts every [setting](settings.md) as a flag.");
+            args.retain(|arg| !is_setting(arg));
+        } else if args.iter().filter(|arg| is_client_flag(arg)).count() == CLIENT_FLAGS.len() {
+            page.push_str(" Accepts the [client options](#client-options).");
+            args.retain(|arg| !is_client_flag(arg));
+        }
+        page.push('\n');
+        write_argument_table(page, &args);
+        write_subcommands(page, command, &path);
     }
 }
 
@@ -103,37 +101,19 @@ fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Checks that the command list in `docs/command-line.md` matches clap's definitions. To regenerate the list,
-/// run `UPDATE_DOCS=1 cargo test -p tidings-agent reference`.
 #[test]
-fn documented_command_list_is_up_to_date() {
-    let mut command = Cli::command();
-    command.build();
-    let common_options = common_option_ids(&command);
-    let mut command_list = format!(
-        "{COMMAND_LIST_HEADING}\nEvery command accepts `--help`. Commands that connect to an agent also accept {}, which are described above. \
-         \"This node\" means the node of the agent that the command connects to.\n",
-        ["`--api`", "`--api-token-file`", "`--api-ca` and `-o`"].join(", ")
+#[cfg_attr(not(all(feature = "cassandra", feature = "sim")), ignore = "needs the default features")]
+fn command_reference_is_up_to_date() {
+    let mut root = Cli::command();
+    root.build();
+    let mut page = INTRODUCTION.to_owned();
+    let members = root.find_subcommand("members").expect("the `members` command exists");
+    write_argument_table(
+        &mut page,
+        &Vec::from_iter(members.get_arguments().filter(|arg| is_client_flag(arg))),
     );
-    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
-        write_command_reference(
-            subcommand,
-            &format!("tidings {}", subcommand.get_name()),
-            &common_options,
-            &mut command_list,
-        );
-    }
-    let page_path = workspace_root().join("docs/command-line.md");
-    let page = fs::read_to_string(&page_path).unwrap();
-    let list_start = page.find(COMMAND_LIST_HEADING).unwrap_or(page.len());
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(&page_path, format!("{}{command_list}", &page[..list_start])).unwrap();
-        return;
-    }
-    assert!(
-        page[list_start..] == command_list,
-        "the command list is out of date; run UPDATE_DOCS=1 cargo test -p tidings-agent reference"
-    );
+    write_subcommands(&mut page, &root, "tidings");
+    expect_test::expect_file!["../../../docs/reference/commands.md"].assert_eq(&page);
 }
 
 /// Splits a shell line into words and operators, stopping at a comment. Supports only the shell syntax that

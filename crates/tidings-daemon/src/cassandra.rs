@@ -13,7 +13,7 @@ use crate::config::AgentConfig;
 use crate::config::cassandra::DEFAULT_INTERNODE_PORT;
 
 mod connection_errors;
-pub(crate) mod metrics;
+pub mod metrics;
 #[cfg(any(test, feature = "test-util"))]
 pub mod mock_node;
 pub mod observer_driver;

@@ -33,6 +33,8 @@ mod misplaced_setting;
 pub mod precedence;
 pub(crate) mod reload_request;
 mod service_tags;
+#[cfg(all(test, feature = "cassandra", feature = "consul"))]
+mod settings_reference;
 pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;

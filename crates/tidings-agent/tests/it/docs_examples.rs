@@ -10,12 +10,11 @@ use crate::doc_example_parser::{self, ConsoleCommand, DocCodeBlock};
 use crate::simulated_machines::{MACHINE_NAMES, SimulatedMachines};
 
 /// The prefixes of commands that cannot run in this test, each with the reason. Only their syntax is checked.
-const UNRUNNABLE_COMMANDS: [(&str, &str); 7] = [
+const UNRUNNABLE_COMMANDS: [(&str, &str); 6] = [
     ("cargo ", "builds the project"),
     ("ssh ", "needs an SSH server"),
     ("systemctl ", "needs systemd"),
     ("install ", "writes into the system"),
-    ("tidings sim fuzz ", "takes minutes"),
     ("pip ", "needs the internet"),
     ("openapi-python-client ", "is a third-party program"),
 ];
@@ -31,6 +30,8 @@ const WAIT_FOR_CLUSTER: &str = "tidings wait --at-least 3 --converged";
 const START_WEB_SERVER: &str = "mkdir site; echo fine >site/health; hostname >site/index.html
     python3 -m http.server --directory site 8080 >web.log 2>&1 &
     curl -s --retry 9 --retry-connrefused http://127.0.0.1:8080/";
+/// The shell command that registers an instance of `web` on port 8080.
+const REGISTER_WEB_SERVICE: &str = "tidings service register web --address :8080";
 /// The shell command that copies the simulator's scenario files into the working directory. A reader of the
 /// documentation has them in a checkout of the repository.
 const COPY_SCENARIOS: &str = concat!("cp -r '", env!("CARGO_MANIFEST_DIR"), "/../../scenarios' .");
@@ -42,10 +43,19 @@ const COPY_SCENARIOS: &str = concat!("cp -r '", env!("CARGO_MANIFEST_DIR"), "/..
 const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/command-line.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/command-line.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
-    ("docs/command-line.md", "tidings wait", &["api-1"], "tidings set service/web 10.0.0.7:8080"),
+    ("docs/command-line.md", "tidings wait", &["api-1"], "tidings set color green"),
     ("docs/configuration.md", "", &["api-1"], "echo 'cluster = \"shop\"' >tidings.toml"),
+    ("docs/draining.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
+    ("docs/draining.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
+    ("docs/draining.md", "", &["api-1"], REGISTER_WEB_SERVICE),
     ("docs/how-gossip-works.md", "", &["api-1"], COPY_SCENARIOS),
     ("docs/http.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/keys.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
+    ("docs/keys.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
+    ("docs/load-balancing.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
+    ("docs/load-balancing.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
+    ("docs/load-balancing.md", "", &["api-1"], START_WEB_SERVER),
+    ("docs/load-balancing.md", "", &["api-1"], REGISTER_WEB_SERVICE),
     ("docs/messages.md", "", &["api-1"], START_SINGLE_AGENT),
     // The subscriber that the page has just started must be running before the query is sent.
     (
@@ -54,25 +64,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         &["api-1"],
         "until tidings query load --wait 1m | grep '^1 reply'; do :; done",
     ),
-    (
-        "docs/operations.md",
-        "tidings status | head",
-        &["api-1"],
-        "tidings agent --config tidings.toml >agent.log 2>&1 &
-         until tidings status | grep 'no seed has answered'; do :; done",
-    ),
-    ("docs/operations.md", "tidings doctor", &["api-1"], "tidings leave; wait"),
-    ("docs/operations.md", "tidings doctor", &["api-2", "api-3"], START_CLUSTER_AGENT),
-    ("docs/operations.md", "tidings doctor", &["api-2", "api-3"], "tidings wait --at-least 2"),
-    (
-        "docs/operations.md",
-        "tidings doctor",
-        &["api-2"],
-        "nft 'table ip way { chain i { type filter hook input priority 0; iifname eth0 meta l4proto udp drop; }; }'",
-    ),
-    ("docs/operations.md", "tidings status --check", &["api-2"], "nft 'delete table ip way'"),
-    ("docs/operations.md", "tidings status --check", &["api-1"], START_CLUSTER_AGENT),
-    ("docs/operations.md", "tidings status --check", &["api-1"], WAIT_FOR_CLUSTER),
+    ("docs/monitoring.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/security.md", "tidings agent --api-token-file", &["api-1"], "tidings leave; wait"),
     (
         "docs/security.md",
@@ -91,6 +83,25 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/services.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/services.md", "", &["api-1"], START_WEB_SERVER),
     ("docs/simulator.md", "", &["api-1"], COPY_SCENARIOS),
+    (
+        "docs/troubleshooting.md",
+        "tidings status | head",
+        &["api-1"],
+        r#"echo 'seed = ["node-1.example", "node-2.example", "node-3.example"]' >tidings.toml
+         tidings agent --config tidings.toml >agent.log 2>&1 &
+         until tidings status | grep 'no seed has answered'; do :; done"#,
+    ),
+    ("docs/troubleshooting.md", "tidings doctor", &["api-1"], "tidings leave; wait"),
+    ("docs/troubleshooting.md", "tidings doctor", &["api-2", "api-3"], START_CLUSTER_AGENT),
+    ("docs/troubleshooting.md", "tidings doctor", &["api-2", "api-3"], "tidings wait --at-least 2"),
+    (
+        "docs/troubleshooting.md",
+        "tidings doctor",
+        &["api-2"],
+        "nft 'table ip way { chain i { type filter hook input priority 0; iifname eth0 meta l4proto udp drop; }; }'",
+    ),
+    ("docs/upgrading.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
+    ("docs/upgrading.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
 ];
 
 /// The made-up values in the documentation's examples, each with a shell expression that yields the real
@@ -104,7 +115,7 @@ const PLACEHOLDER_SUBSTITUTIONS: [(&str, &str); 2] = [
 ];
 
 /// The Python examples, as `(text that identifies the example, command that runs it, expected output)`.
-const PYTHON_PROGRAMS: [(&str, &str, &str); 5] = [
+const PYTHON_PROGRAMS: [(&str, &str, &str); 4] = [
     (
         "ttl:15s",
         "python3 program.py >program.log 2>&1 & tidings wait --service web",
@@ -112,7 +123,6 @@ const PYTHON_PROGRAMS: [(&str, &str, &str); 5] = [
     ),
     // This example is only compiled, because it needs a generated client.
     ("tidings_client", "python3 -m py_compile program.py", ""),
-    ("print(live(", "python3 program.py", "['127.0.0.1:8080']"),
     ("lease/report", "head -n 1 < <(python3 -u program.py)", "it is my job"),
     (
         "Last-Event-ID",
@@ -306,15 +316,25 @@ page_tests! {
     readme_examples_work "README.md"
     command_line_examples_work "docs/command-line.md"
     configuration_examples_work "docs/configuration.md"
+    dns_examples_work "docs/dns.md"
+    draining_examples_work "docs/draining.md"
     getting_started_examples_work "docs/getting-started.md"
     gossip_introduction_examples_work "docs/how-gossip-works.md"
+    health_check_examples_work "docs/health-checks.md"
     http_examples_work "docs/http.md"
+    install_examples_work "docs/install.md"
+    key_examples_work "docs/keys.md"
+    library_examples_work "docs/library.md"
+    load_balancing_examples_work "docs/load-balancing.md"
     messages_examples_work "docs/messages.md"
-    operations_examples_work "docs/operations.md"
+    monitoring_examples_work "docs/monitoring.md"
+    proxy_examples_work "docs/proxies.md"
     web_page_examples_work "docs/page.md"
     security_examples_work "docs/security.md"
     services_examples_work "docs/services.md"
     simulator_examples_work "docs/simulator.md"
+    troubleshooting_examples_work "docs/troubleshooting.md"
+    upgrading_examples_work "docs/upgrading.md"
 }
 
 #[test]

@@ -190,7 +190,7 @@ fn mistakes_fail_at_once() {
 fn manual_example_keeps_an_nginx_upstream_up_to_date() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
-    let examples = parse_examples(&read_page("docs/services.md"));
+    let examples = parse_examples(&read_page("docs/proxies.md"));
     let example_with = |text| &examples.iter().find(|example| example.text.contains(text)).expect(text).text;
     let script = example_with("nginx -s reload")
         .replace("/etc/nginx/conf.d", path)

@@ -51,6 +51,7 @@ mod ordinary_input;
 mod planned_restarts;
 mod pubsub_topics;
 mod raw_and_blocking_reads;
+mod reference_pages;
 mod resilience;
 mod sd_notify;
 mod service_discovery;

@@ -327,58 +327,10 @@ fn token_requirements_match_the_openapi_document() {
     }
 }
 
-/// Parses the routes in the first cell of a table row of the manual. A cell can list several methods and
-/// paths, and `…` repeats the previous path's prefix. For example, "`GET`, `PUT /a/b`, `…/c`" means both
-/// methods on `/a/b` and on `/a/c`.
-fn parse_documented_routes(row: &str) -> Vec<String> {
-    let cell = row.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
-    let mut methods = Vec::new();
-    let mut path = String::new();
-    let mut routes = Vec::new();
-    for part in cell.split('`').skip(1).step_by(2) {
-        let (method, path_part) = part.split_at(part.find(['/', '…']).unwrap_or(part.len()));
-        if !method.is_empty() {
-            // A method that follows a path starts a new list of methods.
-            if !std::mem::take(&mut path).is_empty() {
-                methods.clear();
-            }
-            methods.push(method.trim());
-        }
-        if !path_part.is_empty() {
-            path = match path_part.strip_prefix('…') {
-                Some(last_segment) => {
-                    format!("{}{last_segment}", path.rsplit_once('/').map_or("", |(parent, _)| parent))
-                }
-                None => path_part.to_owned(),
-            };
-            routes.extend(methods.iter().map(|method| format!("{method} {path}")));
-        }
-    }
-    routes
-}
-
 #[test]
-fn openapi_router_and_manual_list_the_same_routes() {
+fn openapi_and_the_router_list_the_same_methods() {
     let agent = Agent::start("ann", &[]);
     let document = OpenApiDocument(agent.get_json("/openapi.json"));
-    let documented_routes: BTreeSet<_> =
-        document.operations().map(|(method, path, _)| format!("{} {path}", method.to_uppercase())).collect();
-    let page =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/http.md")).expect("the manual");
-    let section = |title: &str| {
-        let rest = page.split(&format!("\n## {title}\n")).nth(1).expect("a section");
-        rest.split("\n## ").next().unwrap_or_default().to_owned()
-    };
-    let routes_section = section("Routes");
-    let errors_section = section("Errors");
-    assert_eq!(
-        routes_section.lines().flat_map(parse_documented_routes).collect::<BTreeSet<_>>(),
-        documented_routes
-    );
-    let cells = errors_section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").nth(1));
-    let problem_names: BTreeSet<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
-    let problems = document.0["components"]["examples"].as_object().expect("an object").keys();
-    assert_eq!(problem_names, problems.map(String::as_str).collect());
     for path in document.0["paths"].as_object().expect("an object").keys() {
         let response = agent.request("PATCH", &path.replace(['{', '}'], ""), b"");
         response.assert_problem_json(405, "no-such-method");

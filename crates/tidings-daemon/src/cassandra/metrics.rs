@@ -34,12 +34,30 @@ pub(super) fn publish_gauges(gauges: Vec<Gauge>) {
     *CURRENT_GAUGES.lock().unwrap_or_else(PoisonError::into_inner) = gauges;
 }
 
+/// The name and the help text of each gauge.
+pub const GAUGE_DESCRIPTIONS: [(&str, &str); 5] = [
+    ("tidings_cassandra_connected", "1 if at least one Cassandra node replies to this agent, otherwise 0."),
+    (
+        "tidings_cassandra_up",
+        "1 if the Cassandra node is up, 0 if it is down. The labels are node, datacenter, rack and status.",
+    ),
+    (
+        "tidings_cassandra_heartbeat_age_seconds",
+        "Seconds since this agent last saw a sign of life, such as a new heartbeat, from the Cassandra node.",
+    ),
+    (
+        "tidings_cassandra_behind",
+        "Number of other Cassandra nodes for which this Cassandra node holds outdated gossip state.",
+    ),
+    (
+        "tidings_cassandra_schema_versions",
+        "Number of distinct schema versions among the Cassandra nodes that are up. Normally 1.",
+    ),
+];
+
 pub(super) fn connected_gauge(is_connected: bool) -> Gauge {
-    Gauge {
-        name: "tidings_cassandra_connected",
-        help: "1 if at least one Cassandra node replies to this agent, otherwise 0.",
-        samples: vec![(Vec::new(), f64::from(is_connected))],
-    }
+    let [(name, help), ..] = GAUGE_DESCRIPTIONS;
+    Gauge { name, help, samples: vec![(Vec::new(), f64::from(is_connected))] }
 }
 
 /// Computes the Prometheus gauges of the observed Cassandra cluster. A value that is unknown has no sample,
@@ -69,26 +87,14 @@ pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
         }
     }
     let schema_versions = observer.is_connected().then(|| (Vec::new(), count_as_f64(schemas.len())));
-    let gauge = |name, help, samples| Gauge { name, help, samples };
+    let [_, up, heartbeat_age, behind, schema_count] = GAUGE_DESCRIPTIONS;
+    let gauge = |(name, help), samples| Gauge { name, help, samples };
     vec![
         connected_gauge(observer.is_connected()),
-        gauge("tidings_cassandra_up", "1 if the Cassandra node is up, 0 if it is down.", up_samples),
-        gauge(
-            "tidings_cassandra_heartbeat_age_seconds",
-            "Seconds since this agent last saw a sign of life, such as a new heartbeat, from the \
-             Cassandra node.",
-            heartbeat_age_samples,
-        ),
-        gauge(
-            "tidings_cassandra_behind",
-            "Number of other Cassandra nodes for which this Cassandra node holds outdated gossip state.",
-            lag_samples,
-        ),
-        gauge(
-            "tidings_cassandra_schema_versions",
-            "Number of distinct schema versions among the Cassandra nodes that are up. Normally 1.",
-            schema_versions.into_iter().collect(),
-        ),
+        gauge(up, up_samples),
+        gauge(heartbeat_age, heartbeat_age_samples),
+        gauge(behind, lag_samples),
+        gauge(schema_count, schema_versions.into_iter().collect()),
     ]
 }
 

@@ -218,7 +218,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "api_token_for",
         value_name: "WRITES|ALL",
         help: "Which API requests need a token from --api-token-file: writes (only requests that make \
-               changes), or all (every request except /livez and /readyz)",
+               changes), or all (reads too, except for the probes and the static files of the web page)",
         valid_values_hint: "writes or all",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -477,7 +477,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "consul_config_dir",
         value_name: "DIR",
         help: "A directory of Consul's service definitions in JSON or HCL, such as /etc/consul.d. The agent \
-               registers these services at startup and on each reload",
+               registers these services at startup and on each reload. Requires --consul",
         valid_values_hint: "the path of a directory",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -753,7 +753,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "patience",
         value_name: "NUMBER",
         help: "The number of gossip intervals for which a node must keep failing probes before it is marked \
-               unreachable. A higher value tolerates longer pauses, but detects crashes later",
+               unreachable. A higher value tolerates longer pauses, but detects a lost machine later",
         valid_values_hint: "a number from 0 to 1000",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -768,7 +768,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "crash_watch",
         value_name: "ON|OFF",
         help: "Whether to detect the crash of another node's process within milliseconds, by keeping an \
-               idle TCP connection to it",
+               idle TCP connection to it. A node with `off` neither watches nor is watched",
         valid_values_hint: "on or off",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -872,7 +872,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         value_name: "DURATION",
         help: "How long an unreachable or departed node stays in the member list before the cluster forgets \
                the node and its keys. A value shorter than 60 gossip intervals (see --interval) is treated \
-               as 60 intervals",
+               as 60 intervals. Use the same value on all nodes",
         valid_values_hint: "a duration such as 10m or 24h, from 10ms to 3650d",
         is_repeatable: false,
         parse_into: |config, value| {

@@ -87,7 +87,7 @@ fn build_document(routes: &[Route]) -> Value {
 /// suggested fix.
 fn problem_example(kind: ProblemKind) -> Value {
     let body = kind.to_body("what went wrong".to_owned(), "how to fix it".to_owned());
-    json!({"summary": body.title, "value": body})
+    json!({"summary": body.title, "description": kind.description(), "value": body})
 }
 
 impl OpenApiBuilder {

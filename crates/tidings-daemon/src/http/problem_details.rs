@@ -29,38 +29,69 @@ pub struct Problem {
 }
 
 /// The category of a [`Problem`]. It determines the HTTP status and the JSON field `type`, which clients
-/// match on.
+/// match on. The comment on each variant is its description in `/openapi.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProblemKind {
+    /// A parameter, a header or the body is invalid.
     BadRequest,
+    /// The `Host` header has a name that is not listed in the setting `api_host`.
     HostNotAllowed,
+    /// A web page on another site tried to change something.
     CrossOriginWrite,
+    /// The request needs a bearer token.
     MissingToken,
+    /// The token is not in the agent's token file.
     InvalidToken,
+    /// No route has this path.
     NoSuchRoute,
+    /// The route does not support this HTTP method.
     MethodNotAllowed,
+    /// The agent knows no node of this name.
     NoSuchNode,
+    /// The key does not exist.
     NoSuchKey,
+    /// The name of the key is invalid.
     InvalidKey,
+    /// The name of the service, or the definition of the instance, is invalid.
     InvalidService,
+    /// The service or the instance is not registered.
     NoSuchService,
+    /// Several services have this label, and none has it as its exact name.
     AmbiguousService,
+    /// No instance of the service can serve requests.
     NoLiveInstance,
+    /// The node that owns the key refused the change request.
     WriteRefused,
+    /// The key's version does not match the condition of the write.
     RevisionConflict,
+    /// The node that owns the key did not reply in time. It may still apply the change.
     OwnerTimeout,
+    /// The reply arrived after the query had finished.
     QueryExpired,
+    /// The node cannot be removed, because it is live or is the agent's own node.
     NodeStillLive,
+    /// The change to the encryption keys would lock some nodes out of the cluster.
     WouldLockOutNodes,
+    /// The agent could not read or apply its configuration.
     ReloadFailed,
+    /// The value, message or request body is too large.
     TooLarge,
+    /// The request body did not arrive in time.
     RequestTimeout,
+    /// The node has reached `max_keys` or `max_bytes`, or cannot save the write to its disk.
     InsufficientStorage,
+    /// There are too many writes, messages, queries or change requests. Retry after the time in the
+    /// `Retry-After` header.
     RateLimited,
+    /// The node is leaving the cluster.
     NodeLeaving,
+    /// The node has not joined its cluster yet. Only `/readyz` returns this.
     NotJoined,
+    /// The node has stopped.
     NodeStopped,
+    /// The agent did not finish starting within five seconds, or has not joined its cluster yet.
     AgentStarting,
+    /// The agent has too many streams or connections open, or too little memory for a large response.
     Overloaded,
     /// The action is not possible in the current state. Only `tidings demo` returns this kind.
     InvalidState,
@@ -133,6 +164,12 @@ impl ProblemKind {
 }
 
 impl ProblemKind {
+    /// Returns the comment on this variant, which says what causes such an error.
+    pub(super) fn description(self) -> String {
+        let help = self.to_possible_value().and_then(|value| value.get_help().map(ToString::to_string));
+        format!("{}.", help.unwrap_or_default().trim_end_matches('.'))
+    }
+
     /// Builds the JSON body for an error response of this kind. `detail` says what went wrong, and `fix` what
     /// to do about it.
     pub(super) fn to_body(self, detail: String, fix: String) -> ProblemBody {

@@ -24,8 +24,8 @@ use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, 
 use crate::http::app_state::AppState;
 use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem_details::ProblemKind::{
-    self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
-    NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
+    self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey,
+    NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
     QueryExpired, RateLimited, ReloadFailed, RevisionConflict, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
@@ -105,7 +105,8 @@ fn agent_routes() -> Vec<Route> {
         post(
             "/v1/join",
             join_handler::join_cluster,
-            "Makes this node join the cluster at the given addresses",
+            "Makes this node join the cluster at the `addresses` in the JSON body. The status is 200 even if \
+             none answers, so check `joined`",
         )
         .with_concurrency_limit(MAX_CONCURRENT_JOINS)
         .accepts_json::<JoinRequestBody>()
@@ -155,7 +156,7 @@ fn member_routes() -> Vec<Route> {
         get(
             "/v1/views",
             member_diagnostics_handlers::get_cluster_views,
-            "Queries every node for the state in which it sees each other node",
+            "Queries every node, at most once a second, for the state in which it sees each other node",
         )
         .returns_json::<ClusterViewsBody>(),
         get(
@@ -168,7 +169,8 @@ fn member_routes() -> Vec<Route> {
         get(
             "/v1/exchanges",
             gossip_exchanges::list_recent_exchanges,
-            "Lists the gossip exchanges that this node started recently",
+            "Lists the gossip exchanges that this node started in the last 30 seconds. They are recorded only \
+             while a client requests this route at least every ten seconds",
         )
         .returns_json::<Vec<ExchangeBody>>(),
     ]
@@ -297,7 +299,14 @@ fn service_routes() -> Vec<Route> {
         .with_preconditions()
         .with_etag()
         .returns_json::<Vec<InstanceWithHealthCheck>>()
-        .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
+        .may_fail_with(&[
+            InvalidService,
+            AmbiguousService,
+            Overloaded,
+            NodeLeaving,
+            RateLimited,
+            InsufficientStorage,
+        ]),
         get(
             "/v1/route/{key}",
             key_routing_handler::list_key_assignees,
@@ -308,7 +317,7 @@ fn service_routes() -> Vec<Route> {
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["n", "service", "live", "tag", "node", "zone"])
         .returns_json::<Vec<KeyAssigneeBody>>()
-        .may_fail_with(&[InvalidService, NoSuchService, NodeLeaving]),
+        .may_fail_with(&[InvalidService, AmbiguousService, NoSuchService, NodeLeaving]),
         get(
             "/v1/sd/prometheus",
             prometheus_discovery::list_targets,
@@ -317,7 +326,7 @@ fn service_routes() -> Vec<Route> {
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["service", "tag", "live"])
         .returns_json::<Vec<prometheus_discovery::TargetGroup>>()
-        .may_fail_with(&[NodeLeaving]),
+        .may_fail_with(&[AmbiguousService, NodeLeaving]),
         documentation_only_route(
             "/v1/services/{name}/pick",
             "Uses load balancing to pick the service instance that should receive the next request",
@@ -325,7 +334,13 @@ fn service_routes() -> Vec<Route> {
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["by", "tag", "node", "zone"])
         .returns_json::<InstanceBody>()
-        .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance, NodeLeaving]),
+        .may_fail_with(&[
+            InvalidService,
+            AmbiguousService,
+            NoSuchService,
+            NoLiveInstance,
+            NodeLeaving,
+        ]),
     ]
 }
 

@@ -33,12 +33,12 @@ pub(super) const CRASH_WATCH_SECS: f64 = 1.0;
 /// For the failure detector to notice a node that hangs, is cut off, or dies unwatched (guarantee 1).
 pub(crate) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The same for an agent that loses most of its peers at once, and so has no helpers to confirm its failed
-/// probes (`docs/operations.md`).
+/// probes (`docs/failure-detection.md`).
 pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The same while many nodes are crashing, or for an agent under a CPU quota. Promise F1 of `PROTOCOL.md` allows
 /// 30 intervals, but a cluster of this size has no need for them.
 pub(super) const MASS_FAILURE_SECS: f64 = 20.0 * GOSSIP_INTERVAL_SECS;
-/// For how long an agent that was cut off waits for its other peers to reappear (`docs/services.md`).
+/// For how long an agent that was cut off waits for its other peers to reappear (`docs/readiness.md`).
 pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
 /// a scheduling delay.
@@ -51,7 +51,7 @@ pub(super) const LOSSY_READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + LOSSY_REPA
 /// For how long starting agents wait for an established member that one of them has heard from (rule J4 of
 /// `PROTOCOL.md`).
 pub(super) const LOST_MEMBER_WAIT_SECS: f64 = 60.0 * GOSSIP_INTERVAL_SECS;
-/// For an agent to accept an owner's updates again once the owner has shrunk (`docs/configuration.md`).
+/// For an agent to accept an owner's updates again once the owner has shrunk (`docs/keys.md`).
 pub(super) const REJECTION_END_SECS: f64 = 30.0;
 /// For an agent to retry the name of an instance that has never had an address.
 pub(super) const NAME_RETRY_SECS: f64 = 60.0;

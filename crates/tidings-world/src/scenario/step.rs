@@ -56,7 +56,7 @@ impl Step {
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 #[allow(missing_docs)] // Each variant's comment describes its fields.
 pub enum Action {
-    /// A node sets a key to `value`, or to a generated value of `bytes` bytes.
+    /// A node sets a key to `value`, or to an incompressible value of `bytes` bytes.
     Set { node: usize, key: String, value: Option<String>, bytes: Option<usize> },
     /// A node sets several keys atomically, under one version.
     SetMany { node: usize, keys: Vec<String>, bytes: Option<usize> },
@@ -104,7 +104,8 @@ pub enum Action {
     MoveSubscribers { node: usize, to: usize },
     /// A node leaves the cluster gracefully.
     Leave { node: usize },
-    /// A node crashes. It restarts at the end of the fault phase, unless `stays` is true.
+    /// A node's process dies, while its machine keeps running. It restarts at the end of the fault phase,
+    /// unless `stays` is true.
     Crash {
         node: usize,
         #[serde(default)]
@@ -176,7 +177,8 @@ pub enum Action {
         #[serde(default)]
         way: LossDirection,
     },
-    /// Datagrams on all links are lost in bursts. See [`LinkFault::Bursts`] for the fields.
+    /// Datagrams on all links are lost in bursts. With each datagram, a burst starts with the probability
+    /// `begins` or stops with the probability `ends`. During a burst, the fraction `loss` is lost.
     Bursts { begins: f64, ends: f64, loss: f64 },
     /// The fraction `share` of all datagrams is delivered twice.
     Duplicates { share: f64 },
@@ -190,7 +192,7 @@ pub enum Action {
     Damage { share: f64 },
     /// Datagrams larger than `bytes` are lost, as on a path with a small MTU.
     Largest { bytes: usize },
-    /// Each link is limited to `bytes` bytes per second.
+    /// Each link is limited to `bytes` bytes per second, for streams and datagrams together.
     Bandwidth { bytes: NonZeroU32 },
     /// The network is partitioned, so that nodes on different `sides` cannot reach each other. A node that is
     /// not listed in any side still reaches all nodes.

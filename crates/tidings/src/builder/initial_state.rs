@@ -98,7 +98,7 @@ impl Builder {
     /// # fn example(builder: tidings::Builder) -> Result<tidings::Builder, tidings::Error> {
     /// use tidings::Lifetime;
     ///
-    /// let keys = [("service/api", "10.0.0.7:8080"), ("zone", "a")];
+    /// let keys = [("role", "indexer"), ("zone", "a")];
     /// builder.try_set_with_lifetime(keys, Lifetime::ephemeral())
     /// # }
     /// ```

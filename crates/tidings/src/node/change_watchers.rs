@@ -78,13 +78,13 @@ impl Node {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
     /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
-    /// node.set("service/api", "10.0.0.7:8080").await?;
-    /// let mut watch = node.watch("service/").await?;
+    /// node.set("config/color", "green").await?;
+    /// let mut watch = node.watch("config/").await?;
     /// while let Some(notice) = watch.next().await {
     ///     match notice {
     ///         Notice::Event(event) => {
     ///             if let EventKind::Set { key, value, .. } = event.kind {
-    ///                 assert_eq!((key.as_str(), value.as_str()), ("service/api", Some("10.0.0.7:8080")));
+    ///                 assert_eq!((key.as_str(), value.as_str()), ("config/color", Some("green")));
     ///                 break;
     ///             }
     ///         }

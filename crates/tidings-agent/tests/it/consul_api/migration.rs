@@ -1,4 +1,4 @@
-//! Runs the script in `docs/consul-migration.md` against a real Consul agent.
+//! Runs the script `deploy/migrate-from-consul` against a real Consul agent.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{CONSUL_FLAGS, consul_get, consul_put, repeat_blocking_query_until};
-use crate::doc_example_parser::read_page;
 use crate::harness::{Agent, CommandOutput, http_request, reserve_address, wait_for_log};
 
 /// A Consul server on loopback, which is killed when this handle is dropped.
@@ -68,10 +67,8 @@ impl RealConsul {
     }
 
     fn run_script(&self, agent: &Agent, args: &[&str]) -> CommandOutput {
-        let page = read_page("docs/consul-migration.md");
-        let script: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("    ")).collect();
         Command::new("bash")
-            .args(["-c", &script.join("\n"), "migrate.sh"])
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/migrate-from-consul"))
             .args(args)
             .env("CONSUL", format!("http://{}", self.address))
             .env("TIDINGS", format!("http://{}", agent.consul_address.expect("it serves Consul's API")))

@@ -1,5 +1,5 @@
 //! Tests resolvers and other programs that discover services through an agent, with the configurations from
-//! `docs/services.md`. They run on the simulated machine api-1.
+//! `docs/dns.md` and `docs/proxies.md`. They run on the simulated machine api-1.
 //!
 //! Run as root with `cargo test -p tidings-agent --test it -- --ignored resolvers`.
 
@@ -11,9 +11,11 @@ use tempfile::TempDir;
 use crate::doc_example_parser;
 use crate::simulated_machines::{ShellOutput, SimulatedMachines};
 
-/// Returns the only example in `docs/services.md` that contains `marker`.
+/// Returns the only example in `docs/dns.md` or `docs/proxies.md` that contains `marker`.
 pub(super) fn documented_config(marker: &str) -> String {
-    let examples = doc_example_parser::parse_examples(&doc_example_parser::read_page("docs/services.md"));
+    let examples = doc_example_parser::parse_examples(
+        &["docs/dns.md", "docs/proxies.md"].map(doc_example_parser::read_page).concat(),
+    );
     let mut matching = examples.into_iter().map(|example| example.text).filter(|text| text.contains(marker));
     let text = matching.next().unwrap_or_else(|| panic!("no example has {marker:?}"));
     assert_eq!(matching.next(), None, "only one example has {marker:?}");

@@ -2,7 +2,7 @@
 //!
 //! Run with `cargo test -p tidings-agent --test it -- --ignored --nocapture tools::restarts`, which takes
 //! five minutes. With `COMPARE=1`, it takes fifteen more, and prints the numbers for the table in
-//! docs/services.md.
+//! docs/proxies.md.
 
 use std::collections::BTreeMap;
 use std::env;

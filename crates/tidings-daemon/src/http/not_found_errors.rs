@@ -66,7 +66,10 @@ impl AppState {
 
     /// Returns a note for each label that one of this node's Consul instances shares with another service.
     pub(super) async fn shared_label_notes(&self) -> Vec<String> {
+        #[cfg(feature = "consul")]
         let labels = self.registry.labels_of_renamed_instances().await;
+        #[cfg(not(feature = "consul"))]
+        let labels = BTreeSet::<Label>::new();
         if labels.is_empty() {
             return Vec::new();
         }

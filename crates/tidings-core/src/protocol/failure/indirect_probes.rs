@@ -243,9 +243,10 @@ impl FailureDetection<'_> {
         self.convict_if_justified(id);
     }
 
-    /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it. The
-    /// probe is sent half a gossip interval before those failures will have lasted for the configured
-    /// `patience`. This node can then mark `id` as unreachable even if it misses the other nodes' verdicts.
+    /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it, or
+    /// failures that nothing has refuted within the configured `patience`. The probe is sent half a gossip
+    /// interval before those failures will have lasted for the `patience`, or at once if that time has passed.
+    /// This node can then mark `id` as unreachable even if it misses the other nodes' verdicts.
     fn schedule_confirmation_probe(&mut self, id: NodeId) {
         let now = self.now.moment;
         let patience = self.config.patience_duration();
@@ -262,10 +263,13 @@ impl FailureDetection<'_> {
         let can_probe = self.contacts.can_gossip_with(id);
         // In a mass failure, it would take too many probes if every node confirmed every suspect.
         let is_mass_failure = rules.is_mass_failure();
+        let is_overloaded = self.detector.local_health.backoff_level() > 0;
         let Some(suspicion) = self.suspicion_mut(id) else {
             return;
         };
-        if is_strong
+        // A node that has just started, or that loses many packets, finds even a peer's verdict weak.
+        let is_unrefuted = now.since(suspicion.first_failure_at) >= patience;
+        if (is_strong || (is_unrefuted && !is_overloaded))
             && can_probe
             && !is_mass_failure
             && suspicion.own_failed_probes == 0

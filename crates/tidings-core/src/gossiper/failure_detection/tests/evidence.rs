@@ -84,3 +84,18 @@ fn peer_that_missed_a_verdict_gets_a_report_even_after_the_evidence_has_expired(
         observer.detection().expire_evidence();
     }
 }
+
+/// A node that has just started, or whose link is lossy, gives little weight to each failed probe.
+#[test]
+fn peer_that_missed_a_verdict_probes_even_if_the_report_seems_weak() {
+    let mut observer = Observer::with_peers(5);
+    let peers = observer.peers.clone();
+    observer.node.detector.probe_loss.record_failures(500);
+    for (age, is_probed) in [(SECOND, false), (2 * SECOND, true)] {
+        observer.wait(SECOND);
+        let accusers = vec![(peers[1], 2)];
+        let evidence = Evidence { until: age, accusers, ..observer.evidence(peers[0], &[], age) };
+        observer.detection().merge_evidence(&evidence);
+        assert_eq!(observer.probes_within(5 * SECOND).contains(&peers[0]), is_probed);
+    }
+}

@@ -248,7 +248,7 @@ impl Gossiper {
             }
         };
         self.streams.on_owner_updated(id);
-        self.rejection_tracker().on_applied_delta(now, id);
+        self.rejection_tracker().on_progress(now, id);
         if delta.through < delta.max && !self.has_joined() {
             self.needs.on_partial_state(DigestEntry { max: delta.max, ..delta.digest_entry() }, now.moment);
         }

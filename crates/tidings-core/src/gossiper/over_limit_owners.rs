@@ -6,6 +6,7 @@
 use super::Gossiper;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
+use crate::protocol::transfer::scheduler::Subject;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::counter_plausibility;
@@ -51,6 +52,17 @@ impl Gossiper {
             self.outbox.nodes_awaiting_writes.insert(digest_entry.id);
         }
     }
+
+    /// Keeps the owners whose updates are being fetched from being listed as rejected by peers. On a slow link,
+    /// even one message of a transfer can take longer than this node waits for a rejected update.
+    pub(super) fn postpone_rejections_during_fetches(&mut self, now: Time) {
+        for owner in Vec::from_iter(self.needs.owners_with_rejections()) {
+            let sources = self.needs.sources(Subject::Owner(owner));
+            if sources.iter().any(|source| self.scheduler.is_fetching_from(source.peer)) {
+                self.rejection_tracker().on_progress(now, owner);
+            }
+        }
+    }
 }
 
 /// Returns whether `digest_entry` is a plausible state of another node that is newer than the replica in
@@ -87,8 +99,8 @@ impl RejectionTracker<'_> {
         true
     }
 
-    /// Records that this node applied an update of `owner`.
-    pub(super) fn on_applied_delta(&mut self, now: Time, owner: NodeId) {
+    /// Records that an update of `owner` was applied, or is being fetched.
+    pub(super) fn on_progress(&mut self, now: Time, owner: NodeId) {
         let effective_since = now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval;
         self.needs.postpone_peer_rejection(owner, now.moment, effective_since);
     }

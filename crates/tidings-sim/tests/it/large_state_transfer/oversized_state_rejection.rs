@@ -99,21 +99,25 @@ fn oversized_state_is_reported_beyond_direct_neighbours() {
     .expect("the update arrives");
 }
 
+/// At the lower rate, a single message of the transfer takes longer than a node waits for a rejected update.
 #[test]
 fn slow_transfer_is_not_mistaken_for_a_rejection() {
-    let mut sim = Simulation::new(5);
-    let nodes = start_cluster(&mut sim, 2, &config());
-    let (owner, slow_node) = (nodes[0], nodes[1]);
-    let strict_node = sim.start("strict", low_size_limits_config(), &[owner]);
-    sim.run(10 * SECOND);
-    sim.network.limit_bandwidth(Links::ToAny([slow_node].into()), NonZeroU32::new(20_000).unwrap());
-    write_keys(&mut sim, owner, 150, 5_000);
-    for _ in 0..30 {
-        sim.run(SECOND);
-        assert_eq!(rejection_cause(&sim, slow_node, owner), None);
+    for bytes_per_second in [20_000, 4_000] {
+        let mut sim = Simulation::new(5);
+        let nodes = start_cluster(&mut sim, 2, &config());
+        let (owner, slow_node) = (nodes[0], nodes[1]);
+        let strict_node = sim.start("strict", low_size_limits_config(), &[owner]);
+        sim.run(10 * SECOND);
+        let rate = NonZeroU32::new(bytes_per_second).unwrap();
+        sim.network.limit_bandwidth(Links::ToAny([slow_node].into()), rate);
+        write_keys(&mut sim, owner, 150, 5_000);
+        for _ in 0..30 {
+            sim.run(SECOND);
+            assert_eq!(rejection_cause(&sim, slow_node, owner), None, "{rate} bytes a second");
+        }
+        assert_eq!(rejection_cause(&sim, strict_node, owner), Some(RejectionCause::Bytes));
+        assert_eq!(value_text(&sim, slow_node, owner, "key-149"), None, "the transfer is still running");
     }
-    assert_eq!(rejection_cause(&sim, strict_node, owner), Some(RejectionCause::Bytes));
-    assert_eq!(value_text(&sim, slow_node, owner, "key-149"), None, "the transfer is still running");
 }
 
 #[test]

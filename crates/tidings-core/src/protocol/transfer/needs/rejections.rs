@@ -75,6 +75,11 @@ impl Needs {
         self.rejections().next().is_some()
     }
 
+    /// Returns the owners whose updates this node or a peer has rejected, even if they are not listed yet.
+    pub(crate) fn owners_with_rejections(&self) -> impl Iterator<Item = NodeId> {
+        self.rejections().map(|rejection| rejection.missing_entry.id)
+    }
+
     fn rejections(&self) -> impl Iterator<Item = &OwnerRejection> {
         self.by_owner.values().filter_map(|need| need.rejection.as_ref())
     }
@@ -141,7 +146,7 @@ impl Needs {
         });
     }
 
-    /// Records that an update of `owner` has arrived at `now`. While updates keep arriving, the one that a peer has
+    /// Records that updates of `owner` are arriving at `now`. While they keep arriving, the one that a peer has
     /// rejected is merely queued behind them, so the owner is not listed before `effective_since`.
     pub(crate) fn postpone_peer_rejection(&mut self, owner: NodeId, now: Moment, effective_since: Moment) {
         self.update(owner, |need| {

@@ -78,6 +78,32 @@ fn peer_is_a_gossip_partner_again_once_its_failures_have_expired() {
     assert_eq!(observer.node.partner_chooser().replace_partner_if_suspected(peer), peer);
 }
 
+/// The peer's own messages refute each suspicion, so it stays a partner. Lookups take a round without any response
+/// as a sign that the local node is cut off.
+#[test]
+fn round_with_a_one_way_peer_also_reaches_a_peer_that_responds() {
+    let mut observer = Observer::with_peers(2);
+    let (deaf_peer, other_peer) = (observer.peers[0], observer.peers[1]);
+    let address = observer.node.routes().sendable_address(deaf_peer).unwrap();
+    for _ in 0..12 {
+        observer.node.address_tracker().on_address_failed(deaf_peer, address);
+    }
+    let mut deaf_peer_rounds = 0;
+    for _ in 0..20 {
+        observer.wait(SECOND);
+        observer.hear_all_except(&[]);
+        observer.node.start_scheduled_exchange(observer.now);
+        let recipients: Vec<_> = (observer.node.outbox.transmits.drain(..))
+            .filter_map(
+                |action| if let NetworkAction::Datagram { to, .. } = action { Some(to) } else { None },
+            )
+            .collect();
+        assert!(recipients.contains(&observer.node.routes().sendable_address(other_peer).unwrap()));
+        deaf_peer_rounds += usize::from(recipients.contains(&address));
+    }
+    assert!(deaf_peer_rounds > 0, "the link is tested for recovery");
+}
+
 #[test]
 fn search_for_survivors_grows_while_nobody_answers_and_starts_early_in_a_small_cluster() {
     for (peer_count, suspect_count, sizes) in [(99, 2, [0, 0, 0]), (99, 3, [4, 16, 64]), (20, 2, [8, 18, 18])]

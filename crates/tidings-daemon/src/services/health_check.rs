@@ -23,7 +23,7 @@ use axum::http::{HeaderValue, Uri, header};
 use rustix::io::Errno;
 use tidings_api::health_check::reword_check_message;
 use tidings_api::instance_address::{InstanceDefinitionError, parse_port};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use self::tls::TlsOptions;
 
@@ -308,20 +308,36 @@ impl CheckDeadline {
 
     /// Runs `check`, and fails if it has not finished by the deadline.
     ///
-    /// If the timer fires much too late, the agent's process was paused. The error is then attributed to the
-    /// agent rather than to the instance.
+    /// If the agent's process was paused in the meantime, the instance may have had no chance to respond. The
+    /// error is then attributed to the agent.
     async fn run<T>(self, check: impl Future<Output = Result<T, CheckError>>) -> Result<T, CheckError> {
-        match timeout(self.remaining(), check).await {
-            Ok(result) => result,
-            Err(_) if self.started_at.elapsed() > self.timeout.saturating_add(PAUSE_DETECTION_THRESHOLD) => {
-                Err(CheckError::inconclusive("the agent stood still during the check", ""))
-            }
-            Err(_) => Err(CheckError::new(
-                format!("no result within {}", humantime::format_duration(self.timeout)),
-                "",
-            )),
-        }
+        let was_paused = tokio::select! {
+            biased;
+            result = check => return result,
+            was_paused = self.wait_for_expiry() => was_paused,
+        };
+        Err(if was_paused {
+            CheckError::inconclusive("the agent stood still during the check", "")
+        } else {
+            CheckError::new(format!("no result within {}", humantime::format_duration(self.timeout)), "")
+        })
     }
+
+    /// Waits for the deadline, and returns whether the agent's process was paused in the meantime.
+    async fn wait_for_expiry(self) -> bool {
+        let mut was_paused = false;
+        while !self.remaining().is_zero() {
+            let wake_at = Instant::now() + self.remaining().min(pause_detection_step(self.timeout));
+            sleep_until(wake_at).await;
+            was_paused |= wake_at.elapsed() > PAUSE_DETECTION_THRESHOLD;
+        }
+        was_paused
+    }
+}
+
+/// Returns how often to wake up during a wait of `duration`, so that a late timer reveals a pause.
+fn pause_detection_step(duration: Duration) -> Duration {
+    (duration / 16).clamp(Duration::from_millis(50), Duration::from_secs(1))
 }
 
 impl CheckError {
@@ -444,7 +460,7 @@ pub(crate) async fn sleep_for_unpaused_duration(duration: Duration) {
 }
 
 async fn sleep_unpaused_with_clock(duration: Duration, wall_clock: impl Fn() -> SystemTime) {
-    let sleep_step = (duration / 16).clamp(Duration::from_millis(50), Duration::from_secs(1));
+    let sleep_step = pause_detection_step(duration);
     let mut last_tick = Instant::now();
     let mut last_wall_time = wall_clock();
     let mut deadline = last_tick + duration;
@@ -546,9 +562,11 @@ mod tests {
             CheckDeadline::after(DEFAULT_CHECK_TIMEOUT).run(std::future::pending::<Result<(), CheckError>>())
         };
         assert_eq!(run_hanging_check().await, Err(CheckError::new("no result within 2s", "")));
-        let (paused_result, ()) =
-            tokio::join!(run_hanging_check(), tokio::time::advance(10 * DEFAULT_CHECK_TIMEOUT));
-        assert!(paused_result.expect_err("it never ends").is_inconclusive());
+        // The shorter pause ends just before the timeout, which leaves the instance no time to respond.
+        for pause in [10 * DEFAULT_CHECK_TIMEOUT, DEFAULT_CHECK_TIMEOUT * 9 / 10] {
+            let (paused_result, ()) = tokio::join!(run_hanging_check(), tokio::time::advance(pause));
+            assert!(paused_result.expect_err("it never ends").is_inconclusive(), "{pause:?}");
+        }
     }
 
     /// The resolver rejects the empty label in the name without asking a name server.

@@ -118,6 +118,9 @@ impl Gossiper {
                 effective_entries.map(|(key, entry)| (key.clone(), entry.value.clone(), version)).collect()
             }
         };
+        if matches!(change, StateChange::CollectTombstones) {
+            self.cluster.retain_tail(self.cluster.local_id());
+        }
         self.cluster.update_own_replica(|replica| change.apply_to(replica, version));
         if !self.has_started() {
             self.seal_initial_state();

@@ -12,12 +12,13 @@ pub(crate) mod member_lists;
 mod node_removal;
 mod outgoing_deltas;
 pub(crate) mod recent_changes;
+mod retained_tails;
 pub(crate) mod simulation_support;
 #[cfg(test)]
 pub(crate) mod tests;
 mod value_expiry;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::state::cluster::endpoint_map::EndpointMap;
 use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
 use crate::state::cluster::member_lists::MemberLists;
 use crate::state::cluster::recent_changes::RecentChanges;
+use crate::state::cluster::retained_tails::RetainedTail;
 use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::{ApplyOutcome, DeltaRelation, KeyChange, Replica};
@@ -62,6 +64,7 @@ pub(crate) struct Cluster {
     recent_changes: RecentChanges,
     in_sync_peers: Vec<NodeId>,
     value_expiry_schedule: BTreeSet<(Moment, NodeId)>,
+    retained_tails: BTreeMap<NodeId, RetainedTail>,
     round: u64,
     max_state_per_node: StateSize,
     max_nodes: usize,
@@ -117,6 +120,7 @@ impl Cluster {
             recent_changes: RecentChanges::default(),
             in_sync_peers: Vec::new(),
             value_expiry_schedule: BTreeSet::new(),
+            retained_tails: BTreeMap::new(),
             round: 0,
             max_state_per_node: owner_limits,
             max_nodes,
@@ -272,10 +276,11 @@ impl Cluster {
         self.round
     }
 
-    /// Advances the round counter, and drops the changes that are no longer recent.
+    /// Advances the round counter, and drops the changes and the tails that are no longer recent.
     pub(crate) fn begin_round(&mut self) {
         self.round += 1;
         self.recent_changes.expire(self.round, recent_changes::retention_rounds(self.endpoints.len()));
+        self.expire_tails();
     }
 
     /// Returns this node's digest entry for the node `id`. The entry describes a replica or a gossiped death
@@ -436,13 +441,17 @@ impl Cluster {
     /// Applies `delta` to the replica of a node that is already known.
     fn update_known_node(&mut self, delta: &Delta, now: Moment) -> MergeResult {
         let id = delta.owner;
-        let endpoint = self.endpoints.get_mut(id).expect("the caller checked that the node is known");
+        let replica = self.endpoints.get(id).expect("the caller checked that the node is known").replica();
         // Classify the delta first, because the record may be shared and changing it requires a copy.
-        let fit = match endpoint.replica().classify_delta(delta) {
+        let fit = match replica.classify_delta(delta) {
             DeltaRelation::Stale => return MergeResult::Unchanged,
             DeltaRelation::VersionGap => return MergeResult::VersionGap,
             fit @ (DeltaRelation::ReplacesReplica | DeltaRelation::ExtendsReplica) => fit,
         };
+        if fit == DeltaRelation::ExtendsReplica && delta.gc > replica.gc_version() {
+            self.retain_tail(id);
+        }
+        let endpoint = self.endpoints.get_mut(id).expect("the node is still known");
         self.content_hash.take();
         let old_entry = endpoint.digest_entry(id);
         let old_expiry = endpoint.replica().next_expiry();

@@ -8,6 +8,7 @@
 
 mod entry_store;
 mod expiry;
+pub(crate) mod tail;
 
 use crate::state::replica::entry_store::EntryStore;
 use crate::types::delta::{Delta, DeltaSpan, Introduction};

@@ -41,39 +41,50 @@ impl Cluster {
             return can_send.then_some(delta);
         }
         let endpoint = self.endpoint(peer_entry.id)?;
-        endpoint.replica().build_delta(
+        let source = self.delta_source(peer_entry)?;
+        // A delta from a retained tail states the current version, so that the peer asks for the rest. That
+        // number may have a longer encoding.
+        let max = endpoint.replica().max_version();
+        let reserved_bytes = if source.max_version() < max { size::MAX_VARINT_LEN } else { 0 };
+        let delta = source.build_delta(
             peer_entry.id,
             &endpoint.introduction(now),
             peer_entry.replica_revision(),
             now,
-            max_bytes,
-        )
+            max_bytes.checked_sub(reserved_bytes)?,
+        )?;
+        Some(Delta { max, ..delta })
     }
 
     /// Returns whether the next version that the peer lacks is too large for a datagram of `datagram_size`
     /// bytes, even on its own.
     pub(crate) fn needs_stream(&self, peer_entry: &DigestEntry, datagram_size: usize) -> bool {
         let max_bytes = size::max_bytes_per_version(datagram_size);
-        self.endpoint(peer_entry.id).is_some_and(|endpoint| {
-            endpoint.replica().next_version_len(peer_entry.replica_revision()) > max_bytes
-        })
+        self.next_version_len(peer_entry) > max_bytes
     }
 
     /// Returns an upper bound on the size in bytes of a delta that carries only the next version that the
     /// peer lacks.
     pub(crate) fn next_delta_len(&self, peer_entry: &DigestEntry) -> usize {
-        let version_len = self
-            .endpoint(peer_entry.id)
-            .map_or(0, |endpoint| endpoint.replica().next_version_len(peer_entry.replica_revision()));
-        version_len + size::MAX_DELTA_HEADER_LEN
+        self.next_version_len(peer_entry) + size::MAX_DELTA_HEADER_LEN
+    }
+
+    fn next_version_len(&self, peer_entry: &DigestEntry) -> usize {
+        self.delta_source(peer_entry)
+            .map_or(0, |source| source.next_version_len(peer_entry.replica_revision()))
     }
 
     /// Estimates how many bytes of the owner's state the peer lacks. Counting stops soon after the total
     /// exceeds `stop_after_bytes`.
     pub(crate) fn estimate_missing_bytes(&self, peer_entry: &DigestEntry, stop_after_bytes: usize) -> usize {
-        self.endpoint(peer_entry.id).map_or(0, |endpoint| {
-            endpoint.replica().estimate_missing_bytes(peer_entry.replica_revision(), stop_after_bytes)
-        })
+        let Some(source) = self.delta_source(peer_entry) else { return 0 };
+        let source_bytes = source.estimate_missing_bytes(peer_entry.replica_revision(), stop_after_bytes);
+        let source_revision = (source.generation(), source.max_version());
+        // After a retained tail, the peer still lacks the versions since the collection.
+        let later_bytes = self.endpoint(peer_entry.id).map_or(0, |endpoint| {
+            endpoint.replica().estimate_missing_bytes(Some(source_revision), stop_after_bytes)
+        });
+        source_bytes + later_bytes
     }
 
     /// Returns an upper bound on the number of the owner's versions that the peer lacks.

@@ -31,6 +31,8 @@ impl Cluster {
 
     /// Drops the ephemeral values of the node `id`, whose incarnation has ended. Returns the dropped keys.
     pub(crate) fn drop_ephemeral_values(&mut self, id: NodeId) -> Vec<KeyChange> {
+        // The tail may hold ephemeral values too.
+        self.retained_tails.remove(&id);
         let has_ephemeral_values = |endpoint: &EndpointState| endpoint.replica().has_ephemeral_values();
         if !self.endpoint(id).is_some_and(has_ephemeral_values) {
             return Vec::new();

@@ -100,3 +100,45 @@ fn seeds_that_drop_full_sized_packets_do_not_delay_a_join() {
         join_time(sim, &seeds)
     });
 }
+
+/// Cuts `bad_links` until `owner` has deleted a key and collected its tombstone, and leaves them slow
+/// afterwards. Returns how long `viewer` then needs to catch up.
+fn catch_up_time_after_collection(
+    sim: &mut Simulation,
+    owner: NodeIndex,
+    viewer: NodeIndex,
+    bad_links: Links,
+) -> Option<Duration> {
+    let gc_version =
+        |sim: &Simulation, node| sim.core(node).replica(sim.name(owner).id()).unwrap().gc_version();
+    let old_gc_version = gc_version(sim, owner);
+    let outage = sim.network.add_rule(Rule { links: bad_links.clone(), trouble: LinkFault::Cut });
+    sim.delete(owner, "key-0");
+    sim.run_until(MINUTE, |sim| gc_version(sim, owner) > old_gc_version)?;
+    sim.set(owner, "later", "value");
+    sim.run(SECOND / 10);
+    assert!(value_text(sim, viewer, owner, "key-0").is_some(), "the viewer has missed the delete");
+    sim.network.remove_rule(outage);
+    sim.network.limit_bandwidth(bad_links, kbit_per_second(256));
+    let time = sim.run_until(10 * MINUTE, |sim| value_text(sim, viewer, owner, "later").is_some());
+    assert_eq!(value_text(sim, viewer, owner, "key-0"), None);
+    assert_eq!(gc_version(sim, viewer), gc_version(sim, owner));
+    time
+}
+
+#[test]
+fn owner_behind_a_slow_link_sends_no_reset_after_a_recent_collection() {
+    assert_always_within(5 * SECOND, |sim, _| {
+        let [owner, viewer, _] = start_seeds(sim, 3)[..] else { unreachable!("there are three") };
+        catch_up_time_after_collection(sim, owner, viewer, Links::FromAny([owner].into()))
+    });
+}
+
+#[test]
+fn relay_sends_no_reset_after_a_recent_collection() {
+    assert_always_within(5 * SECOND, |sim, _| {
+        let [owner, viewer, _] = start_seeds(sim, 3)[..] else { unreachable!("there are three") };
+        sim.network.cut(owner, viewer);
+        catch_up_time_after_collection(sim, owner, viewer, Links::ToAny([viewer].into()))
+    });
+}

@@ -49,7 +49,8 @@ pub(super) fn idle_bytes(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     let total_bytes = || agents.iter().map(|agent| agent.machine.traffic_bytes()).sum::<Result<u64>>();
     let bytes_before = total_bytes()?;
     let start = Instant::now();
-    sleep_secs(20.0);
+    // Peers and probes are chosen at random, so the traffic of 20 s varies by more than twice the goal's margin.
+    sleep_secs(200.0);
     let rate = (total_bytes()? - bytes_before) as f64 / start.elapsed().as_secs_f64() / agents.len() as f64;
     Ok(vec![Sample::new("sent and received", Some(rate), "B/s", UNCHANGED)])
 }

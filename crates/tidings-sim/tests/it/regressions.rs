@@ -112,4 +112,5 @@ regression_tests! {
     busy_owners_do_not_hide_a_small_path_mtu: "busy-owners-do-not-hide-a-small-path-mtu";
     often_relayed_heartbeat_is_no_proof: "often-relayed-heartbeat-is-no-proof";
     overload_of_a_large_cluster_ends_with_its_cause: "overload-of-a-large-cluster-ends-with-its-cause";
+    restart_of_a_rejected_owner_is_noticed: "restart-of-a-rejected-owner-is-noticed";
 }

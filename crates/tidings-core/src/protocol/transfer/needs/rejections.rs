@@ -22,6 +22,8 @@ const UNKNOWN_OWNER_RETENTION: Duration = Duration::from_secs(15 * 60);
 /// The minimum time between two fetches of a node's state that was rejected as too large. It is fetched again
 /// only if the node has written since, because its state may then have shrunk.
 const MIN_REFETCH_INTERVAL: Duration = Duration::from_secs(30);
+/// The same if the node has restarted since. Until that fetch, it appears to be down rather than rejected.
+const MIN_REFETCH_INTERVAL_AFTER_RESTART: Duration = Duration::from_secs(5);
 
 /// An owner whose updates this node rejects, as returned by
 /// [`Gossiper::rejected_owners`](crate::Gossiper::rejected_owners).
@@ -171,12 +173,15 @@ impl Needs {
     }
 
     /// Returns whether to fetch a rejected owner's state again. This requires that a peer's digest entry for
-    /// it, `offered_entry`, is newer than at the last fetch, and that [`MIN_REFETCH_INTERVAL`] has passed.
+    /// it, `offered_entry`, is newer than at the last fetch, and that enough time has passed.
     pub(crate) fn is_worth_refetching(&self, offered_entry: &DigestEntry, now: Moment) -> bool {
         let last_fetch = self.rejection(offered_entry.id).and_then(|rejection| rejection.last_fetch);
         last_fetch.is_some_and(|(fetched_entry, fetched_at)| {
+            let has_restarted = offered_entry.generation > fetched_entry.generation;
+            let min_interval =
+                if has_restarted { MIN_REFETCH_INTERVAL_AFTER_RESTART } else { MIN_REFETCH_INTERVAL };
             offered_entry.known_revision() > fetched_entry.known_revision()
-                && now.since(fetched_at) >= MIN_REFETCH_INTERVAL
+                && now.since(fetched_at) >= min_interval
         })
     }
 

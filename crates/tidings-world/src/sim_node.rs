@@ -244,7 +244,7 @@ impl SimNode {
         }
     }
 
-    /// The delay before a stream event for a paused node is retried.
+    /// The delay before a stream event or the result of a save is retried for a paused node.
     pub(crate) const PAUSED_STREAM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
     /// How often the simulator reminds a node's core that a save is still hanging.

@@ -402,9 +402,13 @@ impl Simulation {
     /// can be handled now. Handling a message marks a slow node as busy.
     fn defer_event_if_node_busy(&mut self, node_index: NodeIndex, event: &SimEvent) -> Option<Moment> {
         let node = &mut self.nodes[node_index.0];
-        // The kernel keeps stream events and socket errors, so they are never dropped during a pause.
+        // The kernel keeps stream events, socket errors and the results of disk writes, so they are never dropped
+        // during a pause.
         if node.pause.is_some()
-            && matches!(event, SimEvent::StreamEvent { .. } | SimEvent::PortsFoundClosed(_))
+            && matches!(
+                event,
+                SimEvent::StreamEvent { .. } | SimEvent::PortsFoundClosed(_) | SimEvent::SaveCompleted { .. }
+            )
         {
             return Some(self.now + SimNode::PAUSED_STREAM_RETRY_DELAY);
         }

@@ -16,6 +16,10 @@ use crate::service_instance::is_responsive;
 /// reply in every round. The gap must be below the default `patience` of two intervals, so that the silence
 /// is known before lookups drop the first peer.
 const MIN_SILENCE_INTERVALS: f64 = 1.5;
+/// The same for a node that is still joining. It knows few peers, and tries seeds that may be down, so it does
+/// not get a reply in every round. It answers no lookups either, so only a gap in which the failure detector
+/// can give up on a peer matters.
+const MIN_SILENCE_INTERVALS_WHILE_JOINING: f64 = 3.0;
 /// How long a node that still receives datagrams may go without a reply before it counts as unable to send, in
 /// gossip intervals. Ordinary packet loss often causes shorter gaps.
 const UNANSWERED_INTERVALS: u32 = 12;
@@ -62,6 +66,16 @@ pub struct ContactHistory {
 struct Contact {
     at: Moment,
     live_peer_count: usize,
+    is_while_joining: bool,
+}
+
+impl Contact {
+    /// Returns whether it is a silence if nothing else has arrived by `now`.
+    fn is_silent_at(self, now: Moment, interval: Duration) -> bool {
+        let min_intervals =
+            if self.is_while_joining { MIN_SILENCE_INTERVALS_WHILE_JOINING } else { MIN_SILENCE_INTERVALS };
+        now.since(self.at) >= interval.mul_f64(min_intervals)
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -90,13 +104,37 @@ impl ContactHistory {
         now: Moment,
         interval: Duration,
     ) {
+        self.record_datagram(sender, Contact { at: now, live_peer_count, is_while_joining: false }, interval);
+    }
+
+    /// Does the same as [`record_contact`](Self::record_contact) while the local node has not joined its
+    /// cluster. The `sender` need not be a member, because its state may still be on its way.
+    pub fn record_contact_while_joining(
+        &mut self,
+        sender: NodeId,
+        live_peer_count: usize,
+        now: Moment,
+        interval: Duration,
+    ) {
+        // A node that has not had a live peer yet has none to lose.
+        if live_peer_count > 0 || self.last_contact.is_some() {
+            self.record_datagram(
+                sender,
+                Contact { at: now, live_peer_count, is_while_joining: true },
+                interval,
+            );
+        }
+    }
+
+    fn record_datagram(&mut self, sender: NodeId, contact: Contact, interval: Duration) {
+        let now = contact.at;
         self.crashed_peers.remove(&sender);
         self.has_one_way_traffic = self.last_reply_at.is_none_or(|reply_at| now.since(reply_at) > interval);
         if self.has_one_way_traffic {
             return;
         }
         if let Some(previous) = self.last_contact
-            && is_silence(now.since(previous.at), interval)
+            && previous.is_silent_at(now, interval)
         {
             // A short gap is usually packet loss, and must not cast doubt on verdicts for long.
             let recovery = (2 * now.since(previous.at)).min(MAX_RECOVERY_INTERVALS * interval);
@@ -108,7 +146,7 @@ impl ContactHistory {
                     .max(now + recovery),
             });
         }
-        self.last_contact = Some(Contact { at: now, live_peer_count });
+        self.last_contact = Some(contact);
     }
 
     /// Records that the machine of `peer` refuses traffic to the gossip ports, so the process has ended.
@@ -169,7 +207,7 @@ impl ContactHistory {
             }
         }
         if !isolation.lost_peers.is_empty()
-            && self.last_contact.is_some_and(|contact| is_silence(now.since(contact.at), interval))
+            && self.last_contact.is_some_and(|contact| contact.is_silent_at(now, interval))
         {
             self.has_reported_loss.store(true, Ordering::Relaxed);
         }
@@ -179,7 +217,7 @@ impl ContactHistory {
     /// Returns the last contact before the silence that the local node is in or is recovering from, if any.
     fn contact_before_silence(&self, now: Moment, interval: Duration) -> Option<Contact> {
         let last_contact = self.last_contact?;
-        if is_silence(now.since(last_contact.at), interval) {
+        if last_contact.is_silent_at(now, interval) {
             Some(
                 self.silence_in_recovery(last_contact.at).map_or(last_contact, |silence| silence.began_after),
             )
@@ -214,10 +252,6 @@ impl Isolation {
             .collect();
         Self { silent_peer_count: lost_peers.len(), lost_peers, is_unanswered: false }
     }
-}
-
-fn is_silence(gap: Duration, interval: Duration) -> bool {
-    gap >= interval.mul_f64(MIN_SILENCE_INTERVALS)
 }
 
 fn is_remaining_peer(member: &Member) -> bool {

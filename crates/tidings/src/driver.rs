@@ -669,16 +669,24 @@ impl Driver {
     }
 
     /// Records a datagram from `sender`, unless that is this node itself or a stranger such as `tidings
-    /// doctor`.
+    /// doctor`. A node that is joining cannot tell strangers from the members whose state it still lacks.
     fn record_contact(&mut self, sender: NodeId, is_reply: bool, now: Moment) {
-        if sender != self.core.name().id() && self.core.member_state(sender).is_some() {
-            let [(_, live_count), ..] = self.core.member_counts();
-            let interval = self.core.config().interval;
-            // A node in push mode expects no replies, so any datagram has to do.
-            if is_reply || self.core.config().mode == Mode::Push {
-                self.stats.contact_history.record_reply(now);
-            }
-            self.stats.contact_history.record_contact(sender, live_count.saturating_sub(1), now, interval);
+        let has_joined = self.core.has_joined();
+        if sender == self.core.name().id() || (has_joined && self.core.member_state(sender).is_none()) {
+            return;
+        }
+        let [(_, live_count), ..] = self.core.member_counts();
+        let live_peer_count = live_count.saturating_sub(1);
+        let interval = self.core.config().interval;
+        let history = &mut self.stats.contact_history;
+        // A node in push mode expects no replies, so any datagram has to do.
+        if is_reply || self.core.config().mode == Mode::Push {
+            history.record_reply(now);
+        }
+        if has_joined {
+            history.record_contact(sender, live_peer_count, now, interval);
+        } else {
+            history.record_contact_while_joining(sender, live_peer_count, now, interval);
         }
     }
 

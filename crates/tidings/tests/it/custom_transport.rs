@@ -1,5 +1,7 @@
 //! Tests of nodes on custom transports, which are implemented here with only the public API.
 
+mod lookup_state_after_join;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -21,6 +23,8 @@ type InboundSenders = (UnboundedSender<(Vec<u8>, SocketAddr)>, UnboundedSender<(
 #[derive(Default)]
 struct LossyNetwork {
     senders_by_address: BTreeMap<SocketAddr, InboundSenders>,
+    /// Whether to deliver every datagram once and in order instead.
+    is_reliable: bool,
     datagram_count: usize,
     max_datagram_bytes: usize,
     delayed_datagram: Option<(Vec<u8>, SocketAddr, SocketAddr)>,
@@ -67,6 +71,10 @@ impl Transport for LossyNetworkTransport {
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let mut hub = self.network.lock().unwrap();
+        if hub.is_reliable {
+            hub.deliver(datagram.to_vec(), self.address, to);
+            return Ok(());
+        }
         hub.datagram_count += 1;
         hub.max_datagram_bytes = hub.max_datagram_bytes.max(datagram.len());
         match hub.datagram_count % 10 {

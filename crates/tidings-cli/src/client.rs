@@ -385,7 +385,7 @@ impl From<RequestError> for CliError {
             RequestError::TooLong => Self::new(
                 ExitKind::Failed,
                 "an argument is too long: the request exceeds the limit of 64 KiB for a URL",
-                "shorten the argument; a key may have 256 bytes, and a topic or a tag 128",
+                "shorten the argument; the limit is 256 bytes for a key, and 128 bytes for a topic or a tag",
             ),
         }
     }

@@ -47,7 +47,7 @@ pub(crate) fn resolve_owner(client: &AgentClient, owner: &str) -> Result<String,
 /// Warns if `key` has the form `NODE/KEY` with another node's name, which `command` takes as a plain key.
 pub(crate) fn warn_if_key_names_node(client: &AgentClient, command: &str, key: &str) {
     if let Some(hint) = owner_flag_hint(client, key) {
-        print_warning(&format!("`tidings {command}` takes all of {key:?} as the name of a key: {hint}"));
+        print_warning(&format!("`tidings {command}` treats {key:?} as a key name, not as NODE/KEY: {hint}"));
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn owner_flag_hint(client: &AgentClient, key: &str) -> Option<String>
     let owner = find_member(client, name)?;
     let is_own_node = resolve_owner(client, "@self").is_ok_and(|own_name| own_name == owner);
     let arguments = format!("{} --owner {}", shell_quote(rest), shell_quote(&owner));
-    (!is_own_node).then(|| format!("if you mean the key {rest:?} of node {name}, name it as `{arguments}`"))
+    (!is_own_node).then(|| format!("if you mean the key {rest:?} of node {name}, write `{arguments}`"))
 }
 
 /// Returns the full name of the member with this full or short name. Errors are ignored, because the callers

@@ -188,7 +188,8 @@ fn take_kind(
     for name in ignored_fields {
         fields.discard(&[&name.to_lowercase()]);
         warnings.push(format!(
-            "ignoring {name} in a check that also has {target_field}, as Consul does: define two checks"
+            "ignoring {name} in a check that also has {target_field}, as Consul does: to run both, define \
+             two separate checks"
         ));
     }
     let placeholder = |url: String, is_any_certificate| {

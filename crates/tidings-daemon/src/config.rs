@@ -226,7 +226,7 @@ impl AgentConfig {
             // Opening the file instead would block on a pipe.
             let error = std::io::Error::from(rustix::fs::access(path?, rustix::fs::Access::READ_OK).err()?);
             Some(format!(
-                "cannot read {key} {}, without which the agent does not start: {error}",
+                "cannot read {key} {}: {error}; the agent will not start until it can read this file",
                 path?.display()
             ))
         };

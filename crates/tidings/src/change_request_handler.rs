@@ -38,7 +38,7 @@ impl ChangeRequestHandler {
                     "refused a change request, because the application's callback for change requests \
                      panicked"
                 );
-                Err("its policy for requests failed".to_owned())
+                Err("its change request callback panicked".to_owned())
             });
             (request, decision)
         })

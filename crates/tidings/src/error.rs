@@ -467,7 +467,8 @@ fn suggest_fix_for_write_error(write_error: &WriteError) -> Option<String> {
             "store large values elsewhere, and set the key to a reference, such as a URL"
         }
         WriteError::TooManyKeys { .. } => {
-            "raise `max_keys` on all nodes, or delete keys; a deleted key still counts until `grace` has passed"
+            "raise `max_keys` on all nodes, or delete keys; a deleted key still counts for the time set in \
+             `grace`"
         }
         WriteError::TooManyBytes { .. } => {
             "delete keys that this node no longer needs, or raise `max_bytes` on all nodes"
@@ -477,8 +478,8 @@ fn suggest_fix_for_write_error(write_error: &WriteError) -> Option<String> {
         WriteError::Conflict { .. } => "read the key again, then retry with its current version",
         WriteError::TooManyWrites => "check that this machine's clock is correct",
         WriteError::Busy { .. } => {
-            "retry later or write less often; to let gossip carry more, raise the datagram size and the \
-             bandwidth limit for rumors"
+            "retry later or write less often; to let gossip carry more, raise the `datagram` and \
+             `rumor_bytes` settings"
         }
         WriteError::Leaving => "write to another node",
     };

@@ -75,7 +75,7 @@ const FLAG_FIXES: [(&[&str], &[&str], &str); 15] = [
         &["prefix", "recurse"],
         "list the keys with `tidings state --prefix TEXT`, and delete each",
     ),
-    (&["trace"], &["owner"], "a trace writes a key of its own node, so run it with the --api of that node"),
+    (&["trace"], &["owner"], "to trace another node's write, run the command with the --api of that node"),
     (&[], &["http-addr", "rpc-addr", "endpoints", "server"], "give the agent's address with --api"),
     (&[], &["format", "write-out"], "choose the output format with -o, for example -o json"),
 ];

@@ -62,7 +62,7 @@ impl OwnInstancesCondition {
         let unconfirmed: Vec<_> =
             views.nodes.iter().filter(is_unconfirmed).map(|view| view.name.clone()).collect();
         Ok(if unconfirmed.is_empty() {
-            (!is_fresh).then(|| "the other nodes are being asked".to_owned())
+            (!is_fresh).then(|| "waiting for the other nodes to confirm".to_owned())
         } else {
             Some(format!("not confirmed by {}", describe_names(&unconfirmed)))
         })

@@ -24,7 +24,7 @@ pub(super) fn describe_missing_effect(key: &str, config: &AgentConfig) -> Option
         "api_token_for" if config.api_token_file.is_none() => {
             needs("api_token_file, so no request needs a token")
         }
-        "api_token_file" | "api_cert" | "api_host" if !serves_tcp => needs("a TCP address in api"),
+        "api_token_file" | "api_cert" | "api_host" if !serves_tcp => needs("a TCP address in `api`"),
         "consul_datacenter" if !config.serves_consul() => needs("consul"),
         "consul_local_script_checks"
             if config.allows_consul_scripts && config.consul_config_dir.is_none() =>
@@ -48,14 +48,14 @@ pub(super) fn describe_missing_effect(key: &str, config: &AgentConfig) -> Option
             Some("this has no effect while rumors is off".to_owned())
         }
         "topic_keys" if config.max_topic_keys > config.max_keys_per_node / 2 => {
-            Some(format!("only {} takes effect, which is half of max_keys", config.max_keys_per_node / 2))
+            Some(format!("only {} takes effect (capped at half of max_keys)", config.max_keys_per_node / 2))
         }
         "topic_bytes" if config.max_topic_bytes > config.max_state_bytes_per_node / 2 => Some(format!(
-            "only {} takes effect, which is half of max_bytes",
+            "only {} takes effect (this setting is capped at half of max_bytes)",
             format_size(config.max_state_bytes_per_node / 2)
         )),
         "forget_after" if config.forget_node_after < min_forget_after => Some(format!(
-            "nodes are kept for {}, which is {MIN_FORGET_AFTER_INTERVALS} times interval",
+            "nodes are kept for {}, because the minimum is {MIN_FORGET_AFTER_INTERVALS} gossip intervals",
             format_duration(min_forget_after)
         )),
         _ => None,

@@ -484,8 +484,8 @@ fn read_config_file(path: &Path, warnings: &mut Vec<String>) -> Result<ConfigLay
         table.get_mut("service").map(|services| restore_tag_text(&text, services.get_mut()));
     for SuspiciousTag { name, offset } in suspicious_tags.unwrap_or_default() {
         warnings.push(format!(
-            "`{name}` at {}:{} is only a tag, because it follows [service.tags]: move the line further up, \
-             or write the tags as `tags = {{ ... }}` if it is meant as a tag",
+            "`{name}` at {}:{} is only a tag, not a service setting, because it follows [service.tags]: move \
+             the line above [service.tags], or write the tags as `tags = {{ ... }}` if it is meant as a tag",
             path.display(),
             line_of_offset(offset)
         ));

@@ -62,7 +62,7 @@ pub(super) fn describe_invalid_size(text: &str) -> Option<String> {
     }
     let unit = split_size(text).1.to_ascii_uppercase();
     match unit.as_str() {
-        "K" | "M" | "G" => Some(format!("the unit could mean {unit}B or {unit}iB")),
+        "K" | "M" | "G" => Some(format!("the unit is ambiguous: write {unit}B or {unit}iB")),
         _ => unit.starts_with('.').then(|| "a size must be a whole number, so use a smaller unit".to_owned()),
     }
 }

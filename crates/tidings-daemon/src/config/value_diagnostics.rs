@@ -57,8 +57,8 @@ fn describe_likely_mistake(setting: &SettingSpec, text: &str) -> Option<String> 
         // In Go programs such as Consul, `:PORT` stands for all interfaces.
         "IP:PORT" => parse_port_only(text).map(|port| {
             format!(
-                "{text} listens on loopback only; write 127.0.0.1:{port} to confirm that, or an address of \
-                 this machine to serve other machines"
+                "{text} listens on loopback only; write 127.0.0.1:{port} if that is intended, or use an IP \
+                 address of this machine to serve other machines"
             )
         }),
         "PATTERN" => text.matches(['，', '、', '＊', '／', '“', '‘']).find_map(describe_lookalike),

@@ -49,7 +49,7 @@ fn parse_targets(body: &[u8]) -> Result<Vec<String>, Problem> {
     let list: Value = addresses.iter().map(|address| trim_and_unquote(address)).collect();
     let targets = parse_list(&list).unwrap_or_default();
     if !(1..=Node::MAX_JOIN_ADDRESSES).contains(&targets.len()) {
-        let detail = format!("cannot join {} addresses", targets.len());
+        let detail = format!("the join request has {} addresses", targets.len());
         let fix =
             format!("give 1 to {} addresses; one node of a cluster is enough", Node::MAX_JOIN_ADDRESSES);
         return Err(Problem::new(ProblemKind::BadRequest, detail, fix));

@@ -77,7 +77,7 @@ impl AppState {
         let shared = labels.iter().filter(|label| directory.names_with_label(label).nth(1).is_some());
         let to_note = |label| {
             let names = list_names_with_label(&directory, label);
-            format!("the services {names} share the label {label}: look each up by its own name")
+            format!("the services {names} share the label {label} (normalised name): use their exact names")
         };
         shared.take(MAX_LISTED_SERVICES).map(to_note).collect()
     }
@@ -92,7 +92,7 @@ pub(super) fn ambiguous_service_problem(name: &ServiceName, directory: &Director
     Problem::new(
         ProblemKind::AmbiguousService,
         format!("the name {name} matches several services"),
-        format!("use one of their own names: {}", list_names_with_label(directory, name.label())),
+        format!("use one of the exact names: {}", list_names_with_label(directory, name.label())),
     )
 }
 

@@ -226,7 +226,7 @@ impl Encryptor {
         let text = self.cipher_factory.keys.to_key_file(self.keys_changed_at_ms);
         move || match path {
             Some(path) => key_file::save(&path, &text),
-            None => Err(io::Error::other("the node has none, because its keys were passed from memory")),
+            None => Err(io::Error::other("no key file is set: the keys were passed in from memory")),
         }
     }
 

@@ -56,9 +56,9 @@ pub(super) fn rejected_update_warnings(core: &Gossiper) -> Vec<String> {
 fn rejected_update_warning(names: &str, cause: RejectionCause, config: &Config) -> String {
     let limit_warning = |setting: &str, limit: usize| {
         format!(
-            "updates from {names} are rejected, because the data there exceeds twice this node's \
-             `{setting}` limit ({limit}). Keys and service health from there may be out of date on this \
-             node: set the same `{setting}` on all nodes, or delete keys on {names}"
+            "updates from {names} are rejected, because the data published by {names} is more than twice \
+             this node's `{setting}` limit ({limit}). This node's copy of that data, including service \
+             health, may be out of date: set the same `{setting}` on all nodes, or delete keys on {names}"
         )
     };
     match cause {

@@ -13,13 +13,13 @@ pub(super) fn full_state_warning(core: &Gossiper, now: Moment) -> Option<String>
     if keys >= max_keys {
         return Some(format!(
             "this node has reached its limit of {max_keys} keys, so it refuses new ones: raise `max_keys` on \
-             all nodes, or delete keys; a deleted key still counts until `grace` has passed"
+             all nodes, or delete keys; a deleted key still counts for the time set in `grace`"
         ));
     }
     (bytes >= nearly_max_bytes).then(|| {
         format!(
-            "this node uses {bytes} of its {max_bytes} bytes, so it refuses writes that need more: delete \
-             keys, or raise `max_bytes` on all nodes"
+            "this node's keys and values use {bytes} of the {max_bytes} bytes allowed, so it refuses writes \
+             that do not fit: delete keys, or raise `max_bytes` on all nodes"
         )
     })
 }

@@ -122,7 +122,7 @@ async fn node_survives_a_panicking_or_reentrant_request_handler() {
         .await;
     owner_cell.set(owner.clone()).unwrap();
     for (value, expected) in [
-        ("high", RequestOutcome::Refused("its policy for requests failed".to_owned())),
+        ("high", RequestOutcome::Refused("its change request callback panicked".to_owned())),
         ("3", RequestOutcome::Refused("count again".to_owned())),
     ] {
         assert_eq!(

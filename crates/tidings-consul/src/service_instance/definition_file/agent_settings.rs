@@ -9,17 +9,17 @@ use crate::json_fields::is_empty_value;
 const SIGNIFICANT_SETTINGS: [(&str, &str); 13] = [
     ("acl.enabled", "requests need no token unless you set `api_token_file`"),
     ("alt_domain", "DNS answers only for the domains consul and tidings"),
-    ("datacenter", "the agent reports another datacentre: set `consul_datacenter`"),
+    ("datacenter", "the agent reports a different datacentre name: set `consul_datacenter`"),
     ("dns_config.a_record_limit", "DNS returns as many records as fit"),
     ("dns_config.node_ttl", "DNS records keep the agent's own TTL"),
     ("dns_config.only_passing", "DNS also returns instances in the warning state"),
     ("dns_config.service_ttl", "DNS records keep the agent's own TTL"),
     ("domain", "DNS answers only for the domains consul and tidings"),
     ("node_meta", "a query with `node-meta` matches no node"),
-    ("node_name", "the node has another name: set `name`"),
+    ("node_name", "the node has a different name: set `name` in the Tidings configuration"),
     ("recursors", "DNS does not resolve names in other domains"),
-    ("translate_wan_addrs", "responses have the local addresses"),
-    ("watches", "their handlers do not run: use `tidings services --watch --exec`"),
+    ("translate_wan_addrs", "responses never use WAN addresses"),
+    ("watches", "watch handlers do not run: use `tidings services --watch --exec`"),
 ];
 
 /// Returns a warning for each significant setting in `document`, whose top-level keys are normalised.

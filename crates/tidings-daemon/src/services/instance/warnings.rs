@@ -21,7 +21,7 @@ impl InstanceState {
         let mut warnings = Vec::from_iter(self.failing_warning(&name).filter(|_| health == Health::Failing));
         if let Some(error) = self.checks.inconclusive_error() {
             let consequence = if registration.doubtful {
-                "is doubtful, and lookups return it only as a fallback".to_owned()
+                "is doubtful (health unknown), and lookups return it only if no other is live".to_owned()
             } else {
                 format!("is still reported as {health}")
             };
@@ -50,7 +50,8 @@ impl InstanceState {
             // Consul clients resolve host names themselves, so a name that only they know is no problem.
             Checks::Consul(checks) => critical_consul_check_warning(checks.instance(), name),
             Checks::None | Checks::Native(_) if self.missing_hostname().is_some() => Some(format!(
-                "{name} is failing ({}): check the name and this machine's DNS settings; the agent keeps trying",
+                "{name} is failing ({}): check the host name and this machine's DNS settings; the agent \
+                 keeps trying",
                 self.error()?
             )),
             Checks::Native(check) => self.failing_native_check_warning(check, name),

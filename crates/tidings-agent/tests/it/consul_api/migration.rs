@@ -115,7 +115,10 @@ fn real_consul_instances_keep_their_states_checks_and_weights() {
     let missing_page = format!("http://{}/v1/missing", consul.address);
     consul.register("good/1 &", 81, &tcp_check);
     consul.register("sick", 82, &json!({"HTTP": missing_page, "Interval": "1s"}));
-    consul.register("drained", 83, &tcp_check);
+    // Maintenance hides this check, so nothing below waits until Consul has run it.
+    let mut passing_tcp_check = tcp_check.clone();
+    passing_tcp_check["Status"] = json!("passing");
+    consul.register("drained", 83, &passing_tcp_check);
     consul.register("portless", 0, &ttl_check);
     consul.register("udp", 53, &Value::Null);
     consul.register("failed", 84, &ttl_check);

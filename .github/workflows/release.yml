@@ -9,16 +9,18 @@ permissions:
 
 jobs:
   release:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
       - name: Install the cross-compilation tools
         run: |
-          pip install cargo-zigbuild==0.24.1 ziglang==0.17.1
-          rustup target add aarch64-unknown-linux-gnu
+          source .ci/tools
+          pip install "${zig_packages[@]}"
+          rustup toolchain install "$cross_rust_version" --profile minimal --target aarch64-unknown-linux-gnu
+          rustup default "$cross_rust_version"
       - name: Build the archives and the Debian packages
         run: bash deploy/package x86_64 aarch64
       - name: Check that the tag names the version

@@ -46,6 +46,7 @@ use crate::fault_injection::FaultInjector;
 use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
+use crate::net::is_local_ip;
 use crate::node_runtime::{StopCause, StopCauseSender};
 use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::port_check::are_ports_closed;
@@ -60,7 +61,7 @@ use crate::transport::ByteStream;
 
 use self::join_probes::JoinProbe;
 use self::keyring_manager::read_clock_and_renew_session_if_jumped;
-use self::local_address::{LocalAddressState, is_local_ip};
+use self::local_address::LocalAddressState;
 use self::persistence::{PeerSaveWaiters, PendingSave};
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;

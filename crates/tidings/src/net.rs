@@ -94,6 +94,15 @@ pub fn has_address(mut address: SocketAddr) -> Option<bool> {
     }
 }
 
+/// Returns whether this machine has the address `ip`, or `None` if the check fails, for example because the
+/// process has run out of file descriptors.
+pub(crate) fn is_local_ip(ip: IpAddr) -> Option<bool> {
+    if ip.is_loopback() || ip.is_unspecified() {
+        return Some(true);
+    }
+    has_address((ip, 0).into())
+}
+
 /// Returns whether Linux routes the address of `socket` to this machine, or `None` if the check fails. The
 /// check connects a UDP socket, which looks up a route but sends nothing.
 fn is_routed_locally(socket: &UdpSocket) -> Option<bool> {

@@ -15,7 +15,7 @@ use super::{Driver, SeedRetrySocket};
 use crate::builder::{bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
 use crate::error::Error;
-use crate::net;
+use crate::net::is_local_ip;
 use crate::seeds::ContactPoints;
 use crate::seeds::{socket_address_family, source_ip_for};
 use crate::socket::DatagramSocket;
@@ -115,15 +115,6 @@ impl Driver {
             stats: &mut self.stats,
         }
     }
-}
-
-/// Returns whether this machine has the address `ip`, or `None` if the check fails, for example because the
-/// process has run out of file descriptors.
-pub(crate) fn is_local_ip(ip: IpAddr) -> Option<bool> {
-    if ip.is_loopback() || ip.is_unspecified() {
-        return Some(true);
-    }
-    net::has_address((ip, 0).into())
 }
 
 /// The part of the driver that moves the node to a new address of its machine, and announces the move to the

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Node;
 use crate::driver::Command;
 use crate::driver::join_probes::{JoinProbe, JoinProbeReply};
-use crate::driver::local_address::is_local_ip;
 use crate::error::Error;
+use crate::net::is_local_ip;
 use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};
 use crate::seeds::{self, Seed};
 

@@ -10,8 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::ResolvedSeeds;
-use crate::driver::local_address::is_local_ip;
-use crate::net::address_argument;
+use crate::net::{address_argument, is_local_ip};
 use crate::status_builder::{DriverStateView, ISOLATION_WARNING};
 
 /// The base number of gossip rounds that a seed may go without answering before the status warns. Ten rounds

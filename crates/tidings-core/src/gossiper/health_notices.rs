@@ -13,20 +13,53 @@ use std::net::SocketAddr;
 
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
+use super::peer_routing::RouteTable;
+use crate::protocol::failure::local_health::LocalHealth;
 use crate::protocol::health::pages;
-use crate::state::outbox::build_message;
+use crate::protocol::health::state::HealthState;
+use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::transfer::needs::Needs;
+use crate::state::cluster::Cluster;
+use crate::state::outbox::{Outbox, build_message};
+use crate::types::config::Config;
 use crate::types::counter_plausibility;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Entry, Key};
 use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
-use crate::types::time::Time;
+use crate::types::time::{Moment, Time};
+use crate::types::version::Revision;
 use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::health_notice::{HealthNotice, MAX_NOTICE_DATAGRAM, NoticeBody, Page, PageRequest};
 use crate::wire::message::{Body, DeltaBatch};
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
+    /// Returns the handler that sends and receives health notices, and updates the views.
+    pub(super) fn health_notice_handler(&mut self) -> HealthNoticeHandler<'_> {
+        HealthNoticeHandler {
+            now: self.schedule.now,
+            config: &self.config,
+            cluster: &self.cluster,
+            address_book: &self.address_book,
+            local_health: &self.detector.local_health,
+            routes: RouteTable {
+                now: self.schedule.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                address_book: &self.address_book,
+                overridden_addresses: &self.overridden_addresses,
+                path_mtus: &self.path_mtus,
+            },
+            has_joined: self.has_joined(),
+            health: &mut self.health,
+            needs: &mut self.needs,
+            address_validator: &mut self.address_validator,
+            outbox: &mut self.outbox,
+        }
+    }
+
     /// Handles a datagram like [`receive_datagram`](Self::receive_datagram), then its `notice`, and records
     /// which of the versions that it announces are still missing.
     pub(super) fn receive_datagram_with_notice(
@@ -38,11 +71,11 @@ impl Gossiper {
         if !self.extended_config.health_notices {
             return self.receive_datagram(received, body);
         }
-        let announced = self.missing_announced_versions(received.sender, &body);
+        let announced = self.health_notice_handler().missing_announced_versions(received.sender, &body);
         let notice = notice.filter(|_| matches!(body, Body::Ack2(_)));
         self.receive_datagram(received, body)?;
         for digest_entry in &announced {
-            self.on_version_announced(received, digest_entry, false);
+            self.health_notice_handler().on_version_announced(received, digest_entry, false);
         }
         if let Some(notice) = notice
             && let Err(error) = self.receive_notice(received, notice)
@@ -58,11 +91,38 @@ impl Gossiper {
         received: &DatagramMetadata,
         notice: HealthNotice,
     ) -> Result<(), RejectedMessageError> {
+        self.health_notice_handler().admit_notice(received, &notice)?;
+        if let NoticeBody::Offer(revisions) = &*notice.body {
+            self.check_own_digest_entry(received.now, revisions);
+        }
+        self.health_notice_handler().receive_admitted_notice(received, notice)
+    }
+}
+
+/// Requests, serves and merges health notices, and keeps the views in step with the replicas.
+pub(super) struct HealthNoticeHandler<'a> {
+    now: Moment,
+    config: &'a Config,
+    cluster: &'a Cluster,
+    address_book: &'a AddressBook,
+    local_health: &'a LocalHealth,
+    routes: RouteTable<'a>,
+    has_joined: bool,
+    health: &'a mut HealthState,
+    needs: &'a mut Needs,
+    address_validator: &'a mut AddressValidator,
+    outbox: &'a mut Outbox,
+}
+
+impl HealthNoticeHandler<'_> {
+    fn receive_admitted_notice(
+        &mut self,
+        received: &DatagramMetadata,
+        notice: HealthNotice,
+    ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
-        self.admit_notice(received, &notice)?;
         match *notice.body {
             NoticeBody::Offer(revisions) => {
-                self.check_own_digest_entry(now, &revisions);
                 for revision in &revisions {
                     self.on_version_announced(received, revision, true);
                 }
@@ -81,9 +141,10 @@ impl Gossiper {
                 }
             }
             NoticeBody::Receipt(DigestEntry { id, generation, max }) => {
+                let own_endpoint = self.cluster.own_endpoint();
                 if id == self.cluster.local_id()
-                    && generation == self.generation()
-                    && max <= self.own_version()
+                    && generation == own_endpoint.generation()
+                    && max <= own_endpoint.max_version()
                 {
                     self.health.receipts.insert(sender.id, (generation, max));
                 }
@@ -107,7 +168,7 @@ impl Gossiper {
                 is_within_limit.then_some(()).ok_or(RejectedMessageError::Flood)
             }
             NoticeBody::Page(_) | NoticeBody::Preview { .. } | NoticeBody::Receipt(_) => {
-                let address = self.routes().sendable_address(received.sender.id);
+                let address = self.routes.sendable_address(received.sender.id);
                 let token = address.map(|address| self.address_validator.rumor_token(address, now));
                 (token == Some(notice.echo)).then_some(()).ok_or(RejectedMessageError::Unsolicited)
             }
@@ -126,7 +187,9 @@ impl Gossiper {
         if !is_validated {
             request.page_count = 1;
         }
-        let max_bytes = self.max_reply_bytes(received).min(self.config.datagram).min(MAX_NOTICE_DATAGRAM);
+        let reply_allowance =
+            self.address_validator.max_response_bytes(from, received.datagram_len, now.moment);
+        let max_bytes = reply_allowance.min(self.config.datagram).min(MAX_NOTICE_DATAGRAM);
         let view = &self.health.track(id, endpoint.replica(), now.moment).view;
         let mut response = pages::respond(view, &request, now.moment, max_bytes);
         if !is_validated {
@@ -202,6 +265,10 @@ impl Gossiper {
         Ok(has_space)
     }
 
+    fn health_revision(&self, id: NodeId) -> Option<Revision> {
+        self.health.revision(self.cluster, id)
+    }
+
     /// Returns whether a peer at `digest_entry` may have newer health keys of an owner that this node accepts.
     fn lacks_health_of(&self, digest_entry: &DigestEntry) -> bool {
         let id = digest_entry.id;
@@ -235,17 +302,16 @@ impl Gossiper {
     }
 
     pub(super) fn send_notice_to_peer(&mut self, peer: NodeId, echo: u32, body: NoticeBody) {
-        if let Some(address) =
-            self.routes().sendable_address(peer).filter(|_| peer != self.cluster.local_id())
+        if let Some(address) = self.routes.sendable_address(peer).filter(|_| peer != self.cluster.local_id())
         {
             self.send_notice(address, echo, body);
         }
     }
 
     fn send_notice(&mut self, to: SocketAddr, echo: u32, body: NoticeBody) {
-        let token = self.address_validator.rumor_token(to, self.schedule.now);
+        let token = self.address_validator.rumor_token(to, self.now);
         let mut envelope =
-            Envelope::from(build_message(&self.cluster, token, Body::Ack2(DeltaBatch::default())));
+            Envelope::from(build_message(self.cluster, token, Body::Ack2(DeltaBatch::default())));
         envelope.health_notice = Some(HealthNotice { echo, body: Box::new(body) });
         self.outbox.transmits.push_back(NetworkAction::Datagram { to, envelope });
     }

@@ -58,10 +58,7 @@ impl Gossiper {
     /// unknown. It is never below the revision of the replica.
     #[must_use]
     pub fn health_revision(&self, id: NodeId) -> Option<Revision> {
-        match self.health.view(id) {
-            Some(view) => Some(view.revision()),
-            None => self.cluster.endpoint(id).map(|endpoint| (endpoint.generation(), endpoint.max_version())),
-        }
+        self.health.revision(&self.cluster, id)
     }
 
     /// Asks each of `peers` for its [`health_revision`](Self::health_revision) of this node, with one datagram.
@@ -71,7 +68,7 @@ impl Gossiper {
         self.begin_call(now);
         if self.is_active() && self.extended_config.health_notices {
             for peer in peers {
-                self.send_notice_to_peer(peer.id(), 0, NoticeBody::ReceiptRequest);
+                self.health_notice_handler().send_notice_to_peer(peer.id(), 0, NoticeBody::ReceiptRequest);
             }
         }
         self.end_call(now);

@@ -254,7 +254,7 @@ impl Gossiper {
         }
         summary.has_updates = true;
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);
-        self.update_health_view(id, delta.entries.iter().map(|(key, _)| key));
+        self.health_notice_handler().update_health_view(id, delta.entries.iter().map(|(key, _)| key));
         self.dispatch_changes(now, id, changes);
         let has_departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
         if has_departed && self.cluster.member_state(id) != Some(MemberState::Departed) {

@@ -126,8 +126,9 @@ impl Gossiper {
             self.seal_initial_state();
         }
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, previous_digest_entry.id);
-        self.update_health_view(self.cluster.local_id(), changes.iter().map(|(key, ..)| key));
-        self.dispatch_changes(now, self.cluster.local_id(), changes);
+        let local_id = self.cluster.local_id();
+        self.health_notice_handler().update_health_view(local_id, changes.iter().map(|(key, ..)| key));
+        self.dispatch_changes(now, local_id, changes);
         let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
         self.tombstone_collector.on_write(has_tombstones, now.moment);
     }

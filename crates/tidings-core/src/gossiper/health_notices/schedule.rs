@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::HealthNoticeHandler;
 use crate::gossiper::Gossiper;
 use crate::gossiper::exchange::sender_digest_entry;
 use crate::types::counter_plausibility;
@@ -33,6 +34,37 @@ const OFFER_INTERVALS: u32 = 2;
 const VIEW_LINGER_INTERVALS: u32 = 30;
 
 impl Gossiper {
+    /// Sends the requests and offers that are due, and drops the views that are no longer needed.
+    pub(in crate::gossiper) fn advance_health_notices(&mut self, now: Time) {
+        if now.moment >= self.health.next_tick_at {
+            self.health.next_tick_at = now.moment + self.config.interval / TICKS_PER_INTERVAL;
+            self.health.follow_up_count = 0;
+            self.health_notice_handler().send_due_page_requests(now.moment);
+            self.send_due_offers(now.moment);
+            self.health_notice_handler().drop_unused_health_views(now.moment);
+        }
+    }
+
+    /// Offers the views that are ahead of their replicas. Digests do not show them, so a node that hears of an
+    /// owner only through this one would not know that it lags. The offers also reach the owner, which refutes
+    /// versions that it never wrote.
+    fn send_due_offers(&mut self, now: Moment) {
+        let revisions = self.health_notice_handler().take_due_offers(now);
+        if revisions.is_empty() {
+            return;
+        }
+        // The rumor targets are fixed, and might all be of an earlier release.
+        let mut targets = self.rumor_handler().rumor_targets();
+        let partners = self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
+        let random_partner = self.rng.pick(&partners).filter(|id| !targets.contains(id));
+        targets.extend(random_partner);
+        for target in targets {
+            self.health_notice_handler().send_notice_to_peer(target, 0, NoticeBody::Offer(revisions.clone()));
+        }
+    }
+}
+
+impl HealthNoticeHandler<'_> {
     fn health_poll_period(&self) -> Duration {
         2 * (self.config.interval / TICKS_PER_INTERVAL)
     }
@@ -55,7 +87,7 @@ impl Gossiper {
     /// is joining answers no lookups, so it does not fetch registrations twice.
     pub(super) fn missing_announced_versions(&self, sender: Sender, body: &Body) -> Vec<DigestEntry> {
         let (lines, large, deltas): (&[DigestEntry], &[DigestEntry], &[Delta]) = match body {
-            _ if !self.has_joined() => return Vec::new(),
+            _ if !self.has_joined => return Vec::new(),
             // No ACK2 follows a pull, so lacking its versions is not a sign of a backlog.
             Body::Syn(syn) if syn.is_pull => return Vec::new(),
             Body::Syn(syn) => (&syn.lines, &[], &[]),
@@ -111,7 +143,8 @@ impl Gossiper {
     }
 
     fn is_health_view_ahead(&self, id: NodeId) -> bool {
-        self.health.view(id).zip(self.replica(id)).is_some_and(|(view, replica)| view.is_ahead_of(replica))
+        let replica = self.cluster.endpoint(id).map(|endpoint| endpoint.replica());
+        self.health.view(id).zip(replica).is_some_and(|(view, replica)| view.is_ahead_of(replica))
     }
 
     /// Records a response about owner `id`, and schedules offers if it has changed a key.
@@ -143,19 +176,8 @@ impl Gossiper {
         NoticeBody::Request(PageRequest { revision: DigestEntry { id, generation, max }, page_count, cursor })
     }
 
-    /// Sends the requests and offers that are due, and drops the views that are no longer needed.
-    pub(in crate::gossiper) fn advance_health_notices(&mut self, now: Time) {
-        if now.moment >= self.health.next_tick_at {
-            self.health.next_tick_at = now.moment + self.config.interval / TICKS_PER_INTERVAL;
-            self.health.follow_up_count = 0;
-            self.send_due_page_requests(now.moment);
-            self.send_due_offers(now.moment);
-            self.drop_unused_health_views(now.moment);
-        }
-    }
-
     fn send_due_page_requests(&mut self, now: Moment) {
-        let max_requests = self.detector.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
+        let max_requests = self.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
         let mut request_count = 0;
         for id in self.needs.due_health_polls(now) {
             let held = self.health_revision(id).unwrap_or_default();
@@ -184,10 +206,8 @@ impl Gossiper {
         self.send_notice_to_peer(peer, 0, request);
     }
 
-    /// Offers the views that are ahead of their replicas. Digests do not show them, so a node that hears of an
-    /// owner only through this one would not know that it lags. The offers also reach the owner, which refutes
-    /// versions that it never wrote.
-    fn send_due_offers(&mut self, now: Moment) {
+    /// Returns the revisions to offer now, and schedules the next offers of their owners.
+    fn take_due_offers(&mut self, now: Moment) -> Vec<DigestEntry> {
         let owners = self.health.owners.iter().map(|(&id, owner)| (owner.next_offer_at, id));
         let mut due_owners: Vec<_> = owners.filter(|(due_at, _)| *due_at <= now).collect();
         due_owners.sort_unstable();
@@ -213,17 +233,7 @@ impl Gossiper {
             }
         }
         self.health.has_pending_offers = self.health.owners.values().any(|owner| owner.quick_offers > 0);
-        if revisions.is_empty() {
-            return;
-        }
-        // The rumor targets are fixed, and might all be of an earlier release.
-        let mut targets = self.rumor_handler().rumor_targets();
-        let partners = self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
-        let random_partner = self.rng.pick(&partners).filter(|id| !targets.contains(id));
-        targets.extend(random_partner);
-        for target in targets {
-            self.send_notice_to_peer(target, 0, NoticeBody::Offer(revisions.clone()));
-        }
+        revisions
     }
 
     /// Drops the views whose replicas have caught up. The view of an unreachable owner stays, because a truncated

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::listing::PageAssembler;
 use super::view::HealthView;
+use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
 use crate::types::key_value::Key;
 use crate::types::node_name::NodeId;
@@ -42,6 +43,14 @@ pub(crate) struct TrackedOwner {
 impl HealthState {
     pub(crate) fn view(&self, id: NodeId) -> Option<&HealthView> {
         self.owners.get(&id).map(|owner| &owner.view)
+    }
+
+    /// Returns the revision of the view of owner `id`, or that of its replica if there is no view.
+    pub(crate) fn revision(&self, cluster: &Cluster, id: NodeId) -> Option<Revision> {
+        match self.view(id) {
+            Some(view) => Some(view.revision()),
+            None => cluster.endpoint(id).map(|endpoint| (endpoint.generation(), endpoint.max_version())),
+        }
     }
 
     /// Returns the state for owner `id`, whose view starts as a copy of the health keys in its `replica`. Call

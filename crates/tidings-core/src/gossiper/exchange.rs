@@ -319,7 +319,7 @@ impl Gossiper {
             self.schedule.last_caught_up_at = now.moment;
         }
         if is_validated {
-            self.request_fetches(now, from, sender.id, &push.large, Bulk::Oversized);
+            self.fetch_planner().request_fetches(now, from, sender.id, &push.large, Bulk::Oversized);
         }
     }
 
@@ -377,9 +377,10 @@ impl Gossiper {
         }
         self.leave_handler().check_leave_confirmation(&sender_digest_entry(sender), &exchange, ack);
         let large_owners = self.missing_updates().owners_to_stream(ack);
-        self.request_fetches(now, exchange.peer_address, sender.id, &large_owners, Bulk::Oversized);
+        let from = exchange.peer_address;
+        self.fetch_planner().request_fetches(now, from, sender.id, &large_owners, Bulk::Oversized);
         if ack.has_much || needs_everything {
-            self.request_full_fetch(now, exchange.peer_address, sender);
+            self.fetch_planner().request_full_fetch(now, from, sender);
         }
         // The last of several datagrams may overtake the others. In push mode and pull mode, many rounds may
         // pass before this node asks the same peer again.
@@ -389,7 +390,7 @@ impl Gossiper {
         if !is_behind && !self.needs_deep_digest && !ack.has_much {
             self.schedule.last_caught_up_at = now.moment;
             if ack.large.is_empty() && !needs_everything {
-                self.on_caught_up_with(sender.id);
+                self.fetch_planner().on_caught_up_with(sender.id);
             }
         }
         // Further exchanges would only duplicate a fetch of everything, so the scheduler decides first.
@@ -430,14 +431,15 @@ impl Gossiper {
             let has_much = batch.has_much
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
-            self.request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
-            self.request_fetches(now, from, sender.id, &batch.large, Bulk::Oversized);
+            self.fetch_planner().request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
+            self.fetch_planner().request_fetches(now, from, sender.id, &batch.large, Bulk::Oversized);
             if has_much {
-                self.request_full_fetch(now, from, sender);
+                self.fetch_planner().request_full_fetch(now, from, sender);
             }
         } else if self.round_budget.repair_pulls > 0
             && backlogs.iter().chain(&batch.large).any(|entry| {
-                self.should_fetch(now, entry) && !self.scheduler.is_fetching(Subject::Owner(entry.id))
+                self.fetch_planner().should_fetch(now, entry)
+                    && !self.scheduler.is_fetching(Subject::Owner(entry.id))
             })
             && self.address_validator.try_charge_rate_limit(from, 4, now.moment)
         {

@@ -9,9 +9,16 @@ use std::net::SocketAddr;
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
 use super::over_limit_owners::is_replica_behind;
+use super::peer_routing::RouteTable;
+use crate::protocol::peers::rtt::RttEstimator;
+use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::{Bulk, Source};
-use crate::protocol::transfer::scheduler::{Action, Demand, FetchEnd, FetchId, Route, Subject, Transport};
-use crate::protocol::transfer::tcp_streams::FetchScope;
+use crate::protocol::transfer::scheduler::{
+    Action, Demand, FetchEnd, FetchId, Route, Scheduler, Subject, Transport,
+};
+use crate::protocol::transfer::tcp_streams::{FetchScope, Streams};
+use crate::state::cluster::Cluster;
+use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -27,6 +34,75 @@ const SOURCE_LIFETIME_INTERVALS: u32 = 20;
 const PARTIAL_STATE_PATIENCE_INTERVALS: u32 = 10;
 
 impl Gossiper {
+    /// Returns the handler that records what to fetch and from whom, and how each fetch has ended.
+    pub(super) fn fetch_planner(&mut self) -> FetchPlanner<'_> {
+        FetchPlanner {
+            config: &self.config,
+            cluster: &self.cluster,
+            rtt_estimator: &self.rtt_estimator,
+            routes: RouteTable {
+                now: self.schedule.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                address_book: &self.address_book,
+                overridden_addresses: &self.overridden_addresses,
+                path_mtus: &self.path_mtus,
+            },
+            has_joined: self.has_joined(),
+            needs: &mut self.needs,
+            scheduler: &mut self.scheduler,
+            streams: &mut self.streams,
+        }
+    }
+
+    /// Runs the scheduler if the needs have changed or its timer is due.
+    pub(super) fn schedule_fetches(&mut self, now: Time) {
+        for action in self.fetch_planner().plan_fetches(now) {
+            match action {
+                Action::Start(fetch) => self.transfer_handler().start_fetch(now, &fetch),
+                Action::Close(fetch) => self.transfer_handler().close_fetch(now, fetch),
+                Action::FindSources(subject) => self.find_sources(now, subject),
+            }
+        }
+    }
+
+    /// Starts exchanges with a few peers that are not known as sources of `subject`. Their responses show
+    /// whether they are. A missing response is not a failed probe, because the transfer may fill the link.
+    fn find_sources(&mut self, now: Time, subject: Subject) {
+        let routes = self.routes();
+        let mut addresses: BTreeSet<_> =
+            routes.gossip_partners().iter().filter_map(|&id| routes.sendable_address(id)).collect();
+        if !self.has_joined() {
+            addresses.extend(self.address_book.usable_seeds());
+            addresses.extend(self.address_book.remembered_addresses());
+        }
+        for source in self.needs.sources(subject) {
+            addresses.remove(&source.address);
+        }
+        let mut addresses = Vec::from_iter(addresses);
+        self.rng.shuffle(&mut addresses);
+        let regular_window_start = self.digest_window_start;
+        for address in addresses.into_iter().take(PEERS_PER_SEARCH) {
+            self.digest_window_start = subject.owner().unwrap_or(NodeId(0));
+            self.begin_exchange(now, address, None);
+        }
+        self.digest_window_start = regular_window_start;
+    }
+}
+
+/// Keeps the needs and their sources up to date, and asks the scheduler which fetches to start or close.
+pub(super) struct FetchPlanner<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    rtt_estimator: &'a RttEstimator,
+    routes: RouteTable<'a>,
+    has_joined: bool,
+    needs: &'a mut Needs,
+    scheduler: &'a mut Scheduler,
+    streams: &'a mut Streams,
+}
+
+impl FetchPlanner<'_> {
     /// Records that the peer at the validated `address` has the `offered` versions, for which datagrams do
     /// not suffice.
     pub(super) fn request_fetches(
@@ -63,16 +139,16 @@ impl Gossiper {
     /// Returns whether the state that `digest_entry` describes is plausible and newer than the local replica,
     /// and fetches of it are not in backoff.
     pub(super) fn should_fetch(&self, now: Time, digest_entry: &DigestEntry) -> bool {
-        is_replica_behind(&self.cluster, now, digest_entry)
+        is_replica_behind(self.cluster, now, digest_entry)
             && (!self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment)
                 || self.needs.is_worth_refetching(digest_entry, now.moment))
     }
 
-    /// Runs the scheduler if the needs have changed or its timer is due.
-    pub(super) fn schedule_fetches(&mut self, now: Time) {
+    /// Returns the scheduler's decisions, or none unless the needs have changed or its timer is due.
+    fn plan_fetches(&mut self, now: Time) -> Vec<Action> {
         let is_due = self.scheduler.next_deadline().is_some_and(|deadline| deadline <= now.moment);
         if !self.needs.take_fetch_changes() && !is_due {
-            return;
+            return Vec::new();
         }
         let demand = Demand {
             routes: self
@@ -80,21 +156,15 @@ impl Gossiper {
                 .subjects_to_fetch()
                 .map(|subject| (subject, self.fetch_routes(now, subject)))
                 .collect(),
-            is_joining: !self.has_joined(),
+            is_joining: !self.has_joined,
             round_trip_time: self.rtt_estimator.smoothed_rtt().unwrap_or_default(),
         };
-        for action in self.scheduler.plan(now.moment, &demand) {
-            match action {
-                Action::Start(fetch) => self.transfer_handler().start_fetch(now, &fetch),
-                Action::Close(fetch) => self.transfer_handler().close_fetch(now, fetch),
-                Action::FindSources(subject) => self.find_sources(now, subject),
-            }
-        }
+        self.scheduler.plan(now.moment, &demand)
     }
 
     fn fetch_routes(&self, now: Time, subject: Subject) -> Vec<Route> {
         let route_to = |&Source { peer, address, .. }: &Source| {
-            let known_address = self.routes().stream_address(peer).filter(|_| !self.routes().has_moved(peer));
+            let known_address = self.routes.stream_address(peer).filter(|_| !self.routes.has_moved(peer));
             let stream_address = known_address.unwrap_or(address);
             let is_blocked = self.streams.is_blocked(stream_address, now.moment);
             let needs_pieces = is_blocked || self.streams.prefers_pieces(stream_address, now.moment);
@@ -105,29 +175,6 @@ impl Gossiper {
             }
         };
         self.needs.sources(subject).iter().filter_map(route_to).collect()
-    }
-
-    /// Starts exchanges with a few peers that are not known as sources of `subject`. Their responses show
-    /// whether they are. A missing response is not a failed probe, because the transfer may fill the link.
-    fn find_sources(&mut self, now: Time, subject: Subject) {
-        let routes = self.routes();
-        let mut addresses: BTreeSet<_> =
-            routes.gossip_partners().iter().filter_map(|&id| routes.sendable_address(id)).collect();
-        if !self.has_joined() {
-            addresses.extend(self.address_book.usable_seeds());
-            addresses.extend(self.address_book.remembered_addresses());
-        }
-        for source in self.needs.sources(subject) {
-            addresses.remove(&source.address);
-        }
-        let mut addresses = Vec::from_iter(addresses);
-        self.rng.shuffle(&mut addresses);
-        let regular_window_start = self.digest_window_start;
-        for address in addresses.into_iter().take(PEERS_PER_SEARCH) {
-            self.digest_window_start = subject.owner().unwrap_or(NodeId(0));
-            self.begin_exchange(now, address, None);
-        }
-        self.digest_window_start = regular_window_start;
     }
 
     /// Records that a peer has sent all that it had. `updated_owners` are the owners whose replicas changed
@@ -173,8 +220,8 @@ impl Gossiper {
     /// Drops the needs that have timed out, the sources that are gone or have been quiet for long, and the
     /// fetches for which no source is left.
     pub(super) fn expire_needs(&mut self, now: Time) {
-        self.needs.expire(&self.cluster, self.has_joined(), now.moment);
-        if !self.has_joined() && !self.scheduler.is_fetching(Subject::Everything) {
+        self.needs.expire(self.cluster, self.has_joined, now.moment);
+        if !self.has_joined && !self.scheduler.is_fetching(Subject::Everything) {
             self.needs
                 .abandon_partial_states(now.moment - PARTIAL_STATE_PATIENCE_INTERVALS * self.config.interval);
         }

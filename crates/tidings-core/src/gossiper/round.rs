@@ -138,7 +138,7 @@ impl Gossiper {
         }
         self.search_for_joined_node(now);
         self.retry_advertised_address(now);
-        self.expire_needs(now);
+        self.fetch_planner().expire_needs(now);
         self.postpone_rejections_during_fetches(now);
         self.probe_lagging_owners(now);
         self.maintain_watches(now);

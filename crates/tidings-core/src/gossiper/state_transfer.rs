@@ -158,7 +158,7 @@ impl Gossiper {
         if batch.deltas.is_empty() || is_only_owner_too_large {
             let Some(outbound) = self.transfer_handler().close_stream(stream) else { return };
             self.streams.record_success(outbound.fetch.route.address);
-            self.on_fetch_complete(now, fetch, &outbound.updated_owners);
+            self.fetch_planner().on_fetch_complete(now, fetch, &outbound.updated_owners);
             self.join_tracker().on_stream_complete(&outbound, sender);
         } else if outbound.is_over_byte_or_time_limit(now.moment) {
             self.transfer_handler().close_stream(stream);
@@ -176,7 +176,7 @@ impl Gossiper {
     /// Closes a stream on which an unacceptable message has arrived.
     fn abort_stream(&mut self, now: Time, stream: StreamId) {
         if let Some(outbound) = self.transfer_handler().close_stream(stream) {
-            self.on_fetch_failed(now, outbound.fetch.id);
+            self.fetch_planner().on_fetch_failed(now, outbound.fetch.id);
         }
     }
 
@@ -191,7 +191,7 @@ impl Gossiper {
             }
         }
         for fetch in self.streams.reassembler.take_failed_fetches(now.moment) {
-            self.on_fetch_failed(now, fetch);
+            self.fetch_planner().on_fetch_failed(now, fetch);
         }
         let timeout = self.transfer_handler().piece_timeout();
         for request in self.streams.reassembler.poll_retries(now.moment, timeout) {
@@ -210,7 +210,7 @@ impl Gossiper {
             self.emit_event(now, peer, EventKind::StreamFailed { address, end });
             self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
         } else {
-            self.on_fetch_failed(now, fetch.id);
+            self.fetch_planner().on_fetch_failed(now, fetch.id);
         }
     }
 
@@ -311,20 +311,24 @@ impl Gossiper {
                 let summary = self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]);
                 self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
                 let has_advanced = self.cluster.compare_digest_entry(&piece.line).is_gt();
-                if has_advanced && self.should_fetch(now, &held_by_peer) {
+                if has_advanced && self.fetch_planner().should_fetch(now, &held_by_peer) {
                     self.transfer_handler().fetch_in_pieces(now, fetch, from, owner);
                 } else {
-                    self.on_fetch_complete(now, fetch, &BTreeSet::from_iter(has_advanced.then_some(owner)));
+                    self.fetch_planner().on_fetch_complete(
+                        now,
+                        fetch,
+                        &BTreeSet::from_iter(has_advanced.then_some(owner)),
+                    );
                 }
             }
             ReassemblyOutcome::TooLong(missing, name) => {
                 self.rejection_tracker().record_rejection(now, missing, name, RejectionCause::Bytes);
                 self.needs.on_refused_update(missing.id);
-                self.on_fetch_complete(now, fetch, &BTreeSet::new());
+                self.fetch_planner().on_fetch_complete(now, fetch, &BTreeSet::new());
                 self.count_drop("too_large");
             }
             ReassemblyOutcome::Invalid(reason) => {
-                self.on_fetch_failed(now, fetch);
+                self.fetch_planner().on_fetch_failed(now, fetch);
                 self.count_drop(reason);
             }
         }
@@ -352,7 +356,11 @@ impl Gossiper {
             let summary = self.apply_deltas(now, peer, ArrivalPath::Stream, &[delta]);
             self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
             let has_arrived = self.cluster.compare_digest_entry(&digest_entry).is_ge();
-            self.on_fetch_complete(now, fetch, &BTreeSet::from_iter(has_arrived.then_some(digest_entry.id)));
+            self.fetch_planner().on_fetch_complete(
+                now,
+                fetch,
+                &BTreeSet::from_iter(has_arrived.then_some(digest_entry.id)),
+            );
             self.join_tracker().join_if_caught_up();
         }
     }

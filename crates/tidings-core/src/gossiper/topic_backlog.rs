@@ -20,7 +20,7 @@ impl Gossiper {
         let backlogs: Vec<_> =
             offered.iter().copied().filter(|entry| self.should_stream_backlog(received, entry)).collect();
         if !backlogs.is_empty() && self.address_validator.is_validated(from, now.moment) {
-            self.request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
+            self.fetch_planner().request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
         }
     }
 

@@ -9,14 +9,15 @@ use std::net::SocketAddr;
 use tidings_core::{Envelope, StreamEnd, StreamId};
 use tokio::time::Instant;
 
+use super::Driver;
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
 use super::seed_retry_socket::SeedRetrySocket;
-use super::{Driver, map_to_socket_family};
 use crate::clock::Clock;
 use crate::encryption::Encryptor;
 use crate::fault_injection::{FaultAction, FaultInjector};
 use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::peer_streams::PeerStreams;
+use crate::seeds::map_to_socket_family;
 use crate::socket::DatagramSocket;
 use crate::status_builder::DriverStateView;
 use crate::status_builder::DriverStats;

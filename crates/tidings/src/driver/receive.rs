@@ -1,0 +1,217 @@
+//! Receives datagrams and streams from other nodes, and passes their messages to the core.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidings_core::{Body, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
+use tokio::time::Instant;
+
+use super::Driver;
+use super::keyring_manager::read_clock_and_renew_session_if_jumped;
+use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent};
+use crate::seeds::{canonical_address, contact_attempts};
+use crate::transport::ByteStream;
+
+/// The maximum number of datagrams to receive in a row before the event loop handles other work.
+const MAX_RECEIVE_BATCH: usize = 64;
+/// The shortest time limit for one batch of datagrams. The limit is one gossip interval if that is longer.
+const MIN_RECEIVE_BATCH_TIME: Duration = Duration::from_secs(1);
+/// The maximum number of datagrams to discard in a row, so that a flood cannot keep the node discarding.
+const MAX_DISCARD_BATCH: usize = 4_096;
+/// How long the driver stops reading datagrams after a socket error. All other work continues meanwhile.
+const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
+
+impl Driver {
+    /// Handles the result of accepting a stream from another node. Drops the stream if too many are open.
+    pub(super) fn on_stream_accepted(&mut self, accepted: io::Result<(ByteStream, SocketAddr)>) {
+        match accepted {
+            Ok((stream, from)) => {
+                self.accept_paused_until = None;
+                self.stats.received.streams += 1;
+                match self.core.handle_stream(self.clock.now()) {
+                    Some(stream_id) => self.streams.accept(stream_id, stream, self.stats.accepts_plaintext),
+                    None => {
+                        tracing::debug!(
+                            %from,
+                            "refused an incoming TCP stream, because the limit on concurrent streams has \
+                             been reached"
+                        );
+                    }
+                }
+            }
+            Err(error) => {
+                // The stream is still in the accept queue, so an immediate retry would most likely fail as
+                // well. All other work continues during the backoff.
+                self.accept_paused_until = Some(Instant::now() + Duration::from_secs(1));
+                self.stats.accept_errors.record(self.core.address(), 0, &error);
+                self.stats.record_dropped_message("socket");
+            }
+        }
+    }
+
+    pub(super) fn on_stream_event(&mut self, stream: StreamId, event: StreamEvent) {
+        let now = self.clock.now();
+        match event {
+            StreamEvent::Message(envelope, len) => {
+                self.stats.received.stream_bytes += len as u64;
+                let result = self.core.handle_envelope(now, MessageSource::Stream { stream, len }, *envelope);
+                if let Err(rejected) = result {
+                    tracing::debug!(
+                        stream = stream.0, %rejected,
+                        "rejected a gossip message received over a stream"
+                    );
+                }
+            }
+            StreamEvent::InvalidData(reason) => self.stats.record_dropped_message(reason),
+            StreamEvent::BytesRead(len) => self.core.handle_stream_bytes(now, stream, len),
+            StreamEvent::MessageWritten => self.core.handle_stream_written(now, stream),
+            StreamEvent::Closed(stream_end) => self.on_stream_closed(stream, stream_end),
+            StreamEvent::Unsupported => {
+                self.stats.transport_lacks_streams = true;
+                self.on_stream_closed(stream, StreamEnd::Refused);
+            }
+        }
+    }
+
+    fn on_stream_closed(&mut self, stream: StreamId, stream_end: StreamEnd) {
+        self.streams.close(stream);
+        self.core.handle_stream_closed(self.clock.now(), stream, stream_end);
+    }
+
+    /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the gossip socket or from the `SeedRetrySocket`.
+    /// A socket error is counted and starts a short backoff, but does not stop the node.
+    pub(super) async fn receive_datagram_batch(
+        &mut self,
+        readable: io::Result<()>,
+        is_seed_socket: bool,
+        buffer: &mut [u8],
+    ) {
+        self.receive_paused_until = None;
+        let deadline = Instant::now() + self.core.config().interval.max(MIN_RECEIVE_BATCH_TIME);
+        let mut result = readable;
+        for _ in 0..MAX_RECEIVE_BATCH {
+            if result.is_err() {
+                break;
+            }
+            if !is_seed_socket && Instant::now() > deadline {
+                return self.discard_waiting_datagrams(buffer);
+            }
+            // The socket is looked up each time, because handling the previous datagram may have rebound it.
+            let seed_socket = if is_seed_socket { self.seed_socket.socket() } else { None };
+            match seed_socket.unwrap_or(&self.socket).try_recv_from(buffer) {
+                Ok((len, from)) => {
+                    let from = canonical_address(from);
+                    self.receive_datagram(buffer.get(..len).unwrap_or_default(), from);
+                    self.transmitter().flush_encrypted_datagrams().await;
+                    self.flush_core_output().await;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) => result = Err(error),
+            }
+        }
+        if let Err(error) = result {
+            tracing::warn!(%error, "the gossip socket reported an error");
+            self.stats.record_dropped_message("socket");
+            self.receive_paused_until = Some(Instant::now() + SOCKET_ERROR_BACKOFF);
+        }
+    }
+
+    /// Empties the gossip socket, because this node is too slow for its backlog (rule D9 in PROTOCOL.md). It
+    /// would otherwise spend all its time on requests whose senders have given up, and never catch up.
+    fn discard_waiting_datagrams(&mut self, buffer: &mut [u8]) {
+        for _ in 0..MAX_DISCARD_BATCH {
+            if self.socket.try_recv_from(buffer).is_err() {
+                return;
+            }
+            self.stats.record_dropped_message("stale");
+        }
+    }
+
+    /// Decrypts and decodes one datagram, and passes its message to the core. Counts the datagram if it is
+    /// rejected.
+    pub(super) fn receive_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
+        self.stats.received.record_datagram(bytes.len());
+        if bytes.is_empty() {
+            // Another node is testing whether this port is still open.
+            return;
+        }
+        self.deliver_join_key_hint(bytes, from);
+        let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryptor);
+        let decoded = if let Some(encryption) = &mut self.encryptor {
+            let decoded = encryption.decrypt_datagram(now, from, bytes);
+            let key = encryption.unknown_peer_key_fingerprint(now);
+            if let (Some(key), None) = (&key, &self.stats.unknown_peer_key_fingerprint) {
+                tracing::warn!(
+                    key, %from,
+                    "another node uses an encryption key that this node does not have"
+                );
+            }
+            self.stats.unknown_peer_key_fingerprint = key;
+            decoded
+        } else if let [ENCRYPTED_PREFIX_BYTE, 1..=3, ..] = bytes {
+            self.stats.record_peer_key_fingerprint(bytes);
+            Err("encrypted")
+        } else {
+            let envelope = self.codec.decode_envelope(bytes, 0).map_err(|error| error.reason());
+            envelope.map(|envelope| Some((envelope, bytes.len())))
+        };
+        match decoded {
+            Ok(Some((envelope, len))) => {
+                let message = &envelope.message;
+                if self.deliver_join_reply(message) {
+                    return;
+                }
+                if let Some(exchange_log) = &mut self.exchange_log {
+                    exchange_log.on_message_received(message);
+                }
+                let source = MessageSource::Datagram { from, len };
+                let answered_exchange = contact_attempts::answered_exchange_id(message);
+                let sender = message.sender.id;
+                // Direct pushes and health notices travel on an ACK2, but may be unsolicited.
+                let is_direct_push = matches!(message.body, Body::Ack2(_)) && message.exchange == 0;
+                let is_reply = matches!(message.body, Body::Ack(_) | Body::Ack2(_) | Body::Report(_))
+                    && envelope.health_notice.is_none()
+                    && !is_direct_push;
+                let now = self.clock.now();
+                if let Err(rejected) = self.core.handle_envelope(now, source, envelope) {
+                    self.stats.record_rejected_sender(rejected.reason(), from);
+                    tracing::debug!(%from, %rejected, "rejected a gossip message");
+                    return;
+                }
+                self.record_contact(sender, is_reply, now.moment);
+                if let Some(exchange) = answered_exchange {
+                    self.stats.seed_attempts.on_exchange_answered(exchange);
+                }
+            }
+            Ok(None) => {}
+            Err(reason) => {
+                tracing::debug!(%from, reason, "rejected a datagram that could not be decrypted or decoded");
+                self.stats.record_rejected_sender(reason, from);
+                self.stats.record_dropped_message(reason);
+            }
+        }
+    }
+
+    /// Records a datagram from `sender`, unless that is this node itself or a stranger such as `tidings
+    /// doctor`. A node that is joining cannot tell strangers from the members whose state it still lacks.
+    fn record_contact(&mut self, sender: NodeId, is_reply: bool, now: Moment) {
+        let has_joined = self.core.has_joined();
+        if sender == self.core.name().id() || (has_joined && self.core.member_state(sender).is_none()) {
+            return;
+        }
+        let [(_, live_count), ..] = self.core.member_counts();
+        let live_peer_count = live_count.saturating_sub(1);
+        let interval = self.core.config().interval;
+        let history = &mut self.stats.contact_history;
+        // A node in push mode expects no replies, so any datagram has to do.
+        if is_reply || self.core.config().mode == Mode::Push {
+            history.record_reply(now);
+        }
+        if has_joined {
+            history.record_contact(sender, live_peer_count, now, interval);
+        } else {
+            history.record_contact_while_joining(sender, live_peer_count, now, interval);
+        }
+    }
+}

@@ -11,7 +11,8 @@ use tidings_core::{
     NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
 };
 
-use crate::write_request_limits::{start_node, start_requester_ann, time_at_second};
+use crate::network::time_at_second;
+use crate::write_request_limits::{start_node, start_requester_ann};
 
 fn client_address() -> SocketAddr {
     "192.0.2.7:40000".parse().unwrap()

@@ -8,18 +8,13 @@ use std::time::Duration;
 
 use tidings_core::{
     Body, Config, DeltaBatch, Gossiper, Heartbeat, HeartbeatState, Identity, Introduction, Key, Message,
-    MessageCodec, MessageSource, Moment, NodeName, PreloadedMembers, Rng, RumorSpread, Sender, Time,
-    Transmit, Value, Version, WallClock,
+    MessageCodec, MessageSource, NodeName, PreloadedMembers, Rng, RumorSpread, Sender, Time, Transmit, Value,
+    Version, WallClock,
 };
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::network::{TestNetwork, time_at_second};
 
-fn time_at_second(seconds: u32) -> Time {
-    let moment = Moment::default() + seconds * SECOND;
-    Time { moment, wall: WallClock(1_800_000_000_000 + 1_000 * u64::from(seconds)) }
-}
-
-fn start_node(name: &str, address: SocketAddr, config: Config) -> Gossiper {
+fn start_backdated_node(name: &str, address: SocketAddr, config: Config) -> Gossiper {
     let identity = Identity { name: NodeName::new(name).unwrap(), address, saved: None };
     // Each node gets a different generation, as if it had started at some time in the last two years.
     let name_hash =
@@ -41,7 +36,7 @@ fn owners_with_one_key(count: usize) -> Vec<Gossiper> {
 
 fn owners_with_config(count: usize, config: &Config) -> Vec<Gossiper> {
     let mut owners: Vec<_> = (0..count)
-        .map(|number| start_node(&format!("node-{number}"), address(number), config.clone()))
+        .map(|number| start_backdated_node(&format!("node-{number}"), address(number), config.clone()))
         .collect();
     for node in &mut owners {
         write_key(node, "old");
@@ -57,13 +52,7 @@ fn write_key(node: &mut Gossiper, value: &str) {
 
 /// Two nodes that know many members, but gossip only with each other.
 struct NodePair {
-    nodes: [Gossiper; 2],
-    codec: MessageCodec,
-    elapsed_seconds: u32,
-    /// The encoded length of each message so far, in bytes and in the order of sending.
-    message_sizes: Vec<usize>,
-    /// The random generator that drops a quarter of all messages. `None` if the network loses nothing.
-    loss_rng: Option<Rng>,
+    network: TestNetwork,
 }
 
 const PAIR_ADDRESSES: [([u8; 4], u16); 2] = [([10, 255, 0, 1], 1), ([10, 255, 0, 2], 1)];
@@ -73,8 +62,8 @@ impl NodePair {
     fn new(first_members: &PreloadedMembers, second_members: &PreloadedMembers, config: &Config) -> Self {
         let [first_address, second_address] = PAIR_ADDRESSES.map(SocketAddr::from);
         let mut nodes = [
-            start_node("one", first_address, config.clone()),
-            start_node("other", second_address, config.clone()),
+            start_backdated_node("one", first_address, config.clone()),
+            start_backdated_node("other", second_address, config.clone()),
         ];
         for (node, neighbour) in nodes.iter_mut().zip([second_address, first_address]) {
             node.handle_timeout(time_at_second(0));
@@ -82,21 +71,15 @@ impl NodePair {
             node.handle_neighbours(time_at_second(0), vec![neighbour]);
             node.set_founder(true);
         }
-        let mut pair = Self {
-            nodes,
-            codec: MessageCodec::new("test"),
-            elapsed_seconds: 0,
-            message_sizes: Vec::new(),
-            loss_rng: None,
-        };
+        let mut pair = Self { network: TestNetwork::from_nodes(nodes.into()) };
         // The other members are loaded only after the two nodes have met and their updates about each other
         // have settled.
         pair.run_rounds(40);
-        let now = time_at_second(pair.elapsed_seconds);
-        for (node, members) in pair.nodes.iter_mut().zip([first_members, second_members]) {
+        let now = pair.network.now();
+        for (node, members) in pair.network.nodes.iter_mut().zip([first_members, second_members]) {
             node.warm_start(now, members);
         }
-        pair.message_sizes.clear();
+        pair.network.sent_datagrams.clear();
         pair
     }
 
@@ -111,26 +94,16 @@ impl NodePair {
     /// Advances the clock by one second, fires the timers of the node `initiator`, and delivers messages
     /// until both nodes are quiet. The other node only responds.
     fn run_round(&mut self, initiator: usize) {
-        self.elapsed_seconds += 1;
-        let now = time_at_second(self.elapsed_seconds);
-        self.nodes[initiator].handle_timeout(now);
-        loop {
-            let next = [initiator, 1 - initiator].into_iter().find_map(|sender_index| {
-                let transmit = self.nodes[sender_index].poll_transmit()?;
-                Some((sender_index, transmit))
-            });
-            let Some((sender_index, transmit)) = next else { return };
-            let Transmit::Datagram { message, .. } = transmit else { continue };
-            let bytes = self.codec.encode(&message);
-            self.message_sizes.push(bytes.len());
-            if self.loss_rng.as_mut().is_some_and(|rng| rng.random_ratio(1, 4)) {
-                continue;
-            }
-            let message = self.codec.decode(&bytes).unwrap();
-            let source =
-                MessageSource::Datagram { from: PAIR_ADDRESSES[sender_index].into(), len: bytes.len() };
-            self.nodes[1 - sender_index].handle_message(now, source, message).unwrap();
-        }
+        self.network.now_millis += 1_000;
+        let now = self.network.now();
+        self.network.nodes[initiator].handle_timeout(now);
+        self.network.deliver_until_quiet(initiator);
+        assert_eq!(self.network.rejected_count, 0);
+    }
+
+    /// Returns the encoded length of each message so far, in bytes and in the order of sending.
+    fn message_sizes(&self) -> Vec<usize> {
+        self.network.sent_datagrams.iter().map(|datagram| datagram.bytes.len()).collect()
     }
 
     /// Sends the node `receiver_index` one delta, which holds the writes of `owner` above `after_version`.
@@ -145,26 +118,20 @@ impl NodePair {
         let known_revision = Some((replica.generation(), Version(after_version)));
         let deltas = vec![
             replica
-                .build_delta(
-                    id,
-                    &introduction,
-                    known_revision,
-                    time_at_second(self.elapsed_seconds).moment,
-                    60_000,
-                )
+                .build_delta(id, &introduction, known_revision, self.network.now().moment, 60_000)
                 .unwrap(),
         ];
         let heartbeat_state = HeartbeatState { generation: owner.generation(), heartbeat };
         let sender = Sender { id, head: heartbeat_state, max: replica.max_version() };
         let message =
             Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
-        let now = time_at_second(self.elapsed_seconds);
+        let now = self.network.now();
         let source = MessageSource::Datagram { from: address, len: 100 };
-        self.nodes[receiver_index].handle_message(now, source, message).unwrap();
+        self.network.nodes[receiver_index].handle_message(now, source, message).unwrap();
     }
 
     fn has_converged(&self) -> bool {
-        let [first, second] = &self.nodes;
+        let [first, second] = &self.network.nodes[..] else { unreachable!("a pair") };
         first.node_ids() == second.node_ids()
             && first.node_ids().iter().all(|&id| {
                 first.replica(id).map(|replica| (replica.generation(), replica.max_version()))
@@ -178,10 +145,10 @@ impl NodePair {
         for _ in 0..max_rounds {
             self.run_round(0);
             if self.has_converged() {
-                return self.message_sizes.iter().sum();
+                return self.message_sizes().iter().sum();
             }
         }
-        panic!("not equal after {:?}", self.message_sizes);
+        panic!("not equal after {:?}", self.message_sizes());
     }
 }
 
@@ -210,8 +177,8 @@ fn reconciling_ten_changed_owners_among_ten_thousand_takes_two_kilobytes() {
     let mut pair = diverged_pair(10_000, 10, &Config::new("test"));
     assert!(!pair.has_converged());
     let bytes = pair.bytes_until_converged(6);
-    println!("{:?}", pair.message_sizes);
-    assert!(bytes <= 2_000, "{bytes}: {:?}", pair.message_sizes);
+    println!("{:?}", pair.message_sizes());
+    assert!(bytes <= 2_000, "{bytes}: {:?}", pair.message_sizes());
 }
 
 /// Builds a pair that agrees on a thousand members, and then lets each of the first `writer_count` members
@@ -261,7 +228,7 @@ fn reconciling_many_owners_takes_few_bytes_in_either_direction() {
         assert!(
             bytes <= max_bytes,
             "{ahead_index} knows of {writer_count} owners: {bytes} bytes: {:?}",
-            pair.message_sizes
+            pair.message_sizes()
         );
     }
 }
@@ -272,7 +239,7 @@ fn reconciling_many_owners_takes_few_bytes_in_either_direction() {
 fn truncated_digest_does_not_cause_redundant_deltas() {
     let mut pair = pair_after_writes(150, 1, |node, owner| node == 1 || owner != 20);
     pair.bytes_until_converged(1);
-    assert!(pair.message_sizes.len() == 2 && pair.message_sizes[1] < 400, "{:?}", pair.message_sizes);
+    assert!(pair.message_sizes().len() == 2 && pair.message_sizes()[1] < 400, "{:?}", pair.message_sizes());
 }
 
 /// A quarter of all datagrams is lost, and the pair must still converge within eight rounds.
@@ -280,12 +247,13 @@ fn truncated_digest_does_not_cause_redundant_deltas() {
 fn later_exchanges_repair_lost_datagrams() {
     for seed in 0..20 {
         let mut pair = pair_with_one_node_ahead(usize::from(seed % 2 == 0), 100, 1);
-        pair.loss_rng = Some(Rng::new(seed));
+        pair.network.rng = Rng::new(seed);
+        pair.network.faults.loss_percent = 25;
         let converged_round = (0..8).find(|_| {
             pair.run_rounds(1);
             pair.has_converged()
         });
-        assert!(converged_round.is_some(), "not equal after {:?}", pair.message_sizes);
+        assert!(converged_round.is_some(), "not equal after {:?}", pair.message_sizes());
     }
 }
 
@@ -356,7 +324,7 @@ fn owner_with_a_large_backlog_does_not_starve_small_owners() {
     let mut pair = NodePair::new(&old_members, &new_members, &Config::new("test"));
     let replicated_version = |pair: &NodePair, node: &Gossiper| {
         let id = NodeName::new(node.name().as_str()).unwrap().id();
-        pair.nodes[0].replica(id).unwrap().max_version().0
+        pair.network.nodes[0].replica(id).unwrap().max_version().0
     };
     let mut exchange_count = 0;
     while owners[1..41].iter().any(|node| replicated_version(&pair, node) < 2) {
@@ -364,13 +332,13 @@ fn owner_with_a_large_backlog_does_not_starve_small_owners() {
         pair.run_round(0);
         exchange_count += 1;
         assert!(exchange_count < 20, "the small owners are starved");
-        let has_requested_deltas = pair.message_sizes.len() > 2;
+        let has_requested_deltas = pair.message_sizes().len() > 2;
         assert!(
             !has_requested_deltas || replicated_version(&pair, &owners[0]) > version_before,
             "the large owner makes progress"
         );
     }
-    println!("{exchange_count}: {:?}", pair.message_sizes);
+    println!("{exchange_count}: {:?}", pair.message_sizes());
 }
 
 /// The datagram limit holds whether the two nodes differ in a few members or in all of them.
@@ -387,7 +355,7 @@ fn every_message_fits_a_datagram_with_a_hundred_thousand_members() {
     for old_members in [&old_members, &no_members] {
         let mut pair = NodePair::new(old_members, &new_members, &Config::new("test"));
         pair.run_rounds(20);
-        let largest = pair.message_sizes.iter().max().unwrap();
-        assert!((1_000..=1_200).contains(largest), "{largest}");
+        let largest = pair.message_sizes().into_iter().max().unwrap();
+        assert!((1_000..=1_200).contains(&largest), "{largest}");
     }
 }

@@ -4,14 +4,11 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Gossiper, Identity, Key, Lifetime, Moment, NodeName, PersistMark, SavePayload, SaveRequest,
-    SavedState, Time, Value, WallClock,
+    Config, Gossiper, Identity, Key, Lifetime, NodeName, PersistMark, SavePayload, SaveRequest, SavedState,
+    Time, Value,
 };
 
-fn time_at_millis(millis: u64) -> Time {
-    let moment = Moment::default() + Duration::from_millis(millis);
-    Time { moment, wall: WallClock(1_800_000_000_000 + millis) }
-}
+use crate::network::time_at_millis;
 
 fn durable_node() -> Gossiper {
     let identity =

@@ -9,6 +9,7 @@ mod embedder;
 mod exchange_byte_cost;
 mod golden_messages;
 mod incremental_saves;
+mod network;
 mod queries;
 mod replayed_messages;
 mod topics;

@@ -1,50 +1,27 @@
 //! Tests publishing to topics and reading from them: order, resuming, retention and gaps.
 //!
-//! The tests pass datagrams between the nodes by hand, without loss or delay.
+//! The nodes exchange datagrams without loss or delay.
 
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Delivery, Gap, Gossiper, Identity, MessageCodec, MessageSource, Moment, NodeName, PublishError,
-    Time, Topic, TopicReader, Transmit, Value, WallClock,
+    Config, Delivery, Gap, Gossiper, PublishError, Time, Topic, TopicReader, Value, WallClock,
 };
 
-const START_WALL_MILLIS: u64 = 1_800_000_000_000;
-
-fn time_at_millis(millis: u64) -> Time {
-    let moment = Moment::default() + Duration::from_millis(millis);
-    Time { moment, wall: WallClock(START_WALL_MILLIS + millis) }
-}
-
-fn start_node(name: &str, saved: Option<tidings_core::SavedState>, config: Config, now: Time) -> Gossiper {
-    let address = ([10, 0, 0, name.as_bytes()[0]], 1).into();
-    Gossiper::new(config, Identity { name: NodeName::new(name).unwrap(), address, saved }, 7, now).unwrap()
-}
+use crate::network::{TestNetwork, restart_node, start_node, time_at_millis, topic};
 
 fn config() -> Config {
     Config { retention: Duration::from_secs(10), topic_keys: 8, ..Config::new("test") }
 }
 
-/// Fires the timers of all `nodes`, and delivers their datagrams until none is left.
-fn exchange_until_quiet(now: Time, nodes: &mut [Gossiper]) {
-    let codec = MessageCodec::new("test");
-    for node in nodes.iter_mut() {
-        node.handle_timeout(now);
-    }
-    while let Some((from, transmit)) =
-        nodes.iter_mut().find_map(|node| Some((node.address(), node.poll_transmit()?)))
-    {
-        let Transmit::Datagram { to, message } = transmit else { continue };
-        let Some(receiver) = nodes.iter_mut().find(|node| node.address() == to) else { continue };
-        let len = codec.encode(&message).len();
-        let _ = receiver.handle_message(now, MessageSource::Datagram { from, len }, message);
-    }
-}
-
-/// Runs `nodes` from `start_millis` to `end_millis`, in steps of ten milliseconds.
-fn run_nodes(nodes: &mut [Gossiper], start_millis: u64, end_millis: u64) {
+/// Runs the nodes from `start_millis` to `end_millis`, in steps of ten milliseconds.
+fn run_nodes(network: &mut TestNetwork, start_millis: u64, end_millis: u64) {
     for millis in (start_millis..end_millis).step_by(10) {
-        exchange_until_quiet(time_at_millis(millis), nodes);
+        network.now_millis = millis;
+        for node in &mut network.nodes {
+            node.handle_timeout(time_at_millis(millis));
+        }
+        network.deliver_until_quiet(0);
     }
 }
 
@@ -71,66 +48,68 @@ fn publish(node: &mut Gossiper, now_millis: u64, texts: &[&str]) {
     }
 }
 
-fn topic() -> Topic {
-    Topic::new("news").unwrap()
-}
-
-fn joined_pair() -> [Gossiper; 2] {
-    let mut nodes = ["ann", "bob"].map(|name| start_node(name, None, config(), time_at_millis(0)));
-    let ann_address = nodes[0].address();
-    nodes[1].handle_seeds(time_at_millis(0), vec![ann_address]);
-    run_nodes(&mut nodes, 0, 5_000);
-    nodes
+fn joined_pair() -> TestNetwork {
+    let mut network =
+        TestNetwork::from_nodes(["ann", "bob"].map(|name| start_node(name, config(), 0)).into());
+    let ann_address = network.nodes[0].address();
+    network.nodes[1].handle_seeds(time_at_millis(0), vec![ann_address]);
+    run_nodes(&mut network, 0, 5_000);
+    network
 }
 
 #[test]
 fn reader_receives_each_message_once_and_in_order() {
-    let mut nodes = joined_pair();
-    publish(&mut nodes[0], 5_000, &["old"]);
-    run_nodes(&mut nodes, 5_000, 6_000);
-    let mut new_reader = nodes[1].topic_reader(time_at_millis(6_000), topic(), Duration::ZERO);
-    let mut backdated_reader = nodes[1].topic_reader(time_at_millis(6_000), topic(), Duration::from_secs(60));
-    publish(&mut nodes[0], 6_000, &["a", "b", "c"]);
-    run_nodes(&mut nodes, 6_000, 7_000);
-    publish(&mut nodes[0], 7_000, &["d"]);
-    run_nodes(&mut nodes, 7_000, 8_000);
-    assert_eq!(read_as_text(&nodes[1], &mut new_reader, &nodes[0], 8_000), "a b c d");
-    assert_eq!(read_as_text(&nodes[1], &mut new_reader, &nodes[0], 8_000), "");
-    assert_eq!(read_as_text(&nodes[1], &mut backdated_reader, &nodes[0], 8_000), "old a b c d");
-    let mut publisher_reader = nodes[0].topic_reader(time_at_millis(8_000), topic(), Duration::ZERO);
-    publish(&mut nodes[0], 8_000, &["e"]);
-    assert_eq!(read_as_text(&nodes[0], &mut publisher_reader, &nodes[0], 8_000), "e");
+    let mut network = joined_pair();
+    publish(&mut network.nodes[0], 5_000, &["old"]);
+    run_nodes(&mut network, 5_000, 6_000);
+    let mut new_reader = network.nodes[1].topic_reader(time_at_millis(6_000), topic(), Duration::ZERO);
+    let mut backdated_reader =
+        network.nodes[1].topic_reader(time_at_millis(6_000), topic(), Duration::from_secs(60));
+    publish(&mut network.nodes[0], 6_000, &["a", "b", "c"]);
+    run_nodes(&mut network, 6_000, 7_000);
+    publish(&mut network.nodes[0], 7_000, &["d"]);
+    run_nodes(&mut network, 7_000, 8_000);
+    assert_eq!(read_as_text(&network.nodes[1], &mut new_reader, &network.nodes[0], 8_000), "a b c d");
+    assert_eq!(read_as_text(&network.nodes[1], &mut new_reader, &network.nodes[0], 8_000), "");
+    assert_eq!(
+        read_as_text(&network.nodes[1], &mut backdated_reader, &network.nodes[0], 8_000),
+        "old a b c d"
+    );
+    let mut publisher_reader = network.nodes[0].topic_reader(time_at_millis(8_000), topic(), Duration::ZERO);
+    publish(&mut network.nodes[0], 8_000, &["e"]);
+    assert_eq!(read_as_text(&network.nodes[0], &mut publisher_reader, &network.nodes[0], 8_000), "e");
 }
 
 #[test]
 fn topic_reader_can_resume_on_another_node() {
-    let mut nodes = joined_pair();
-    let mut reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
-    publish(&mut nodes[0], 5_000, &["a", "b"]);
-    run_nodes(&mut nodes, 5_000, 6_000);
-    assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 6_000), "a b");
+    let mut network = joined_pair();
+    let mut reader = network.nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
+    publish(&mut network.nodes[0], 5_000, &["a", "b"]);
+    run_nodes(&mut network, 5_000, 6_000);
+    assert_eq!(read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 6_000), "a b");
     let position = reader.position(time_at_millis(6_000).wall);
-    publish(&mut nodes[0], 6_000, &["c"]);
-    publish(&mut nodes[1], 6_000, &["first"]);
-    run_nodes(&mut nodes, 6_000, 7_000);
-    let mut resumed_reader = nodes[0].resume_topic_reader(time_at_millis(7_000), topic(), &position).unwrap();
-    assert_eq!(read_as_text(&nodes[0], &mut resumed_reader, &nodes[0], 7_000), "c");
-    assert_eq!(read_as_text(&nodes[0], &mut resumed_reader, &nodes[1], 7_000), "first");
-    assert!(nodes[0].resume_topic_reader(time_at_millis(7_000), topic(), &position[..9]).is_err());
+    publish(&mut network.nodes[0], 6_000, &["c"]);
+    publish(&mut network.nodes[1], 6_000, &["first"]);
+    run_nodes(&mut network, 6_000, 7_000);
+    let mut resumed_reader =
+        network.nodes[0].resume_topic_reader(time_at_millis(7_000), topic(), &position).unwrap();
+    assert_eq!(read_as_text(&network.nodes[0], &mut resumed_reader, &network.nodes[0], 7_000), "c");
+    assert_eq!(read_as_text(&network.nodes[0], &mut resumed_reader, &network.nodes[1], 7_000), "first");
+    assert!(network.nodes[0].resume_topic_reader(time_at_millis(7_000), topic(), &position[..9]).is_err());
 }
 
 #[test]
 fn resumed_reader_gets_a_gap_if_messages_may_have_expired() {
     let read_after_resume = |stopped_wall_millis: u64, resumed_wall_millis: u64| {
-        let mut nodes = joined_pair();
-        let reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
+        let mut network = joined_pair();
+        let reader = network.nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
         let position = reader.position(WallClock(stopped_wall_millis));
-        publish(&mut nodes[0], 5_000, &["a"]);
-        publish(&mut nodes[0], 30_000, &["b"]);
-        run_nodes(&mut nodes, 30_000, 31_000);
+        publish(&mut network.nodes[0], 5_000, &["a"]);
+        publish(&mut network.nodes[0], 30_000, &["b"]);
+        run_nodes(&mut network, 30_000, 31_000);
         let now = Time { wall: WallClock(resumed_wall_millis), ..time_at_millis(31_000) };
-        let mut resumed_reader = nodes[1].resume_topic_reader(now, topic(), &position).unwrap();
-        read_as_text(&nodes[1], &mut resumed_reader, &nodes[0], 31_000)
+        let mut resumed_reader = network.nodes[1].resume_topic_reader(now, topic(), &position).unwrap();
+        read_as_text(&network.nodes[1], &mut resumed_reader, &network.nodes[0], 31_000)
     };
     let wall_millis = |millis| time_at_millis(millis).wall.0;
     assert_eq!(
@@ -157,23 +136,23 @@ fn resumed_reader_gets_a_gap_if_messages_may_have_expired() {
 
 #[test]
 fn topic_keeps_retained_messages_and_counts_missed_messages() {
-    let mut nodes = joined_pair();
-    let mut reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
+    let mut network = joined_pair();
+    let mut reader = network.nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
     let seven_messages = ["a", "b", "c", "d", "e", "f", "g"];
-    publish(&mut nodes[0], 5_000, &seven_messages);
-    let result = nodes[0].publish(time_at_millis(9_000), &topic(), Value::from("h"));
+    publish(&mut network.nodes[0], 5_000, &seven_messages);
+    let result = network.nodes[0].publish(time_at_millis(9_000), &topic(), Value::from("h"));
     assert_eq!(result, Err(PublishError::Full { wait: Duration::from_secs(6) }));
-    publish(&mut nodes[0], 15_000, &["h"]);
-    run_nodes(&mut nodes, 15_000, 16_000);
+    publish(&mut network.nodes[0], 15_000, &["h"]);
+    run_nodes(&mut network, 15_000, 16_000);
     // Slots are reused after the retention time, so the last message has overwritten the first.
-    assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 16_000), "-1 b c d e f g h");
-    publish(&mut nodes[0], 16_000, &["i"]);
-    run_nodes(&mut nodes, 16_000, 17_000);
-    assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 17_000), "i");
-    publish(&mut nodes[0], 30_000, &["j"]);
-    run_nodes(&mut nodes, 43_000, 44_000);
+    assert_eq!(read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 16_000), "-1 b c d e f g h");
+    publish(&mut network.nodes[0], 16_000, &["i"]);
+    run_nodes(&mut network, 16_000, 17_000);
+    assert_eq!(read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 17_000), "i");
+    publish(&mut network.nodes[0], 30_000, &["j"]);
+    run_nodes(&mut network, 43_000, 44_000);
     assert_eq!(
-        read_as_text(&nodes[1], &mut reader, &nodes[0], 44_000),
+        read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 44_000),
         "-1",
         "the message expired before it was read"
     );
@@ -190,45 +169,45 @@ fn complete_save(node: &mut Gossiper, now_millis: u64) -> tidings_core::SavedSta
 fn publisher_crash_causes_a_gap_but_a_clean_restart_does_not() {
     let durable_config = || Config { durable: true, ..config() };
     for (leaves, expected) in [(true, ""), (false, "-?")] {
-        let mut nodes = joined_pair();
-        let [ann, bob] = &mut nodes;
+        let mut network = joined_pair();
+        let [ann, bob] = &mut network.nodes[..] else { unreachable!("a pair") };
         let ann_address = ann.address();
-        *ann = start_node("ann", None, durable_config(), time_at_millis(5_000));
+        *ann = start_node("ann", durable_config(), 5_000);
         complete_save(ann, 5_000);
         bob.handle_seeds(time_at_millis(5_000), vec![ann_address]);
-        run_nodes(&mut nodes, 5_000, 8_000);
-        let mut reader = nodes[1].topic_reader(time_at_millis(8_000), topic(), Duration::ZERO);
-        publish(&mut nodes[0], 8_000, &["a", "b"]);
-        run_nodes(&mut nodes, 8_000, 9_000);
-        assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 9_000), "a b");
-        nodes[0]
+        run_nodes(&mut network, 5_000, 8_000);
+        let mut reader = network.nodes[1].topic_reader(time_at_millis(8_000), topic(), Duration::ZERO);
+        publish(&mut network.nodes[0], 8_000, &["a", "b"]);
+        run_nodes(&mut network, 8_000, 9_000);
+        assert_eq!(read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 9_000), "a b");
+        network.nodes[0]
             .set(time_at_millis(9_000), [(tidings_core::Key::new("k").unwrap(), Value::from("v"))])
             .unwrap();
         if leaves {
-            nodes[0].leave(time_at_millis(9_000));
+            network.nodes[0].leave(time_at_millis(9_000));
         }
-        let saved_state = complete_save(&mut nodes[0], 9_000);
-        run_nodes(&mut nodes, 9_000, 10_000);
-        nodes[0] = start_node("ann", Some(saved_state), durable_config(), time_at_millis(12_000));
-        complete_save(&mut nodes[0], 12_000);
-        let bob_address = nodes[1].address();
-        nodes[0].handle_seeds(time_at_millis(12_000), vec![bob_address]);
-        run_nodes(&mut nodes, 12_000, 15_000);
+        let saved_state = complete_save(&mut network.nodes[0], 9_000);
+        run_nodes(&mut network, 9_000, 10_000);
+        network.nodes[0] = restart_node("ann", Some(saved_state), durable_config(), 12_000);
+        complete_save(&mut network.nodes[0], 12_000);
+        let bob_address = network.nodes[1].address();
+        network.nodes[0].handle_seeds(time_at_millis(12_000), vec![bob_address]);
+        run_nodes(&mut network, 12_000, 15_000);
         assert_eq!(
-            read_as_text(&nodes[1], &mut reader, &nodes[0], 15_000),
+            read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 15_000),
             expected,
             "before anything new is published"
         );
-        publish(&mut nodes[0], 15_000, &["c"]);
-        run_nodes(&mut nodes, 15_000, 16_000);
-        assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 16_000), "c");
+        publish(&mut network.nodes[0], 15_000, &["c"]);
+        run_nodes(&mut network, 15_000, 16_000);
+        assert_eq!(read_as_text(&network.nodes[1], &mut reader, &network.nodes[0], 16_000), "c");
     }
 }
 
 #[test]
 fn reader_gets_one_gap_per_publisher_crash() {
     let durable_config = || Config { durable: true, ..config() };
-    let mut ann = start_node("ann", None, durable_config(), time_at_millis(0));
+    let mut ann = start_node("ann", durable_config(), 0);
     complete_save(&mut ann, 0);
     let mut reader = ann.topic_reader(time_at_millis(0), topic(), Duration::ZERO);
     publish(&mut ann, 0, &["a"]);
@@ -244,7 +223,7 @@ fn reader_gets_one_gap_per_publisher_crash() {
         .unwrap();
         let saved_state = complete_save(&mut ann, now_millis);
         publish(&mut ann, now_millis, &["lost"]);
-        ann = start_node("ann", Some(saved_state), durable_config(), time_at_millis(now_millis + 500));
+        ann = restart_node("ann", Some(saved_state), durable_config(), now_millis + 500);
         complete_save(&mut ann, now_millis + 500);
     }
     publish(&mut ann, 3_000, &["d"]);
@@ -253,7 +232,7 @@ fn reader_gets_one_gap_per_publisher_crash() {
 
 #[test]
 fn shared_topic_keys_are_exempt_from_the_key_limit() {
-    let mut ann = start_node("ann", None, Config { max_keys: 20, ..config() }, time_at_millis(0));
+    let mut ann = start_node("ann", Config { max_keys: 20, ..config() }, 0);
     for number in 0..100 {
         let topic = Topic::new(&format!("t{number}")).unwrap();
         ann.publish(time_at_millis(20_000 * number), &topic, Value::from("x")).unwrap();

@@ -4,20 +4,14 @@
 //! or fails, and it has capacity of its own. A durable write becomes visible only once it is saved.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use tidings_core::{
-    Config, Gossiper, Key, Lifetime, Moment, PersistRequest, Request, RequestOutcome, RequestPolicy, Time,
-    Value, Version, WallClock, WriteError,
+    Config, Gossiper, Key, Lifetime, PersistRequest, Request, RequestOutcome, RequestPolicy, Time, Value,
+    Version, WriteError,
 };
 
+use crate::network::time_at_millis;
 use crate::write_request_limits::{MINUTE, key, replicate, start_node, start_requester_ann};
-
-/// Returns the time `millis` milliseconds after the start.
-fn time_at_millis(millis: u64) -> Time {
-    let moment = Moment::default() + Duration::from_millis(millis);
-    Time { moment, wall: WallClock(1_800_000_000_000 + millis) }
-}
 
 fn durable_node(config: Config) -> Gossiper {
     let mut node = start_node("ann", Vec::new(), Config { durable: true, ..config }, time_at_millis(0));

@@ -8,21 +8,16 @@ use std::time::Duration;
 use tidings_core::wire::Writer;
 use tidings_core::{
     ABSENT_REVISION, Body, Config, DeltaBatch, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
-    Identity, Introduction, Key, Lifetime, Message, MessageSource, Moment, NodeName, Request, RequestError,
-    RequestOutcome, RequestPolicy, SavedState, Sender, Time, UnansweredReason, Value, Version, WallClock,
-    WriteError,
+    Identity, Introduction, Key, Lifetime, Message, MessageSource, NodeName, Request, RequestError,
+    RequestOutcome, RequestPolicy, SavedState, Sender, Time, UnansweredReason, Value, Version, WriteError,
 };
+
+use crate::network::time_at_second;
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 /// The maximum number of nodes for which an owner keeps an acknowledgement, the record of how it answered
 /// that node's write requests.
 const MAX_REQUESTERS: usize = 1_024;
-
-/// Returns the time `seconds` seconds after the start.
-pub(crate) fn time_at_second(seconds: u64) -> Time {
-    let moment = Moment::default() + Duration::from_secs(seconds);
-    Time { moment, wall: WallClock(1_800_000_000_000 + 1_000 * seconds) }
-}
 
 pub(crate) fn node_with_policy(name: &str, entries: Vec<(Key, Entry)>, policy: RequestPolicy) -> Gossiper {
     let config = Config { requests: policy, ..Config::new("test") };

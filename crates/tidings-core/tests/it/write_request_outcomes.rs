@@ -12,9 +12,10 @@ use tidings_core::{
     RequestOutcome, RequestPolicy, Time, Transmit, UnansweredReason, Value, Version, WriteError,
 };
 
+use crate::network::time_at_second;
 use crate::write_request_limits::{
     MINUTE, count_own_keys, key, node_with_policy, replicate, replicate_with_byte_limit, start_node,
-    start_owner, start_requester_ann, time_at_second,
+    start_owner, start_requester_ann,
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -10,7 +10,7 @@ use tidings_core::{
     WriteError,
 };
 
-use crate::queries::{NetworkFaults, TestNetwork, time_at_millis};
+use crate::network::{NetworkFaults, TestNetwork, time_at_millis};
 
 fn start_traced_write(network: &mut TestNetwork, value: &str, timeout_millis: u64) -> QueryId {
     let request = Request::new(Key::new("traced").unwrap(), Some(Value::from(value)));

@@ -7,18 +7,21 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::cql_client::CqlConnection;
 use crate::observer_processes::{ObservingAgent, WatchProcess, run_cassandra_status};
 use crate::ring_harness::CassandraRing;
+use crate::wait::poll_until_ok;
 
 mod cql_client;
 mod observer_processes;
 mod ring_harness;
+#[allow(dead_code, reason = "shared with the `it` tests, which use all of it")]
+#[path = "../it/harness/wait.rs"]
+mod wait;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -264,18 +267,11 @@ fn assert_eventually_eq<T: PartialEq + Debug>(
     expected: T,
     mut get_actual: impl FnMut() -> T,
 ) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    poll_until_ok(WAIT_TIMEOUT, || {
         let actual = get_actual();
-        if actual == expected {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting until {description}: expected {expected:?}, got {actual:?}"
-        );
-        sleep(Duration::from_millis(200));
-    }
+        let describe = || format!("still waiting until {description}: expected {expected:?}, got {actual:?}");
+        if actual == expected { Ok(()) } else { Err(describe()) }
+    });
 }
 
 fn send_signal(pid: u32, signal: &str) {

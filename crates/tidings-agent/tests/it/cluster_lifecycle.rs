@@ -2,7 +2,8 @@
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, reserve_address, sleep_between_polls};
+use crate::harness::wait::wait_until;
+use crate::harness::{Agent, reserve_address};
 
 /// Starts `size` agents and waits until they all know each other. The first agent is the seed, and the last
 /// one uses `data_dir`.
@@ -119,9 +120,7 @@ fn leaving_agent_ignores_repeated_signals_and_logs_missing_acks() {
     crashed_agent.wait_for_exit();
     leaving_agent.signal("INT");
     let log_contains = |text: &str| std::fs::read_to_string(&log_path).expect("a log").contains(text);
-    while !log_contains("received a stop signal") {
-        sleep_between_polls();
-    }
+    wait_until("the agent is stopping", || log_contains("received a stop signal"));
     leaving_agent.signal("INT");
     leaving_agent.signal("TERM");
     assert_eq!(leaving_agent.wait_for_exit().code(), Some(0));

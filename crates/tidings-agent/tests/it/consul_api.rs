@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, HttpResponse, http_request, sleep_between_polls};
+use crate::harness::wait::sleep_between_polls;
+use crate::harness::{Agent, HttpResponse, http_request};
 use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
 
 mod definition_files;

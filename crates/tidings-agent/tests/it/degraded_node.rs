@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, reserve_address, wait_for_log};
 
 /// Registers the service `web` with a TCP check, which passes until the returned listener is dropped.
@@ -161,9 +162,7 @@ fn file_descriptor_exhaustion_is_not_reported_as_ip_address_loss() {
     // The agent checks its address at least once in ten rounds.
     let mut wait_ten_rounds = || {
         let initial_heartbeat = read_heartbeat();
-        while read_heartbeat() < initial_heartbeat + 10 {
-            crate::harness::sleep_between_polls();
-        }
+        wait_until("ten rounds have passed", || read_heartbeat() >= initial_heartbeat + 10);
     };
     wait_ten_rounds();
     let original_limit = agent.set_open_file_limit(1);

@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{
-    Agent, CommandOutput, HttpResponse, http_request, run_tidings, sleep_between_polls, tidings_command,
-};
+use crate::harness::wait::poll_until_ok;
+use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run_tidings, tidings_command};
 
 fn parse_steps(output: &CommandOutput) -> Vec<Value> {
     output.stdout.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
@@ -203,19 +202,19 @@ fn demo_has_a_service_whose_instances_can_fail_and_go_into_maintenance() {
         response.json()
     };
     let wait_for_health = |expected: [&str; 3]| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        loop {
+        poll_until_ok(Duration::from_secs(20), || {
             let instances = request("GET /v1/services", "");
             let health_on = |node: &str| {
                 let instance = instances.as_array()?.iter().find(|instance| instance["node"] == node)?;
                 instance["health"].as_str()
             };
-            if ["node-1", "node-2", "node-3"].map(health_on) == expected.map(Some) {
-                return;
+            let health = ["node-1", "node-2", "node-3"].map(health_on);
+            if health == expected.map(Some) {
+                Ok(())
+            } else {
+                Err(format!("expected {expected:?}: {instances}"))
             }
-            assert!(Instant::now() < deadline, "expected {expected:?}: {instances}");
-            sleep_between_polls();
-        }
+        });
     };
     wait_for_health(["passing", "passing", "passing"]);
 

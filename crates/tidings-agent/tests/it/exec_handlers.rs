@@ -14,8 +14,9 @@ use tempfile::TempDir;
 
 use crate::cluster_wide_reads::key_paths;
 use crate::doc_example_parser::{parse_examples, read_page};
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, reserve_address, run_tidings, tidings_command, wait_for_log};
-use crate::third_party_tools::{ServerProcess, wait_until};
+use crate::third_party_tools::ServerProcess;
 
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 const WATCH_WEB: [&str; 4] = ["services", "web", "--live", "--watch"];

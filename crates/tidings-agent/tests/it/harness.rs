@@ -9,10 +9,14 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
+
+use wait::poll_until_ok;
+
+pub(crate) mod wait;
 
 /// A running `tidings agent` process, which is killed when this handle is dropped.
 pub(crate) struct Agent {
@@ -274,14 +278,10 @@ impl Agent {
 
     /// Waits up to a minute for the agent to exit, and returns its exit status.
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            if let Some(status) = self.child.try_wait().expect("the agent is a child") {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "{} goes on", self.name);
-            sleep_between_polls();
-        }
+        poll_until_ok(Duration::from_secs(60), || {
+            let status = self.child.try_wait().expect("the agent is a child");
+            status.ok_or_else(|| format!("{} goes on", self.name))
+        })
     }
 
     /// Sends an HTTP request to this agent's API and returns the response.
@@ -300,28 +300,21 @@ impl Agent {
     /// Polls `path` until its JSON body satisfies `condition`, and returns that body. Panics after 20
     /// seconds.
     pub(crate) fn poll_json_until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        loop {
+        poll_until_ok(Duration::from_secs(20), || {
             let body = self.get_json(path);
-            if condition(&body) {
-                return body;
-            }
-            assert!(Instant::now() < deadline, "{path} of {} never did what it should: {body}", self.name);
-            sleep_between_polls();
-        }
+            if condition(&body) { Ok(body) } else { Err(format!("{path} of {} is still {body}", self.name)) }
+        })
     }
 }
 
 /// Waits until the log file contains all `expected_texts`, and returns the whole log. Panics after 20
 /// seconds.
 pub(crate) fn wait_for_log(log_path: &Path, expected_texts: &[&str]) -> String {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
+    poll_until_ok(Duration::from_secs(20), || {
         let log = std::fs::read_to_string(log_path).expect("there is a log");
-        let Some(missing) = expected_texts.iter().find(|text| !log.contains(**text)) else { return log };
-        assert!(Instant::now() < deadline, "{missing:?} is not in the log: {log}");
-        sleep_between_polls();
-    }
+        let Some(missing) = expected_texts.iter().find(|text| !log.contains(**text)) else { return Ok(log) };
+        Err(format!("{missing:?} is not in the log: {log}"))
+    })
 }
 
 /// Returns a free loopback address for a process that starts later.
@@ -339,11 +332,6 @@ pub(crate) fn reserve_address() -> SocketAddr {
             return address;
         }
     }
-}
-
-/// Sleeps briefly, so that a polling loop leaves the CPU to the process that it waits for.
-pub(crate) fn sleep_between_polls() {
-    std::thread::sleep(Duration::from_millis(10));
 }
 
 impl Drop for Agent {

@@ -9,14 +9,14 @@ mod backlog;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::crash_watch::wait_until_crashes_are_detectable;
-use crate::harness::{Agent, http_request, sleep_between_polls};
+use crate::harness::wait::{poll_until_ok, sleep_between_polls, wait_until};
+use crate::harness::{Agent, http_request};
 use crate::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
-use crate::third_party_tools::wait_until;
 use answers::{NO_RESPONSE, ask, try_get};
 
 /// The interval is long enough that a busy machine does not make a running peer look silent.
@@ -90,8 +90,7 @@ fn table_column(table: &'static str, column: &str) -> Vec<(&'static str, &'stati
 /// Waits until `agent` gives all the answers in one `column` of `table`.
 #[track_caller]
 fn wait_for_answers(agent: &Agent, table: &'static str, column: &str) {
-    let deadline = Instant::now() + Duration::from_secs(40);
-    loop {
+    poll_until_ok(Duration::from_secs(40), || {
         let mut mismatches = String::new();
         for (question, expected) in table_column(table, column) {
             let actual = ask(agent, question);
@@ -99,12 +98,8 @@ fn wait_for_answers(agent: &Agent, table: &'static str, column: &str) {
                 mismatches.push_str(&format!("\n{question}: {actual:?} instead of {expected:?}"));
             }
         }
-        if mismatches.is_empty() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{column}:{mismatches}");
-        sleep_between_polls();
-    }
+        if mismatches.is_empty() { Ok(()) } else { Err(format!("{column}:{mismatches}")) }
+    });
 }
 
 /// Registers `service` at the address that stands for the agent's node: 127.0.0.1 for `a`, and so on.

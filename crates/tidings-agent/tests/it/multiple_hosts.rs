@@ -9,6 +9,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::harness::wait::poll_until_ok;
+
 mod connection_resets;
 #[cfg(feature = "consul")]
 mod dropped_gossip;
@@ -87,17 +89,13 @@ impl NamespacedHosts {
     /// Repeats a `tidings` command on `host` until its stdout contains `expected_text`. Panics after a
     /// minute.
     fn wait_for_output(&self, host: &str, args: &[&str], expected_text: &str) {
-        let started_at = Instant::now();
-        loop {
+        poll_until_ok(Duration::from_secs(60), || {
             let stdout = String::from_utf8_lossy(&self.run(host, args).stdout).into_owned();
-            if stdout.contains(expected_text) {
-                return;
-            }
-            assert!(
-                started_at.elapsed() < Duration::from_secs(60),
-                "{host}: {args:?} never says {expected_text:?}, but {stdout}"
-            );
-        }
+            let is_expected = stdout.contains(expected_text);
+            is_expected
+                .then_some(())
+                .ok_or_else(|| format!("{host}: {args:?} lacks {expected_text:?}: {stdout}"))
+        });
     }
 }
 

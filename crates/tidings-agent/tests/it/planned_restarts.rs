@@ -9,10 +9,8 @@ use std::thread;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{
-    Agent, http_request, reserve_address, run_failing_agent, sleep_between_polls, wait_for_log,
-};
-use crate::third_party_tools::wait_until;
+use crate::harness::wait::{sleep_between_polls, wait_until};
+use crate::harness::{Agent, http_request, reserve_address, run_failing_agent, wait_for_log};
 
 const RESTART_ON_INTERRUPT: [&str; 2] = ["--leave-on-interrupt", "off"];
 /// Settings with which no restart or pause of a test makes a node unreachable, even on a busy machine.
@@ -194,15 +192,12 @@ fn instance_is_only_a_fallback_once_the_gap_exceeds_the_patience() {
     assert_eq!([&fallback["live"], &fallback["doubtful"]], [false, true]);
     let consul_address = peer.consul_address.unwrap();
     let host = format!("Host: {consul_address}");
-    loop {
+    wait_until("Consul's clients get no instance", || {
         let response =
             http_request(consul_address, "GET /v1/health/service/web?passing HTTP/1.1", &[&host], b"");
         // On a busy machine, the bystander can be silent for so long that the agent counts as cut off.
-        if !response.body.starts_with("No cluster leader") && response.json() == json!([]) {
-            break;
-        }
-        sleep_between_polls();
-    }
+        !response.body.starts_with("No cluster leader") && response.json() == json!([])
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use domain::base::iana::{Rcode, Rtype};
 use domain::base::name::Name;
@@ -13,6 +13,7 @@ use domain::base::{Message, MessageBuilder};
 use domain::rdata::{A, Srv};
 use serde_json::{Value, json};
 
+use crate::harness::wait::wait_within;
 use crate::harness::{Agent, HttpResponse, http_request, wait_for_log};
 
 #[cfg(feature = "consul")]
@@ -197,10 +198,9 @@ fn blocking_lookup_returns_503_when_the_agent_leaves() {
     let etag = response_etag(&blocking_lookup(&agent, "\"another\"", "0s"));
     std::thread::scope(|scope| {
         let blocking_query = scope.spawn(|| blocking_lookup(&agent, &etag, "1h"));
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !agent.request("GET", "/metrics", b"").body.contains("\ntidings_event_readers 1\n") {
-            assert!(Instant::now() < deadline, "the request does not wait");
-        }
+        wait_within(Duration::from_secs(20), "the request waits", || {
+            agent.request("GET", "/metrics", b"").body.contains("\ntidings_event_readers 1\n")
+        });
         agent.signal("TERM");
         blocking_query.join().expect("it does not panic").assert_problem_json(503, "leaving");
     });

@@ -2,11 +2,12 @@
 //! automatically when a new process replaces it.
 
 use std::net::{SocketAddr, TcpListener};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, reserve_address, sleep_between_polls};
+use crate::harness::wait::poll_until_ok;
+use crate::harness::{Agent, reserve_address};
 
 mod crashed_instances;
 
@@ -15,16 +16,8 @@ mod crashed_instances;
 /// Binding is retried, because a child process that another test has forked holds a copy of an earlier
 /// listener until it calls `exec`.
 fn listen_on(address: SocketAddr) -> (TcpListener, SocketAddr) {
-    let started_at = Instant::now();
-    loop {
-        match TcpListener::bind(address) {
-            Ok(listener) => return (listener, address),
-            Err(error) => {
-                assert!(started_at.elapsed() < Duration::from_secs(10), "the port is not free: {error}");
-            }
-        }
-        sleep_between_polls();
-    }
+    let bind = || TcpListener::bind(address).map_err(|error| format!("the port is not free: {error}"));
+    (poll_until_ok(Duration::from_secs(10), bind), address)
 }
 
 fn register_web_service(agent: &Agent, address: SocketAddr, extra_args: &[&str]) {

@@ -13,7 +13,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::event_stream::EventStream;
-use crate::harness::{Agent, http_request, reserve_address, sleep_between_polls};
+use crate::harness::wait::wait_until;
+use crate::harness::{Agent, http_request, reserve_address};
 
 #[cfg(feature = "consul")]
 mod consul_dns;
@@ -39,14 +40,6 @@ impl Drop for ServerProcess {
         // SIGTERM lets nginx stop its worker processes, which SIGKILL would leave running.
         let _ = Command::new("kill").arg(&pid).status();
         let _ = self.0.wait();
-    }
-}
-
-pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let started_at = Instant::now();
-    while !condition() {
-        assert!(started_at.elapsed() < Duration::from_secs(60), "in a minute, {description} was never so");
-        sleep_between_polls();
     }
 }
 

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::definition_files::ConfigDir;
 use super::migration::RealConsul;
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request};
-use crate::third_party_tools::wait_until;
 
 /// Every file is valid for Consul. The probes aim at port 1 or at a name for a port, and never have to pass.
 const FILES: [(&str, &str); 9] = [

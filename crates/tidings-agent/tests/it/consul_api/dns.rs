@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 
 use super::{consul_put, repeat_blocking_query_until};
 use crate::dns_protocol::{answer_summary, query_with_edns};
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
 use crate::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
 use crate::service_discovery::dns_lookup;
-use crate::third_party_tools::{ServerProcess, wait_until, write_temp_file};
+use crate::third_party_tools::{ServerProcess, write_temp_file};
 
 const FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--dns", "127.0.0.1:0"];
 

@@ -9,8 +9,8 @@ use tidings_core::{Ack, Body, DeltaBatch, Message, MessageCodec, Rumor};
 
 use super::answers::{ask, try_get};
 use super::{FLAGS, register};
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
-use crate::third_party_tools::wait_until;
 
 const CLUSTER: &str = "backlog";
 const NATIVE_PATH: &str = "/v1/services/web?live=true";

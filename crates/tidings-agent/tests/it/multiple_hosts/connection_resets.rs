@@ -2,27 +2,22 @@
 //!
 //! The test resets connections with `ss --kill`, which needs a kernel with `CONFIG_INET_DIAG_DESTROY`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::NamespacedHosts;
-use crate::harness::sleep_between_polls;
+use crate::harness::wait::poll_until_ok;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
 /// Polls the status of the agent on `host` until it satisfies `condition`, and returns that status.
 fn wait_for_status(hosts: &NamespacedHosts, host: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    loop {
+    poll_until_ok(Duration::from_secs(90), || {
         let stdout = hosts.run(host, &["status", "-o", "json"]).stdout;
         let status: Value = serde_json::from_slice(&stdout).unwrap_or_default();
-        if condition(&status) {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "{host} never reached the expected status: {status}");
-        sleep_between_polls();
-    }
+        if condition(&status) { Ok(status) } else { Err(format!("the status of {host} is still {status}")) }
+    })
 }
 
 fn wait_for_three_rounds(hosts: &NamespacedHosts) {

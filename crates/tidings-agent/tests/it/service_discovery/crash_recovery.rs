@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, reserve_address, sleep_between_polls, wait_for_log};
+use crate::harness::wait::sleep_between_polls;
+use crate::harness::{Agent, reserve_address, wait_for_log};
 
 const LOST_CHECK_WARNING: &str =
     "service web (ID 2) is out of service because its saved health check was lost";

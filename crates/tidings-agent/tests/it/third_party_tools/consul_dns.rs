@@ -9,7 +9,8 @@ use std::thread;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{ServerProcess, start_nginx, wait_until, write_temp_file};
+use super::{ServerProcess, start_nginx, write_temp_file};
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
 
 /// An agent with the instances `blue` and `green` of the service `web`.

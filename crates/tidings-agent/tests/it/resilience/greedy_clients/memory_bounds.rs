@@ -3,12 +3,13 @@
 
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 
 use crate::event_stream::EventStream;
-use crate::harness::{Agent, sleep_between_polls};
+use crate::harness::Agent;
+use crate::harness::wait::wait_until;
 use crate::resilience::{metric_value, open_connections};
 
 static LARGE_VALUE: [u8; 60_000] = [b'x'; 60_000];
@@ -113,11 +114,7 @@ fn blocking_queries_hold_no_copy_of_the_instance_list() {
     };
     assert_memory_growth_below(&agent, 15.0, || {
         let blocking_queries: Vec<_> = (0..100).map(start_blocking_query).collect();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while metric_value(&agent, "tidings_event_readers") < 100.0 {
-            assert!(Instant::now() < deadline, "not all requests are waiting");
-            sleep_between_polls();
-        }
+        wait_until("all requests wait", || metric_value(&agent, "tidings_event_readers") >= 100.0);
         // Each blocking query reads the list once more before it waits. These requests queue behind those
         // reads.
         for _ in 0..3 {

@@ -5,15 +5,14 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use domain::base::iana::{Rcode, Rtype};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{
-    Agent, HttpResponse, http_request, reserve_address, run_tidings, sleep_between_polls, wait_for_log,
-};
+use crate::harness::wait::wait_within;
+use crate::harness::{Agent, HttpResponse, http_request, reserve_address, run_tidings, wait_for_log};
 use crate::service_discovery::dns_lookup;
 
 const DNS_AND_CONSUL_FLAGS: [&str; 4] = ["--dns", "127.0.0.1:0", "--consul", "127.0.0.1:0"];
@@ -114,11 +113,9 @@ fn oversized_node_state_makes_instance_health_unconfirmed() {
     assert_eq!(limited_agent.get_json("/v1/services/web/pick")["doubtful"], true);
     let targets = limited_agent.get_json("/v1/sd/prometheus?service=web");
     assert_eq!(targets[0]["labels"]["__meta_tidings_live"], "false");
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while consul_get(&limited_agent, "health/service/web?passing").body != "[]" {
-        assert!(Instant::now() < deadline, "Consul's clients still get the instance");
-        sleep_between_polls();
-    }
+    wait_within(Duration::from_secs(20), "Consul's clients get no instance", || {
+        consul_get(&limited_agent, "health/service/web?passing").body == "[]"
+    });
     let status_output = limited_agent.run_cli(&["status", "--check"]);
     let expected_texts = ["updates from big are rejected", "`max_bytes`"];
     let report = format!("{}{}", status_output.stdout, status_output.stderr);

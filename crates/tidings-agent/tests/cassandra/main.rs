@@ -18,6 +18,9 @@ use crate::wait::poll_until_ok;
 
 mod cql_client;
 mod observer_processes;
+#[allow(dead_code, reason = "shared with the `it` tests, which use all of it")]
+#[path = "../it/harness/process.rs"]
+mod process;
 mod ring_harness;
 #[allow(dead_code, reason = "shared with the `it` tests, which use all of it")]
 #[path = "../it/harness/wait.rs"]
@@ -63,8 +66,10 @@ fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
                 "with observers at {listen_ip}"
             );
 
-            watch.process.stop(signal);
-            agent.process.stop(signal);
+            for mut process in [watch.process, agent.process] {
+                send_signal(process.child.id(), signal);
+                process.child.wait().expect("the child process can be waited for");
+            }
             wait_for_gossip_rounds(&mut clients[0]);
             assert_eq!(
                 clients.each_mut().map(query_membership),

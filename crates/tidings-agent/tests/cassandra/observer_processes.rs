@@ -1,15 +1,14 @@
 //! Runs the three kinds of observer that the tests use: `tidings cassandra status`,
 //! `tidings cassandra watch`, and an agent with a Cassandra seed.
 
-use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
+use crate::WAIT_TIMEOUT;
+use crate::process::Process;
 use crate::ring_harness::node_ip;
-use crate::{WAIT_TIMEOUT, send_signal};
 
 const SEED_IP: &str = "127.0.0.1";
 
@@ -29,48 +28,15 @@ pub(crate) fn run_cassandra_status(args: &[&str]) -> Output {
         .expect("the program runs")
 }
 
-/// A child process whose output is read as JSON lines. The process is killed on drop.
-pub(crate) struct JsonLinesProcess {
-    child: Child,
-    lines: Receiver<Value>,
-}
-
-impl JsonLinesProcess {
-    fn spawn(mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().expect("the program runs");
-        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
-                let _ = sender.send(serde_json::from_str(&line).expect("a JSON line"));
-            }
-        });
-        Self { child, lines }
-    }
-
-    /// Sends a signal, and waits until the process has exited.
-    pub(crate) fn stop(mut self, signal: &str) {
-        send_signal(self.child.id(), signal);
-        self.child.wait().expect("the child process can be waited for");
-    }
-}
-
-impl Drop for JsonLinesProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// A running `tidings cassandra watch`.
 pub(crate) struct WatchProcess {
-    pub(crate) process: JsonLinesProcess,
+    pub(crate) process: Process,
 }
 
 impl WatchProcess {
     /// Starts `tidings cassandra watch`, and waits until it has printed the ring's initial state.
     pub(crate) fn start(listen_ip: &str) -> Self {
-        let process = JsonLinesProcess::spawn(tidings_command(&[
+        let process = Process::spawn_reading(&mut tidings_command(&[
             "cassandra",
             "watch",
             "--seed",
@@ -92,9 +58,10 @@ impl WatchProcess {
         let mut missing = expected.to_vec();
         let mut other_events = Vec::new();
         while !missing.is_empty() {
-            let Ok(event) = self.process.lines.recv_timeout(WAIT_TIMEOUT) else {
+            let Ok(line) = self.process.next_line_within(WAIT_TIMEOUT) else {
                 panic!("watch did not report {missing:?}, only {other_events:?}")
             };
+            let event: Value = serde_json::from_str(&line).expect("a JSON line");
             let node =
                 event["node"].as_str().unwrap_or_default().replace("127.0.0.", " ").replace(":7000", "");
             let event = format!("{}{node}", event["type"].as_str().expect("a type"));
@@ -111,7 +78,7 @@ impl WatchProcess {
 
 /// A running agent that observes the Cassandra ring and serves its nodes over DNS.
 pub(crate) struct ObservingAgent {
-    pub(crate) process: JsonLinesProcess,
+    pub(crate) process: Process,
     api_address: String,
     dns_address: SocketAddr,
 }
@@ -131,8 +98,8 @@ impl ObservingAgent {
             command.args([flag, "127.0.0.1:0"]);
         }
         command.env("TIDINGS_LOG", "error");
-        let process = JsonLinesProcess::spawn(command);
-        let ready_line = process.lines.recv_timeout(WAIT_TIMEOUT).expect("the agent starts");
+        let process = Process::spawn_reading(&mut command);
+        let ready_line = process.next_json();
         let api_address = ready_line["api"].as_str().expect("an address").to_owned();
         let dns_address = ready_line["dns"].as_str().expect("an address").parse().expect("an address");
         Self { process, api_address, dns_address }

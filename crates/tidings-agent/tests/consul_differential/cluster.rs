@@ -1,13 +1,13 @@
 //! Starts a cluster of Consul agents or of Tidings agents on loopback, and sends requests to it.
 
-use std::io::{BufRead as _, BufReader};
 use std::net::{SocketAddr, TcpListener};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::process::Process;
 use crate::request::{NODES, Request, Response};
 
 /// The service whose registrations show that earlier writes have reached all nodes.
@@ -15,7 +15,7 @@ const BARRIER_SERVICE: &str = "barrier";
 
 /// A running cluster, whose processes are killed when it is dropped.
 pub(crate) struct Cluster {
-    processes: Vec<Child>,
+    processes: Vec<Process>,
     /// The address of each node's Consul API.
     addresses: Vec<SocketAddr>,
     client: ureq::Agent,
@@ -70,7 +70,7 @@ impl Cluster {
             std::fs::write(&path, config.to_string()).expect("the directory is writable");
             let mut command = Command::new("consul");
             command.args(["agent", "-dev", "-config-file"]).arg(path).stdout(Stdio::null());
-            cluster.processes.push(command.spawn().expect("`consul` is in PATH"));
+            cluster.processes.push(Process::spawn(&mut command));
             cluster.addresses.push(http);
             seeds.push(gossip);
         }
@@ -86,14 +86,12 @@ impl Cluster {
         let mut seed_flags = Vec::new();
         for name in NODES {
             let mut command = Command::new(program);
-            command.env_clear().env("TIDINGS_LOG", "error").stdout(Stdio::piped());
+            command.env_clear().env("TIDINGS_LOG", "error");
             command.args(["agent", "--name", name, "--hold=0s", "--patience=30"]).args(&seed_flags);
             command.args(["--listen=127.0.0.1:0", "--api=127.0.0.1:0", "--consul=127.0.0.1:0"]);
-            cluster.processes.push(command.spawn().expect("the agent runs"));
-            let stdout = cluster.processes.last_mut().and_then(|process| process.stdout.as_mut());
-            let mut line = String::new();
-            BufReader::new(stdout.expect("stdout is piped")).read_line(&mut line).expect("a ready line");
-            let ready: Value = serde_json::from_str(&line).expect("the ready line is JSON");
+            let process = Process::spawn_reading(&mut command);
+            let ready = process.next_json();
+            cluster.processes.push(process);
             let address = |field: &str| ready[field].as_str().expect(field);
             cluster.addresses.push(address("consul").parse().expect("an address"));
             seed_flags.push(format!("--seed={}", address("gossip")));
@@ -169,15 +167,5 @@ impl Cluster {
         let text = response.body_mut().read_to_string()?;
         let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
         Ok(Response { status: response.status().as_u16(), body })
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            // The process may have exited already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }

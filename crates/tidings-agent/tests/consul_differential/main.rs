@@ -11,6 +11,9 @@
 mod cluster;
 mod comparison;
 mod generator;
+#[allow(dead_code, reason = "shared with the `it` tests, which use all of it")]
+#[path = "../it/harness/process.rs"]
+mod process;
 mod request;
 
 use std::collections::BTreeSet;

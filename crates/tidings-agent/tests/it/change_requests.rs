@@ -2,11 +2,12 @@
 //! keys. Covers requests through an intermediate node, with preconditions, and across a restart of the owner.
 
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 
 use crate::event_stream::EventStream;
+use crate::harness::process::Process;
 use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, tidings_command};
 
 /// Three agents connected in a chain: `requester` and `owner` each gossip only with `middle`. In the tests,
@@ -259,7 +260,7 @@ fn collect_color_key_values(events: &mut EventStream) -> Vec<String> {
 }
 
 /// A running `tidings set --owner` command that waits for the owner's response.
-struct PendingChangeRequest(Child);
+struct PendingChangeRequest(Process);
 
 impl PendingChangeRequest {
     fn spawn(requester: &Agent, value: &str) -> Self {
@@ -269,12 +270,12 @@ impl PendingChangeRequest {
             .args(["--api", &requester.api_address.to_string()])
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        Self(command.spawn().expect("the binary runs"))
+        Self(Process::spawn(&mut command))
     }
 
     /// Waits for the command, asserts that the owner granted the request, and returns the JSON result.
     fn wait_for_grant(self) -> Value {
-        let output: CommandOutput = self.0.wait_with_output().expect("it is a child").into();
+        let output: CommandOutput = self.0.wait_with_output().into();
         assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
         serde_json::from_str(&output.stdout).expect("JSON")
     }

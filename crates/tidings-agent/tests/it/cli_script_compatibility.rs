@@ -6,6 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::harness::process::Process;
 use crate::harness::{Agent, CommandOutput, run_failing_agent, run_tidings, tidings_command};
 
 fn parse_json_lines(text: &str) -> Vec<Value> {
@@ -78,9 +79,9 @@ fn agent_prints_only_the_ready_line_on_stdout() {
     let mut command = tidings_command();
     command.env("TIDINGS_LOG", "info").args(["agent", "--name", "a"]);
     command.args(["--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
-    let mut agent = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
+    let mut agent = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
     let mut ready_line = Vec::new();
-    let mut stdout = agent.stdout.take().expect("stdout is piped");
+    let mut stdout = agent.child.stdout.take().expect("stdout is piped");
     while ready_line.last() != Some(&b'\n') {
         let mut byte = [0];
         stdout.read_exact(&mut byte).expect("the agent says something");
@@ -99,7 +100,7 @@ fn agent_prints_only_the_ready_line_on_stdout() {
     let status = run_tidings(&["status", "-o", "json", "--api", &format!("http://{}", address("api"))]);
     assert_eq!(parse_json_lines(&status.stdout)[0]["gossip"], ready["gossip"]);
     assert_eq!(run_tidings(&["leave", "--api", &address("api")]).exit_code, Some(0));
-    let output: CommandOutput = agent.wait_with_output().expect("it ends").into();
+    let output: CommandOutput = agent.wait_with_output().into();
     let mut remaining_stdout = String::new();
     stdout.read_to_string(&mut remaining_stdout).expect("the agent has ended");
     assert_eq!((output.exit_code, remaining_stdout.as_str()), (Some(0), ""));

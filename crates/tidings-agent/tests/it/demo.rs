@@ -1,13 +1,12 @@
 //! Tests that `tidings demo` completes its scripted steps without input, and that `--stay` then accepts
 //! actions over HTTP.
 
-use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::harness::process::Process;
 use crate::harness::wait::poll_until_ok;
 use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run_tidings, tidings_command};
 
@@ -124,25 +123,10 @@ fn demo_exits_with_2_for_out_of_range_flags() {
     }
 }
 
-/// A `tidings demo --stay` process, which is killed on drop.
-struct RunningDemo(Child);
-
-impl Drop for RunningDemo {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn demo_api_accepts_actions_only_after_the_scripted_steps() {
-    let child = tidings_command().args(["demo", "--nodes", "3", "--stay"]).stdout(Stdio::piped()).spawn();
-    let mut demo = RunningDemo(child.expect("the binary runs"));
-    let mut lines = BufReader::new(demo.0.stdout.take().expect("it is piped")).lines();
-    let mut wait_for_line = |text: &str| {
-        let matching_line = lines.by_ref().map(|line| line.expect("text")).find(|line| line.contains(text));
-        matching_line.unwrap_or_else(|| panic!("{text:?} was not said"))
-    };
+    let demo = Process::spawn_reading(tidings_command().args(["demo", "--nodes", "3", "--stay"]));
+    let wait_for_line = |text: &str| demo.lines().find(|line| line.contains(text)).expect(text);
     let url_line = wait_for_line("http://");
     let api: SocketAddr =
         url_line.split('/').nth(2).and_then(|host| host.parse().ok()).expect("an address in the line");
@@ -181,18 +165,10 @@ fn demo_api_accepts_actions_only_after_the_scripted_steps() {
 
 #[test]
 fn demo_has_a_service_whose_instances_can_fail_and_go_into_maintenance() {
-    let child = tidings_command()
-        .args(["demo", "--nodes", "3", "--seconds", "10", "--stay"])
-        .stdout(Stdio::piped())
-        .spawn();
-    let mut demo = RunningDemo(child.expect("the binary runs"));
-    let mut lines = BufReader::new(demo.0.stdout.take().expect("it is piped")).lines();
+    let args = ["demo", "--nodes", "3", "--seconds", "10", "--stay"];
+    let demo = Process::spawn_reading(tidings_command().args(args));
     // The line that ends the walkthrough repeats the URL.
-    let url_line = lines
-        .by_ref()
-        .map(|line| line.expect("text"))
-        .find(|line| line.starts_with("Open http://"))
-        .expect("the walkthrough ends");
+    let url_line = demo.lines().find(|line| line.starts_with("Open http://")).expect("the walkthrough ends");
     let api: SocketAddr =
         url_line.split('/').nth(2).and_then(|host| host.parse().ok()).expect("an address in the line");
     let host = format!("Host: {api}");

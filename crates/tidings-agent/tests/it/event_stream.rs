@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::harness::process::Process;
 use crate::harness::{Agent, run_tidings, tidings_command};
 
 /// A client for a stream of server-sent events.
@@ -154,40 +155,10 @@ fn put_key(agent: &Agent, key: &str, value: &str) {
     assert_eq!(response.status, 200, "{}", response.body);
 }
 
-/// A running `tidings watch` process, which is killed on drop.
-struct WatchProcess {
-    child: Child,
-    stdout: BufReader<ChildStdout>,
-}
-
-impl WatchProcess {
-    fn start(agent: &Agent, args: &[&str]) -> Self {
-        let mut command = tidings_command();
-        command.arg("watch").args(args).args(["--api", &agent.api_address.to_string()]);
-        let mut child =
-            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        Self { child, stdout }
-    }
-
-    fn next_line(&mut self) -> String {
-        let mut line = String::new();
-        self.stdout.read_line(&mut line).expect("a line");
-        line.trim_end().to_owned()
-    }
-
-    /// Parses the next output line as a JSON event, and returns its summary.
-    fn next_event_summary(&mut self) -> String {
-        let line = self.next_line();
-        summarise_event(&serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:?}")))
-    }
-}
-
-impl Drop for WatchProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+fn start_watch(agent: &Agent, args: &[&str]) -> Process {
+    let mut command = tidings_command();
+    command.arg("watch").args(args).args(["--api", &agent.api_address.to_string()]);
+    Process::spawn_reading(command.stderr(Stdio::piped()))
 }
 
 #[test]
@@ -359,26 +330,23 @@ fn stream_advances_the_event_id_past_filtered_events() {
 fn rewriting_the_same_value_is_marked_as_unchanged() {
     let agent = Agent::start("api-1", &[]);
     put_key(&agent, "lease", "7");
-    let mut all_watch = WatchProcess::start(&agent, &["-o", "jsonl"]);
-    let mut changes_watch = WatchProcess::start(&agent, &["-o", "jsonl", "--changes"]);
-    for watch in [&mut all_watch, &mut changes_watch] {
-        while watch.next_event_summary() != "synced api-1" {}
+    let all_watch = start_watch(&agent, &["-o", "jsonl"]);
+    let changes_watch = start_watch(&agent, &["-o", "jsonl", "--changes"]);
+    for watch in [&all_watch, &changes_watch] {
+        while summarise_event(&watch.next_json()) != "synced api-1" {}
     }
     for value in ["7", "8", "8", "7"] {
         put_key(&agent, "lease", value);
     }
-    let read_changes = |watch: &mut WatchProcess, count: usize| -> Vec<_> {
-        let events = (0..count).map(|_| serde_json::from_str::<Value>(&watch.next_line()).expect("JSON"));
+    let read_changes = |watch: &Process, count: usize| -> Vec<_> {
+        let events = (0..count).map(|_| watch.next_json());
         events.map(|event| (event["value"].clone(), event["changed"].clone())).collect()
     };
     let unchanged = json!(false);
     let changed_marker = Value::Null;
     let expected = [("7", &unchanged), ("8", &changed_marker), ("8", &unchanged), ("7", &changed_marker)];
-    assert_eq!(
-        read_changes(&mut all_watch, 4),
-        expected.map(|(value, changed)| (json!(value), changed.clone()))
-    );
-    assert_eq!(read_changes(&mut changes_watch, 2), ["8", "7"].map(|value| (json!(value), Value::Null)));
+    assert_eq!(read_changes(&all_watch, 4), expected.map(|(value, changed)| (json!(value), changed.clone())));
+    assert_eq!(read_changes(&changes_watch, 2), ["8", "7"].map(|value| (json!(value), Value::Null)));
 }
 
 /// Reads a 200 response that has a `Content-Length`, and returns its body. The connection stays open.
@@ -493,7 +461,7 @@ fn event_readers_cannot_exhaust_file_descriptors() {
 fn watch_prints_a_line_for_each_event() {
     let agent = Agent::start("api-1", &[]);
     put_key(&agent, "a/color", "two\nlines");
-    let mut watch = WatchProcess::start(&agent, &["a/"]);
+    let watch = start_watch(&agent, &["a/"]);
     let strip_timestamp = |line: String| line.split_once("Z  ").expect("a time").1.to_owned();
     assert_eq!(watch.next_line(), "now:");
     assert_eq!(strip_timestamp(watch.next_line()), "live         api-1");
@@ -508,25 +476,24 @@ fn watch_prints_a_line_for_each_event() {
 fn watch_prints_the_same_json_as_the_event_stream() {
     let agent = Agent::start("api-1", &[]);
     for format in ["json", "jsonl"] {
-        let mut watch = WatchProcess::start(&agent, &["-o", format]);
+        let watch = start_watch(&agent, &["-o", format]);
         assert_eq!(
-            [(); 3].map(|()| watch.next_event_summary()),
+            [(); 3].map(|()| summarise_event(&watch.next_json())),
             ["joined api-1", "live api-1", "synced api-1"]
         );
         let mut events = EventStream::open(&agent, "", None);
         events.next_event_summaries(3);
         put_key(&agent, "color", format);
-        let line: Value = serde_json::from_str(&watch.next_line()).expect("JSON");
-        assert_eq!(Some(line), events.next_event());
+        assert_eq!(Some(watch.next_json()), events.next_event());
         assert_eq!(agent.request("DELETE", "/v1/kv/@self/color", b"").status, 200);
-        assert_eq!(watch.next_event_summary(), "deleted api-1 color");
+        assert_eq!(summarise_event(&watch.next_json()), "deleted api-1 color");
     }
 }
 
 #[test]
 fn watch_exits_quietly_on_a_broken_pipe() {
     let agent = Agent::start("api-1", &[]);
-    let mut watch = WatchProcess::start(&agent, &[]);
+    let watch = start_watch(&agent, &[]);
     watch.next_line();
     let mut command = tidings_command();
     command
@@ -543,21 +510,24 @@ fn watch_exits_quietly_on_a_broken_pipe() {
 fn watch_reconnects_after_the_agent_restarts() {
     let mut agent = Agent::start("api-1", &[]);
     let api = agent.api_address.to_string();
-    let mut watch = WatchProcess::start(&agent, &["-o", "jsonl"]);
-    assert_eq!([(); 3].map(|()| watch.next_event_summary()), ["joined api-1", "live api-1", "synced api-1"]);
+    let watch = start_watch(&agent, &["-o", "jsonl"]);
+    assert_eq!(
+        [(); 3].map(|()| summarise_event(&watch.next_json())),
+        ["joined api-1", "live api-1", "synced api-1"]
+    );
     agent.signal("KILL");
     agent.wait_for_exit();
     let restarted_agent = Agent::start_with_api_address("api-1", &api);
     let expected_snapshot = ["gap api-1", "joined api-1", "live api-1", "synced api-1"];
-    assert_eq!([(); 4].map(|()| watch.next_event_summary()), expected_snapshot);
+    assert_eq!([(); 4].map(|()| summarise_event(&watch.next_json())), expected_snapshot);
     put_key(&restarted_agent, "color", "green");
-    assert_eq!(watch.next_event_summary(), "set api-1 color green");
+    assert_eq!(summarise_event(&watch.next_json()), "set api-1 color green");
 }
 
 #[test]
 fn watch_exits_with_3_if_the_agent_stays_unreachable() {
     let mut agent = Agent::start("api-1", &[]);
-    let mut watch = WatchProcess::start(&agent, &[]);
+    let mut watch = start_watch(&agent, &[]);
     watch.next_line();
     let api = agent.api_address.to_string();
     agent.signal("KILL");

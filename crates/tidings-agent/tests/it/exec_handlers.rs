@@ -1,12 +1,8 @@
 //! Tests `--exec` on `tidings watch` and `tidings services --watch`.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
-use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::RecvTimeoutError;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
@@ -14,17 +10,16 @@ use tempfile::TempDir;
 
 use crate::cluster_wide_reads::key_paths;
 use crate::doc_example_parser::{parse_examples, read_page};
+use crate::harness::process::{OUTPUT_TIMEOUT, Process};
 use crate::harness::wait::wait_until;
 use crate::harness::{Agent, reserve_address, run_tidings, tidings_command, wait_for_log};
-use crate::third_party_tools::ServerProcess;
+use crate::third_party_tools::start_server;
 
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 const WATCH_WEB: [&str; 4] = ["services", "web", "--live", "--watch"];
 
 /// A running watch, with a process group and a working directory of its own.
 struct Watch {
-    child: Child,
-    stdout_lines: Receiver<String>,
+    process: Process,
     dir: TempDir,
 }
 
@@ -33,29 +28,24 @@ impl Watch {
         let dir = TempDir::new().expect("a directory");
         // A handler blocks with `read _ <gate` until the test calls `open_gate`.
         assert!(Command::new("mkfifo").arg(dir.path().join("gate")).status().expect("mkfifo runs").success());
-        let mut child = tidings_command()
+        let mut command = tidings_command();
+        command
             .args(args)
             .args(["--exec", handler, "--api", &agent.api_endpoint])
             .current_dir(&dir)
-            .process_group(0)
             .stdout(Stdio::piped())
-            .stderr(File::create(dir.path().join("stderr")).expect("the file is created"))
-            .spawn()
-            .expect("the binary runs");
-        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        let (sender, stdout_lines) = mpsc::channel();
-        thread::spawn(move || stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        Self { child, stdout_lines, dir }
+            .stderr(File::create(dir.path().join("stderr")).expect("the file is created"));
+        Self { process: Process::spawn_group(&mut command).read_stdout(), dir }
     }
 
     #[track_caller]
     fn next_line(&self) -> String {
-        self.stdout_lines.recv_timeout(OUTPUT_TIMEOUT).expect("the handler prints a line")
+        self.process.next_line()
     }
 
     #[track_caller]
     fn next_json(&self) -> Value {
-        serde_json::from_str(&self.next_line()).expect("the handler prints JSON")
+        self.process.next_json()
     }
 
     fn open_gate(&self) {
@@ -64,14 +54,6 @@ impl Watch {
 
     fn wait_for_warning(&self, text: &str) {
         wait_for_log(&self.dir.path().join("stderr"), &[text]);
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        // The processes may have exited already.
-        let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
-        let _ = self.child.wait();
     }
 }
 
@@ -130,9 +112,9 @@ fn ctrl_c_stops_the_watch_and_its_handler() {
     let agent = Agent::start("api-1", &[]);
     let watch = Watch::start(&agent, &["watch"], "exec cat - gate");
     watch.next_json();
-    kill_process_group(Pid::from_child(&watch.child), Signal::INT).expect("the watch runs");
+    kill_process_group(Pid::from_child(&watch.process.child), Signal::INT).expect("the watch runs");
     // Stdout closes only when both processes have exited.
-    assert_eq!(watch.stdout_lines.recv_timeout(OUTPUT_TIMEOUT), Err(RecvTimeoutError::Disconnected));
+    assert_eq!(watch.process.next_line_within(OUTPUT_TIMEOUT), Err(RecvTimeoutError::Disconnected));
 }
 
 #[test]
@@ -210,7 +192,7 @@ fn manual_example_keeps_an_nginx_upstream_up_to_date() {
                  server {{ listen {second}; return 202; }} }}"
     );
     fs::write(dir.path().join("conf"), config).expect("the file is written");
-    let _nginx = ServerProcess::start(Command::new("nginx").args(["-p", path, "-c", "conf"]), proxy);
+    let _nginx = start_server(Command::new("nginx").args(["-p", path, "-c", "conf"]), proxy);
     let wait_for_status = |status: u16| {
         // A worker that exits during a reload may drop the connection, which curl reports as status 000.
         let mut curl = Command::new("curl");
@@ -246,10 +228,8 @@ fn a_watch_of_one_owner_lists_only_that_node() {
     Watch::start(&ann, &["watch", "bob/color"], "true").wait_for_warning("`color --owner bob`");
 
     let args = ["watch", "--owner", "bob", "-o", "jsonl", "--api", &ann.api_endpoint];
-    let mut watch = tidings_command().args(args).stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let snapshot: String = lines.take_while(|line| !line.contains("synced")).collect();
-    watch.kill().and_then(|()| watch.wait()).unwrap();
+    let watch = Process::spawn_reading(tidings_command().args(args));
+    let snapshot: String = watch.lines().take_while(|line| !line.contains("synced")).collect();
     assert!(snapshot.contains("red") && !snapshot.contains("ann"), "{snapshot}");
 }
 

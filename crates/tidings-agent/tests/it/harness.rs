@@ -4,23 +4,25 @@
 //! name, so tests can run in parallel.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 
+use process::Process;
 use wait::poll_until_ok;
 
+pub(crate) mod process;
 pub(crate) mod wait;
 
 /// A running `tidings agent` process, which is killed when this handle is dropped.
 pub(crate) struct Agent {
-    child: Child,
+    process: Process,
     pub(crate) name: String,
     pub(crate) gossip_address: SocketAddr,
     /// The TCP address of the HTTP API. The port is 0 if the API is served only on a Unix socket.
@@ -178,13 +180,8 @@ impl Agent {
     /// Spawns `command` and reads the agent's addresses from the JSON ready line on its stdout.
     fn spawn(name: &str, mut command: Command) -> Self {
         ensure_enough_file_descriptors();
-        command.stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the binary runs");
-        let mut ready_line = String::new();
-        let stdout = child.stdout.as_mut().expect("stdout is piped");
-        BufReader::new(stdout).read_line(&mut ready_line).expect("the agent writes a message");
-        let ready: Value =
-            serde_json::from_str(&ready_line).unwrap_or_else(|_| panic!("no ready line: {ready_line:?}"));
+        let process = Process::spawn_reading(&mut command);
+        let ready = process.next_json();
         assert_eq!(ready["ready"], true);
         assert_eq!(ready["name"], name);
         let parse_address = |field: &str| ready[field].as_str().expect(field).parse().expect("an address");
@@ -194,7 +191,7 @@ impl Agent {
         let api =
             if api_endpoint.starts_with("unix:") { ([127, 0, 0, 1], 0).into() } else { parse_address("api") };
         Self {
-            child,
+            process,
             name: name.to_owned(),
             gossip_address: parse_address("gossip"),
             api_address: api,
@@ -257,7 +254,7 @@ impl Agent {
 
     /// Sends all `agents` a signal at practically the same moment.
     pub(crate) fn signal_all(agents: &[Self], signal_name: &str) {
-        let pids = agents.iter().map(|agent| agent.child.id().to_string());
+        let pids = agents.iter().map(|agent| agent.process.child.id().to_string());
         let status = Command::new("kill").args(["-s", signal_name]).args(pids).status().expect("kill runs");
         assert!(status.success());
     }
@@ -267,19 +264,19 @@ impl Agent {
     pub(crate) fn set_open_file_limit(&self, max_files: u64) -> u64 {
         use rustix::process::{Pid, prlimit};
         let limit = Rlimit { current: Some(max_files), ..getrlimit(Resource::Nofile) };
-        let previous_limit = prlimit(Some(Pid::from_child(&self.child)), Resource::Nofile, limit);
+        let previous_limit = prlimit(Some(Pid::from_child(&self.process.child)), Resource::Nofile, limit);
         previous_limit.expect("the agent runs").current.expect("there is a limit")
     }
 
     /// Returns one of the agent's signal masks from `/proc`, for example `SigIgn`.
     pub(crate) fn signal_mask(&self, field: &str) -> u64 {
-        read_signal_mask(&self.child.id().to_string(), field)
+        read_signal_mask(&self.process.child.id().to_string(), field)
     }
 
     /// Waits up to a minute for the agent to exit, and returns its exit status.
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         poll_until_ok(Duration::from_secs(60), || {
-            let status = self.child.try_wait().expect("the agent is a child");
+            let status = self.process.child.try_wait().expect("the agent is a child");
             status.ok_or_else(|| format!("{} goes on", self.name))
         })
     }
@@ -331,14 +328,6 @@ pub(crate) fn reserve_address() -> SocketAddr {
         if UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok() {
             return address;
         }
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        // The agent may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

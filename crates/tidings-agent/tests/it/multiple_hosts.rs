@@ -5,10 +5,11 @@
 
 use std::io::Read as _;
 use std::net::SocketAddr;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::harness::process::Process;
 use crate::harness::wait::poll_until_ok;
 
 mod connection_resets;
@@ -20,7 +21,7 @@ mod socket_bind_sysctls;
 /// The network namespaces of one test. Dropping this value kills their processes and deletes the namespaces.
 pub(crate) struct NamespacedHosts {
     test_id: String,
-    children: Vec<Child>,
+    children: Vec<Process>,
 }
 
 impl NamespacedHosts {
@@ -61,17 +62,17 @@ impl NamespacedHosts {
     /// Spawns `command`, and returns the pipes to its stdin and stdout. The process is killed when the hosts
     /// are dropped.
     pub(crate) fn spawn_piped(&mut self, command: &mut Command) -> (ChildStdin, ChildStdout) {
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the command starts");
-        let pipes = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
-        self.children.push(child);
+        let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        let pipes =
+            (process.child.stdin.take().expect("a pipe"), process.child.stdout.take().expect("a pipe"));
+        self.children.push(process);
         pipes
     }
 
     fn start_agent(&mut self, host: &str, args: &[&str]) {
         let mut command = self.tidings_command(host);
         command.args(["agent", "--name", host]).args(args).stdout(Stdio::null()).stderr(Stdio::null());
-        self.children.push(command.spawn().expect("the agent starts"));
+        self.children.push(Process::spawn(&mut command));
     }
 
     fn run(&self, host: &str, args: &[&str]) -> Output {
@@ -101,11 +102,7 @@ impl NamespacedHosts {
 
 impl Drop for NamespacedHosts {
     fn drop(&mut self) {
-        for child in &mut self.children {
-            // The process may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.children.clear();
         // The child processes may have started further processes in the namespaces.
         let script = "for name in $(ip netns list | grep -o \"^$0[^ ]*\"); do ip netns pids $name | xargs -r kill -9; ip netns del $name; done";
         let _ = Command::new("sh").args(["-c", script, &self.namespace("")]).output();

@@ -1,11 +1,12 @@
 //! Tests publish/subscribe topics and queries, over HTTP and through the commands.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, ChildStdout, Stdio};
+use std::io::Write as _;
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
 use crate::event_stream::EventStream;
+use crate::harness::process::Process;
 use crate::harness::{Agent, tidings_command};
 
 fn publish(agent: &Agent, topic: &str, message: &[u8]) -> Value {
@@ -14,31 +15,8 @@ fn publish(agent: &Agent, topic: &str, message: &[u8]) -> Value {
     serde_json::from_str(&response.body).expect("JSON")
 }
 
-/// A running `tidings subscribe` process and its stdout. The process is killed on drop.
-struct Subscriber(Child, BufReader<ChildStdout>);
-
-impl Subscriber {
-    fn start(agent: &Agent, args: &[&str]) -> Self {
-        let mut command = tidings_command();
-        command.arg("subscribe").args(args).args(["--api", &agent.api_endpoint]).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("it starts");
-        let stdout = BufReader::new(child.stdout.take().expect("it is piped"));
-        Self(child, stdout)
-    }
-
-    fn next_line(&mut self) -> String {
-        let mut line = String::new();
-        self.1.read_line(&mut line).expect("a line arrives");
-        line.trim_end().to_owned()
-    }
-}
-
-impl Drop for Subscriber {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_subscriber(agent: &Agent, args: &[&str]) -> Process {
+    Process::spawn_reading(tidings_command().arg("subscribe").args(args).args(["--api", &agent.api_endpoint]))
 }
 
 #[test]
@@ -78,9 +56,9 @@ fn assert_rejects_invalid_requests(agent: &Agent) {
 fn publish_and_subscribe_commands_exchange_messages() {
     let ann = Agent::start("ann", &["--topic-keys", "5"]);
     assert!(ann.run_cli_ok(&["publish", "news", "-5"]).starts_with("published to topic news\n"));
-    let mut jsonl_subscriber = Subscriber::start(&ann, &["news", "--since", "1m", "-o", "jsonl"]);
-    let mut table_subscriber = Subscriber::start(&ann, &["news", "--since", "1m"]);
-    let message: Value = serde_json::from_str(&jsonl_subscriber.next_line()).expect("JSON");
+    let jsonl_subscriber = start_subscriber(&ann, &["news", "--since", "1m", "-o", "jsonl"]);
+    let table_subscriber = start_subscriber(&ann, &["news", "--since", "1m"]);
+    let message = jsonl_subscriber.next_json();
     assert_eq!((&message["node"], &message["value"]), (&json!("ann"), &json!("-5")));
     assert!(table_subscriber.next_line().ends_with("Z  ann  -5"));
     let mut command = tidings_command();
@@ -122,7 +100,7 @@ fn subscribers_answer_queries_via_cli_and_http() {
     let ann = Agent::start("ann", &["--interval", "100ms"]);
     let bob = Agent::start_with_seed("bob", &ann, &["--interval", "100ms"]);
     let script = "read question; echo \"$question of $TIDINGS_TOPIC for $TIDINGS_NODE\"";
-    let mut command_subscriber = Subscriber::start(&bob, &["load", "--since", "1m", "--answer", script]);
+    let command_subscriber = start_subscriber(&bob, &["load", "--since", "1m", "--answer", script]);
     let mut http_subscriber =
         EventStream::open_route(bob.api_address, "/v1/topics/load?answer=true&since=1m", None);
     // Receiving this message proves that both subscriptions are active.

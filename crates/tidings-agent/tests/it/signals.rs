@@ -6,6 +6,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::harness::process::Process;
 use crate::harness::{Agent, http_request, tidings_command, wait_for_log};
 
 /// Starts an agent that is configured only by `config_path`, including its log level, and that logs to
@@ -133,8 +134,8 @@ fn hung_token_file_at_startup_does_not_block_shutdown() {
     assert!(Command::new("mkfifo").arg(&token_file).status().expect("mkfifo runs").success());
     let mut command = tidings_command();
     command.args(["agent", "--name", "a", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
-    let mut agent = command.arg("--api-token-file").arg(&token_file).spawn().expect("the binary runs");
+    let mut agent = Process::spawn(command.arg("--api-token-file").arg(&token_file));
     let _fifo_writer = File::options().write(true).open(&token_file).expect("the agent opens it");
-    assert!(Command::new("kill").arg(agent.id().to_string()).status().expect("kill runs").success());
-    assert!(agent.wait().expect("it is a child").success());
+    assert!(Command::new("kill").arg(agent.child.id().to_string()).status().expect("kill runs").success());
+    assert!(agent.child.wait().expect("it is a child").success());
 }

@@ -5,14 +5,15 @@
 //! in it, `machine.sh`, runs the test's commands.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{ChildStdin, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::harness::process::read_lines;
 use crate::multiple_hosts::NamespacedHosts;
 
 pub(crate) const MACHINE_NAMES: [&str; 3] = ["api-1", "api-2", "api-3"];
@@ -81,15 +82,7 @@ impl SimulatedMachines {
                 .env("PATH", &search_path)
                 .env("LANG", "C.UTF-8");
             let (stdin, stdout) = hosts.spawn_piped(command.stderr(Stdio::inherit()));
-            let (exit_code_sender, exit_codes) = channel();
-            // The thread ends when the shell closes its stdout.
-            std::thread::spawn(move || {
-                BufReader::new(stdout)
-                    .lines()
-                    .map_while(Result::ok)
-                    .try_for_each(|exit_code| exit_code_sender.send(exit_code))
-            });
-            MachineShell { stdin, exit_codes, command_count: 0 }
+            MachineShell { stdin, exit_codes: read_lines(stdout), command_count: 0 }
         });
         Self { _hosts: hosts, shells: shells.into(), dir, deadline }
     }

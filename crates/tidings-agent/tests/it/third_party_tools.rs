@@ -6,13 +6,14 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::event_stream::EventStream;
+use crate::harness::process::Process;
 use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
 
@@ -21,26 +22,12 @@ mod consul_dns;
 mod dns_resolvers;
 mod restarts_under_load;
 
-/// A third-party server process, which is terminated on drop.
-pub(crate) struct ServerProcess(Child);
-
-impl ServerProcess {
-    /// Spawns `command`, and waits until the server accepts connections at `address`.
-    pub(crate) fn start(command: &mut Command, address: SocketAddr) -> Self {
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).stdin(Stdio::null()).spawn();
-        let server = Self(child.expect("the package is installed"));
-        wait_until("it listens", || TcpStream::connect(address).is_ok());
-        server
-    }
-}
-
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        let pid = self.0.id().to_string();
-        // SIGTERM lets nginx stop its worker processes, which SIGKILL would leave running.
-        let _ = Command::new("kill").arg(&pid).status();
-        let _ = self.0.wait();
-    }
+/// Spawns a third-party server, and waits until it accepts connections at `address`.
+pub(crate) fn start_server(command: &mut Command, address: SocketAddr) -> Process {
+    let server =
+        Process::spawn_server(command.stdout(Stdio::null()).stderr(Stdio::null()).stdin(Stdio::null()));
+    wait_until("it listens", || TcpStream::connect(address).is_ok());
+    server
 }
 
 /// Writes a file into a new temporary directory. Returns the directory and the file's path.
@@ -51,7 +38,7 @@ pub(crate) fn write_temp_file(name: &str, text: &str) -> (TempDir, String) {
     (dir, path)
 }
 
-fn start_nginx(dir: &Path, http_directives: &str, location: &str, address: SocketAddr) -> ServerProcess {
+fn start_nginx(dir: &Path, http_directives: &str, location: &str, address: SocketAddr) -> Process {
     let path = dir.display();
     let config = format!(
         "daemon off; pid {path}/pid; error_log {path}/error; events {{}}
@@ -60,7 +47,7 @@ fn start_nginx(dir: &Path, http_directives: &str, location: &str, address: Socke
                  server {{ listen {address}; location / {{ {location} }} }} }}"
     );
     fs::write(dir.join("conf"), config).expect("the file is written");
-    ServerProcess::start(
+    start_server(
         Command::new("nginx").args(["-p", &path.to_string(), "-c", &format!("{path}/conf")]),
         address,
     )
@@ -145,7 +132,7 @@ fn haproxy_routes_only_to_ready_agents() {
         first_agent.api_address, second_agent.api_address
     );
     let (_dir, path) = write_temp_file("conf", &config);
-    let _haproxy = ServerProcess::start(Command::new("haproxy").args(["-db", "-f", &path]), address);
+    let _haproxy = start_server(Command::new("haproxy").args(["-db", "-f", &path]), address);
     let host = format!("Host: {address}");
     let responding_node = || {
         let response = http_request(address, "GET /v1/status HTTP/1.1", &[&host], b"");
@@ -199,8 +186,7 @@ fn prometheus_scrapes_agents_and_promtool_accepts_metrics_and_rules() {
     prometheus
         .arg(format!("--config.file={path}"))
         .arg(format!("--storage.tsdb.path={}/data", dir.path().display()));
-    let _prometheus =
-        ServerProcess::start(prometheus.arg(format!("--web.listen-address={address}")), address);
+    let _prometheus = start_server(prometheus.arg(format!("--web.listen-address={address}")), address);
     let query_value = |query: &str| {
         let mut stream = TcpStream::connect(address).expect("it listens");
         let request = format!("GET /api/v1/query?query={query} HTTP/1.0\r\nHost: {address}\r\n\r\n");

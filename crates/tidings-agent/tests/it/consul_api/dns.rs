@@ -12,7 +12,7 @@ use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
 use crate::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
 use crate::service_discovery::dns_lookup;
-use crate::third_party_tools::{ServerProcess, write_temp_file};
+use crate::third_party_tools::{start_server, write_temp_file};
 
 const FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--dns", "127.0.0.1:0"];
 
@@ -132,7 +132,7 @@ fn real_consul_gives_the_same_answers() {
     let config = json!({"bind_addr": "127.0.0.1", "disable_update_check": true, "ports": ports});
     let (_dir, path) = write_temp_file("consul.json", &config.to_string());
     let args = ["agent", "-dev", "-node", "n1", "-config-file", &path];
-    let _consul = ServerProcess::start(Command::new("consul").args(args), http);
+    let _consul = start_server(Command::new("consul").args(args), http);
     wait_until("Consul has a leader", || answer_summary(dns, "consul.service.consul A") == "A 127.0.0.1");
     register_examples(http);
 

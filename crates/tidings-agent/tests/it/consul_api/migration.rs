@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{CONSUL_FLAGS, consul_get, consul_put, repeat_blocking_query_until};
+use crate::harness::process::Process;
 use crate::harness::{Agent, CommandOutput, http_request, reserve_address, wait_for_log};
 
 /// A Consul server on loopback, which is killed when this handle is dropped.
 pub(super) struct RealConsul {
-    process: Child,
+    _process: Process,
     pub(super) address: SocketAddr,
     dir: TempDir,
 }
@@ -45,10 +46,9 @@ impl RealConsul {
         let log_path = dir.path().join("log");
         let log = fs::File::create(&log_path).expect("the file is created");
         let process =
-            Command::new("consul").args(["agent", "-config-dir"]).arg(dir.path()).stdout(log).spawn();
-        let consul = Self { process: process.expect("consul is on the PATH"), address, dir };
+            Process::spawn(Command::new("consul").args(["agent", "-config-dir"]).arg(dir.path()).stdout(log));
         wait_for_log(&log_path, &["Consul agent running"]);
-        consul
+        Self { _process: process, address, dir }
     }
 
     fn put(&self, path: &str, body: &Value) {
@@ -82,13 +82,6 @@ impl RealConsul {
     fn run_script_ok(&self, agent: &Agent, args: &[&str]) {
         let output = self.run_script(agent, args);
         assert_eq!(output.exit_code, Some(0), "{args:?}: {}{}", output.stdout, output.stderr);
-    }
-}
-
-impl Drop for RealConsul {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

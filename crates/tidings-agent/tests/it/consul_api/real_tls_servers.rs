@@ -11,9 +11,10 @@ use tempfile::TempDir;
 use super::CONSUL_FLAGS;
 use super::http_checks::run_check_once;
 use super::tls_and_grpc_checks::{assert_https_result, register_native, wait_for_native};
+use crate::harness::process::Process;
 use crate::harness::{Agent, reserve_address};
 use crate::resilience::agent_launch_script;
-use crate::third_party_tools::ServerProcess;
+use crate::third_party_tools::start_server;
 
 /// Creates `NAME.pem` and `NAME.key` for each server, and `trusted.pem` with the authorities.
 const CREATE_CERTIFICATES: &str = r#"
@@ -54,7 +55,7 @@ fn start_agent(dir: &Path) -> Agent {
 }
 
 /// Starts nginx with one `server` block for each of `sites`, all at `address`.
-fn start_nginx(dir: &Path, address: SocketAddr, certificate: &str, sites: &[&str]) -> ServerProcess {
+fn start_nginx(dir: &Path, address: SocketAddr, certificate: &str, sites: &[&str]) -> Process {
     let sites: String =
         sites.iter().map(|site| format!("server {{ listen {address} ssl; {site} }}")).collect();
     let config = format!(
@@ -68,7 +69,7 @@ fn start_nginx(dir: &Path, address: SocketAddr, certificate: &str, sites: &[&str
     );
     let config_path = dir.join("nginx.conf");
     fs::write(&config_path, config).expect("a writable file");
-    ServerProcess::start(Command::new("nginx").arg("-p").arg(dir).arg("-c").arg(config_path), address)
+    start_server(Command::new("nginx").arg("-p").arg(dir).arg("-c").arg(config_path), address)
 }
 
 #[test]
@@ -120,14 +121,14 @@ fn native_check_asks_nginx_for_the_site_that_it_names() {
 }
 
 /// Starts the HTTPS server that `constructor` creates with the additional `options`.
-fn start_node(dir: &Path, address: SocketAddr, constructor: &str, options: &str) -> ServerProcess {
+fn start_node(dir: &Path, address: SocketAddr, constructor: &str, options: &str) -> Process {
     let program = format!(
         "const identity = {{key: fs.readFileSync('default.key'), cert: fs.readFileSync('default.pem')}};
          {constructor}({{...identity, {options}}}, (request, response) => response.end('well'))
              .listen({}, '127.0.0.1');",
         address.port()
     );
-    ServerProcess::start(Command::new("node").args(["-e", &program]).current_dir(dir), address)
+    start_server(Command::new("node").args(["-e", &program]).current_dir(dir), address)
 }
 
 #[test]

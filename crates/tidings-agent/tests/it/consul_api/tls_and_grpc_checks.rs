@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -30,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 use super::http_checks::{OK_RESPONSE, RecordingServer, run_check_once};
 use super::{CONSUL_FLAGS, consul_put, repeat_blocking_query_until};
 use crate::harness::Agent;
+use crate::harness::process::Process;
 use crate::resilience::agent_launch_script;
 
 const SERVER_NAME: &str = "web.test";
@@ -470,15 +471,10 @@ fn real_grpc_server_passes_and_fails_its_checks() {
     let (agent, dir) = start_agent_trusting(&[&authority]);
     fs::write(dir.path().join("key.pem"), identity.key.serialize_pem()).expect("a writable file");
     fs::write(dir.path().join("cert.pem"), identity.certificate.pem()).expect("a writable file");
-    let mut server = Command::new("python3")
-        .args(["-c", include_str!("grpc_server.py"), "key.pem", "cert.pem"])
-        .current_dir(&dir)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("python3 is installed");
-    let mut ports = String::new();
-    BufReader::new(server.stdout.take().expect("a pipe")).read_line(&mut ports).expect("a line");
+    let mut python = Command::new("python3");
+    python.args(["-c", include_str!("grpc_server.py"), "key.pem", "cert.pem"]);
+    let mut server = Process::spawn_reading(python.current_dir(&dir).stdin(Stdio::piped()));
+    let ports = server.next_line();
     let (plain_port, tls_port) = ports.trim().split_once(' ').expect("the gRPC server starts");
 
     run_check_once(&agent, "server", json!({"GRPC": format!("127.0.0.1:{plain_port}")}), "passing");
@@ -499,12 +495,12 @@ fn real_grpc_server_passes_and_fails_its_checks() {
     };
 
     wait_for_all(Some("does not know the checked service"));
-    let mut commands = server.stdin.take().expect("a pipe");
+    let mut commands = server.child.stdin.take().expect("a pipe");
     for (status, error) in [("SERVING", None), ("NOT_SERVING", Some("NOT_SERVING")), ("SERVING", None)] {
         writeln!(commands, "{status}").expect("the server is running");
         wait_for_all(error);
     }
     drop(commands);
-    server.wait().expect("the server stops");
+    server.child.wait().expect("the server stops");
     wait_for_all(Some("connect"));
 }

@@ -9,7 +9,7 @@ use std::thread;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{ServerProcess, start_nginx, write_temp_file};
+use super::{start_nginx, start_server, write_temp_file};
 use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
 
@@ -87,7 +87,7 @@ fn haproxy_server_template_follows_instance_health() {
             service.dns_address
         );
         let (_dir, path) = write_temp_file("conf", &config);
-        let _haproxy = ServerProcess::start(Command::new("haproxy").args(["-db", "-f", &path]), address);
+        let _haproxy = start_server(Command::new("haproxy").args(["-db", "-f", &path]), address);
         service.assert_proxy_follows_health(address);
     }
 }

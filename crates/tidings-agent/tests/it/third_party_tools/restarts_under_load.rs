@@ -22,7 +22,8 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ServerProcess, write_temp_file};
+use super::{start_server, write_temp_file};
+use crate::harness::process::Process;
 use crate::harness::{Agent, reserve_address};
 
 /// The number of service instances. Each has its own agent.
@@ -192,13 +193,13 @@ async fn rolling_restart(
     started_at.elapsed()
 }
 
-fn start_haproxy(dns_address: SocketAddr) -> (ServerProcess, SocketAddr) {
+fn start_haproxy(dns_address: SocketAddr) -> (Process, SocketAddr) {
     let address = reserve_address();
     let config = super::dns_resolvers::documented_config("server-template")
         .replace("127.0.0.1:8600", &dns_address.to_string())
         .replace("bind :8000", &format!("bind {address}"));
     let (dir, path) = write_temp_file("haproxy.cfg", &config);
-    let server = ServerProcess::start(Command::new("haproxy").args(["-db", "-f", &path]), address);
+    let server = start_server(Command::new("haproxy").args(["-db", "-f", &path]), address);
     drop(dir);
     (server, address)
 }

@@ -2,7 +2,6 @@
 //!
 //! The programs in `tests/consul` exercise the same API with real Consul client libraries.
 
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::harness::stub_server::RecordingServer;
 use crate::harness::wait::sleep_between_polls;
 use crate::harness::{Agent, HttpResponse, http_request};
 use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
@@ -278,21 +278,13 @@ fn service_instance_is_critical_until_the_crashed_node_restarts() {
 
 /// Starts an HTTP server that redirects `/old` and responds to all other requests with the current `status`.
 fn spawn_http_server(status: &Arc<AtomicU16>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("an address");
     let status = Arc::clone(status);
-    thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let mut request = [0; 4_096];
-            let len = stream.read(&mut request).unwrap_or_default();
-            let request = String::from_utf8_lossy(&request[..len]).into_owned();
-            let location_header = if request.starts_with("GET /old ") { "Location: /new\r\n" } else { "" };
-            let status = if location_header.is_empty() { status.load(Relaxed) } else { 301 };
-            // The write may fail, because a TCP check closes the connection without reading.
-            let _ = write!(stream, "HTTP/1.1 {status} x\r\n{location_header}Content-Length: 4\r\n\r\nwell");
-        }
+    let server = RecordingServer::start(move |target| {
+        let location_header = if target == "/old" { "Location: /new\r\n" } else { "" };
+        let status = if location_header.is_empty() { status.load(Relaxed) } else { 301 };
+        format!("HTTP/1.1 {status} x\r\n{location_header}Content-Length: 4\r\n\r\nwell")
     });
-    address
+    server.address
 }
 
 #[test]

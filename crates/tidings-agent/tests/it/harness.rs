@@ -18,6 +18,8 @@ use process::Process;
 use wait::poll_until_ok;
 
 pub(crate) mod process;
+#[cfg_attr(not(feature = "consul"), allow(dead_code, reason = "only the Consul tests read requests"))]
+pub(crate) mod stub_server;
 pub(crate) mod wait;
 
 /// A running `tidings agent` process, which is killed when this handle is dropped.

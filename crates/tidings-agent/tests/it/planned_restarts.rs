@@ -1,64 +1,18 @@
 //! Tests the stop for a restart, what the next start restores, and what an agent answers until it has joined.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
-use std::thread;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::wait::{sleep_between_polls, wait_until};
+use crate::harness::stub_server::RecordingServer;
+use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address, run_failing_agent, wait_for_log};
 
 const RESTART_ON_INTERRUPT: [&str; 2] = ["--leave-on-interrupt", "off"];
 /// Settings with which no restart or pause of a test makes a node unreachable, even on a busy machine.
 const LONG_PATIENCE: [&str; 4] = ["--patience", "600", "--interval", "1s"];
 const OWN_WEB: &str = "/v1/services/web?node=@self";
-
-/// An HTTP service that passes its health check, unless the test holds its requests back.
-struct Service {
-    address: SocketAddr,
-    /// The requests that are being held back, or `None` while requests are answered.
-    held_requests: Arc<Mutex<Option<Vec<TcpStream>>>>,
-}
-
-impl Service {
-    fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let service = Self { address: listener.local_addr().unwrap(), held_requests: Arc::default() };
-        let held_requests = Arc::clone(&service.held_requests);
-        thread::spawn(move || {
-            for mut request in listener.incoming().flatten() {
-                let _ = request.read(&mut [0; 4_096]);
-                match &mut *held_requests.lock().unwrap() {
-                    Some(held) => held.push(request),
-                    None => respond(request, 200),
-                }
-            }
-        });
-        service
-    }
-
-    fn hold_requests(&self) {
-        *self.held_requests.lock().unwrap() = Some(Vec::new());
-    }
-
-    /// Waits for a held request, and answers it with `status`. Later requests are held too.
-    fn answer_next_request(&self, status: u16) {
-        loop {
-            if let Some(request) = self.held_requests.lock().unwrap().as_mut().unwrap().pop() {
-                return respond(request, status);
-            }
-            sleep_between_polls();
-        }
-    }
-}
-
-fn respond(mut request: TcpStream, status: u16) {
-    let _ = write!(request, "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-}
 
 /// The data directory and the gossip address of a node that is started several times.
 struct Machine {
@@ -83,7 +37,7 @@ fn stop(mut agent: Agent, signal: &str) {
 }
 
 /// Registers `web` with a check that runs at each start, and then not again during a test.
-fn register_web(agent: &Agent, service: &Service) {
+fn register_web(agent: &Agent, service: &RecordingServer) {
     let check = format!("http://{}/", service.address);
     let definition = json!({"port": service.address.port(), "check": check, "every": "10m", "timeout": "1m"});
     let response = agent.request("PUT", "/v1/services/web/1", definition.to_string().as_bytes());
@@ -103,7 +57,7 @@ fn instance_stays_live_through_a_planned_restart_until_its_first_check_fails() {
     let machine = Machine::new();
     let args = [&RESTART_ON_INTERRUPT[..], &LONG_PATIENCE, &["--seed", &seed]].concat();
     let agent = machine.start("api-1", &args);
-    let service = Service::start();
+    let service = RecordingServer::start_ok();
     register_web(&agent, &service);
     let registration = peer.get_json("/v1/kv/api-1/service/web/1");
     service.hold_requests();
@@ -123,7 +77,7 @@ fn instance_stays_live_through_a_planned_restart_until_its_first_check_fails() {
 
     let wait = agent.run_cli(&["wait", "--own-instances", "--timeout", "0s"]);
     assert_eq!(wait.exit_code, Some(4), "the check has not run yet: {}", wait.stdout);
-    service.answer_next_request(500);
+    service.answer_held_request(500);
     peer.poll_json_until("/v1/services/web", |instances| instances[0]["health"] == "failing");
 }
 
@@ -133,7 +87,7 @@ fn wait_for_own_instances_ends_only_once_peers_have_them() {
     let seed = peer.gossip_address.to_string();
     let machine = Machine::new();
     let agent = machine.start("api-1", &["--seed", &seed]);
-    let service = Service::start();
+    let service = RecordingServer::start_ok();
     register_web(&agent, &service);
     service.hold_requests();
     stop(agent, "TERM");
@@ -144,7 +98,7 @@ fn wait_for_own_instances_ends_only_once_peers_have_them() {
         .run_cli(&["wait", "--own-instances", "--timeout", "0s"])
         .assert_failed(4, "no passing check of web/1");
     peer.signal("STOP");
-    service.answer_next_request(200);
+    service.answer_held_request(200);
     agent.poll_json_until(OWN_WEB, |instances| instances[0]["live"] == true);
     agent.run_cli(&["wait", "--own-instances", "--timeout", "3s"]).assert_failed(4, "not confirmed");
     peer.signal("CONT");
@@ -184,7 +138,7 @@ fn instance_is_only_a_fallback_once_the_gap_exceeds_the_patience() {
         machine.start("api-1", &["--leave-on-terminate", "off", "--seed", &peer.gossip_address.to_string()]);
     let _bystander = Agent::start_with_seed("bystander", &peer, &[]);
     peer.wait_for_live_members(3);
-    register_web(&agent, &Service::start());
+    register_web(&agent, &RecordingServer::start_ok());
     stop(agent, "TERM");
 
     peer.poll_json_until("/v1/members/api-1", |member| member["state"] == "unreachable");
@@ -203,7 +157,7 @@ fn instance_is_only_a_fallback_once_the_gap_exceeds_the_patience() {
 #[test]
 fn restart_file_from_another_boot_or_with_damage_restores_nothing() {
     let machine = Machine::new();
-    let service = Service::start();
+    let service = RecordingServer::start_ok();
     let path = machine.dir.path().join("restart");
     let args = [&RESTART_ON_INTERRUPT[..], &LONG_PATIENCE].concat();
     let mut agent = machine.start("api-1", &args);
@@ -219,7 +173,7 @@ fn restart_file_from_another_boot_or_with_damage_restores_nothing() {
         fs::write(&path, fs::read_to_string(&path).unwrap().replacen(old_text, new_text, 1)).unwrap();
         agent = machine.start("api-1", &args);
         assert_eq!(agent.get_json(OWN_WEB)[0]["health"], expected_health);
-        service.answer_next_request(200);
+        service.answer_held_request(200);
         agent.run_cli_ok(&["wait", "--own-instances"]);
     }
 }

@@ -1,10 +1,7 @@
 //! Tests service discovery: registration, health checks, lookups over HTTP, DNS and the command line, and
 //! persistence across a restart.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use domain::base::iana::{Rcode, Rtype};
@@ -13,6 +10,7 @@ use domain::base::{Message, MessageBuilder};
 use domain::rdata::{A, Srv};
 use serde_json::{Value, json};
 
+use crate::harness::stub_server::RecordingServer;
 use crate::harness::wait::wait_within;
 use crate::harness::{Agent, HttpResponse, http_request, wait_for_log};
 
@@ -23,32 +21,6 @@ mod consul_checks;
 mod crash_recovery;
 #[cfg(feature = "consul")]
 mod hostnames;
-
-/// A web server that responds with status 200 or 500, depending on `is_healthy`. It runs until the test
-/// process exits.
-struct WebServer {
-    address: SocketAddr,
-    is_healthy: Arc<AtomicBool>,
-}
-
-impl WebServer {
-    fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("an address");
-        let is_healthy = Arc::new(AtomicBool::new(true));
-        let server_is_healthy = Arc::clone(&is_healthy);
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let mut request = [0; 1_024];
-                let _ = stream.read(&mut request);
-                let status = if server_is_healthy.load(Ordering::SeqCst) { "200 OK" } else { "500 Broken" };
-                let _ =
-                    write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok");
-            }
-        });
-        Self { address, is_healthy }
-    }
-}
 
 /// Returns the node names of the live instances in a lookup response.
 fn nodes_with_live_instances(instances: &Value) -> Vec<&str> {
@@ -61,7 +33,7 @@ fn nodes_with_live_instances(instances: &Value) -> Vec<&str> {
 
 #[test]
 fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
-    let web = WebServer::start();
+    let web = RecordingServer::start_ok();
     let first_agent = Agent::start("one", &[]);
     let second_agent = Agent::start_with_seed("other", &first_agent, &[]);
     let check_url = format!("http://:{}/health", web.address.port());
@@ -105,12 +77,12 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
     }]);
     assert_eq!(tagged_instances, expected);
 
-    web.is_healthy.store(false, Ordering::SeqCst);
+    web.set_status(500);
     second_agent
         .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
     let error = first_agent.get_json("/v1/services/web/1")["error"].clone();
     assert!(error.as_str().is_some_and(|error| error.contains("/health returned 500")), "{error}");
-    web.is_healthy.store(true, Ordering::SeqCst);
+    web.set_status(200);
     second_agent.poll_json_until("/v1/services/web", |instances| {
         nodes_with_live_instances(instances) == ["one", "other"]
     });

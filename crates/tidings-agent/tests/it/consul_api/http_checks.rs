@@ -1,103 +1,19 @@
 //! Tests HTTP health checks, registered through the Consul API or the native API, against loopback servers
 //! that record the requests they receive.
 
-use std::io::{self, BufRead as _, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
-use std::time::Duration;
 
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls::ServerConfig;
 use rustls_pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
 use super::{CONSUL_FLAGS, consul_put, repeat_blocking_query_until};
 use crate::harness::Agent;
+use crate::harness::stub_server::{OK_RESPONSE, RecordingServer};
 use crate::resilience::agent_launch_script;
-
-pub(super) const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nwell";
 
 fn redirect_response(status: u16, location: &str) -> String {
     format!("HTTP/1.1 {status} Moved\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n")
-}
-
-/// An HTTP server that records requests. It responds to one request per connection and then leaves the
-/// connection open, so a check that reused a connection would hang.
-pub(super) struct RecordingServer {
-    pub(super) address: SocketAddr,
-    requests: Receiver<String>,
-}
-
-impl RecordingServer {
-    /// Starts a plain HTTP server. `respond` maps a request target, such as `/health?full=1`, to the raw
-    /// response.
-    pub(super) fn start(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> Self {
-        Self::start_with_tls(None, respond)
-    }
-
-    pub(super) fn start_with_tls(
-        tls: Option<Arc<ServerConfig>>,
-        respond: impl Fn(&str) -> String + Send + Sync + 'static,
-    ) -> Self {
-        Self::start_on(TcpListener::bind("127.0.0.1:0").expect("a free port"), tls, respond)
-    }
-
-    pub(super) fn start_on(
-        listener: TcpListener,
-        tls: Option<Arc<ServerConfig>>,
-        respond: impl Fn(&str) -> String + Send + Sync + 'static,
-    ) -> Self {
-        let address = listener.local_addr().expect("an address");
-        let (sender, requests) = channel();
-        let handle_request = Arc::new(move |request: String| {
-            let response = respond(request.split(' ').nth(1).unwrap_or_default());
-            // The test may have ended.
-            let _ = sender.send(request);
-            response
-        });
-        thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let tls = tls.clone();
-                let handle_request = Arc::clone(&handle_request);
-                thread::spawn(move || match tls {
-                    Some(tls) => {
-                        let session = ServerConnection::new(tls).expect("valid settings");
-                        serve_one_request(StreamOwned::new(session, stream), &*handle_request)
-                    }
-                    None => serve_one_request(stream, &*handle_request),
-                });
-            }
-        });
-        Self { address, requests }
-    }
-
-    /// Waits for the next recorded request, and returns its text in lower case.
-    pub(super) fn next_request(&self) -> String {
-        self.next_raw_request().to_lowercase()
-    }
-
-    pub(super) fn next_raw_request(&self) -> String {
-        self.requests.recv_timeout(Duration::from_secs(30)).expect("a request")
-    }
-}
-
-fn serve_one_request(
-    stream: impl Read + Write,
-    handle_request: &impl Fn(String) -> String,
-) -> io::Result<()> {
-    let mut stream = BufReader::new(stream);
-    let mut request = String::new();
-    while !request.ends_with("\r\n\r\n") {
-        if stream.read_line(&mut request)? == 0 {
-            return Ok(());
-        }
-    }
-    let content_length = request.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
-    stream.by_ref().take(content_length.unwrap_or(0)).read_to_string(&mut request)?;
-    stream.get_mut().write_all(handle_request(request).as_bytes())?;
-    stream.get_mut().flush()?;
-    io::copy(&mut stream, &mut io::sink()).map(drop)
 }
 
 /// Registers a service whose `check` runs once, asserts that the check gets `expected_status`, and returns
@@ -161,7 +77,7 @@ fn redirect_to_another_server_drops_credentials() {
 #[test]
 fn only_consul_api_checks_follow_redirects() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
-    let other_server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
+    let other_server = RecordingServer::start_ok();
     let other_url = format!("http://{}/", other_server.address);
     let checked_server = RecordingServer::start(move |_| redirect_response(302, &other_url));
     let url = format!("http://{}/", checked_server.address);
@@ -192,7 +108,7 @@ fn disable_redirects_makes_a_redirect_critical() {
 #[test]
 fn resolves_relative_redirects_and_stops_redirect_loops() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
-    let other_server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
+    let other_server = RecordingServer::start_ok();
     let without_scheme = format!("//{}/x", other_server.address);
     let server = RecordingServer::start(move |target| match target {
         "/app/plain" => redirect_response(301, "live"),
@@ -215,7 +131,7 @@ fn resolves_relative_redirects_and_stops_redirect_loops() {
 #[test]
 fn accepts_the_same_check_urls_as_consul() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
-    let server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
+    let server = RecordingServer::start_ok();
     let port = server.address.port();
     for (name, url, target) in [
         ("query", format!("http://127.0.0.1:{port}?a=1"), "/?a=1"),
@@ -245,8 +161,8 @@ fn check_passes_on_status_200_with_an_endless_body() {
 
 #[test]
 fn checks_ignore_proxy_variables_and_reuse_no_connection() {
-    let proxy = RecordingServer::start(|_| OK_RESPONSE.to_owned());
-    let server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
+    let proxy = RecordingServer::start_ok();
+    let server = RecordingServer::start_ok();
     let proxy_variables = "http_proxy HTTP_PROXY all_proxy ALL_PROXY";
     let script = format!(
         "unset no_proxy NO_PROXY; for name in {proxy_variables}; do export $name=http://{}; done",
@@ -295,7 +211,11 @@ fn verifies_certificates_unless_tls_skip_verify_is_set() {
 #[cfg(target_os = "linux")]
 #[test]
 fn running_out_of_file_descriptors_does_not_fail_a_check() {
-    let plain_server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
+    use std::net::TcpListener;
+
+    use crate::harness::stub_server::serve_one_request;
+
+    let plain_server = RecordingServer::start_ok();
     let tls_server = start_self_signed_server();
     let dir = tempfile::tempdir().expect("a directory");
     let log_path = dir.path().join("log");

@@ -3,9 +3,10 @@
 use serde_json::json;
 
 use super::CONSUL_FLAGS;
-use super::http_checks::{OK_RESPONSE, RecordingServer, run_check_once};
+use super::http_checks::run_check_once;
 use super::tls_and_grpc_checks::{register_native, wait_for_native};
 use crate::harness::Agent;
+use crate::harness::stub_server::RecordingServer;
 
 #[test]
 fn unusual_responses_pass() {
@@ -43,7 +44,7 @@ fn unusual_responses_pass() {
 #[test]
 fn request_has_a_length_if_it_has_a_body_or_its_method_expects_one() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
-    let server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
+    let server = RecordingServer::start_ok();
     for (method, body, expected_length) in [
         ("POST", "", Some("0")),
         ("PUT", "", Some("0")),
@@ -68,6 +69,8 @@ fn request_has_a_length_if_it_has_a_body_or_its_method_expects_one() {
 #[ignore = "needs root and IPv6"]
 fn host_passes_if_one_of_its_addresses_drops_packets() {
     use std::net::{SocketAddr, TcpListener, TcpStream};
+
+    use crate::harness::stub_server::OK_RESPONSE;
 
     let dir = tempfile::tempdir().expect("a directory");
     let hosts_path = dir.path().join("hosts");

@@ -27,10 +27,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Runtime;
 use tokio_rustls::TlsAcceptor;
 
-use super::http_checks::{OK_RESPONSE, RecordingServer, run_check_once};
+use super::http_checks::run_check_once;
 use super::{CONSUL_FLAGS, consul_put, repeat_blocking_query_until};
 use crate::harness::Agent;
 use crate::harness::process::Process;
+use crate::harness::stub_server::{OK_RESPONSE, RecordingServer};
 use crate::resilience::agent_launch_script;
 
 const SERVER_NAME: &str = "web.test";

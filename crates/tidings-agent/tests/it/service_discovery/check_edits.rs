@@ -2,14 +2,13 @@
 //! new checks have no result yet.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::WebServer;
+use crate::harness::stub_server::RecordingServer;
 use crate::harness::{Agent, http_request};
 
 /// Defines the service `native` in the configuration file and the service `consul` in a definition file, each
@@ -39,17 +38,18 @@ fn wait_for_health(agent: &Agent, service: &str, health: &str) {
 #[test]
 fn edited_checks_keep_their_instances_live_until_they_have_a_result() {
     let dir = TempDir::new().expect("a directory");
-    write_definitions(dir.path(), WebServer::start().address, "passing");
+    write_definitions(dir.path(), RecordingServer::start_ok().address, "passing");
     let owner = start_owner(dir.path());
     let observer = Agent::start_with_seed("observer", &owner, &["--consul", "127.0.0.1:0"]);
-    let slow_server = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let slow_server = RecordingServer::start_ok();
+    slow_server.hold_requests();
     for service in ["native", "consul"] {
         observer.run_cli_ok(&["wait", "--service", service]);
     }
 
-    write_definitions(dir.path(), slow_server.local_addr().expect("an address"), "passing");
+    write_definitions(dir.path(), slow_server.address, "passing");
     owner.run_cli_ok(&["reload"]);
-    let unanswered_checks = [(); 2].map(|()| slow_server.accept().expect("a check connects").0);
+    let unanswered_checks = [(); 2].map(|()| slow_server.next_request());
     // A node's writes arrive in order, so the observer then knows whatever the reload has published.
     owner.run_cli_ok(&["set", "reloaded", "yes"]);
     observer.wait_for_key("owner/reloaded");
@@ -65,9 +65,8 @@ fn edited_checks_keep_their_instances_live_until_they_have_a_result() {
         assert_eq!(checks[0]["Status"], "passing", "{service}");
     }
 
-    for mut connection in &unanswered_checks {
-        assert_ne!(connection.read(&mut [0; 1_024]).expect("a request"), 0);
-        connection.write_all(b"HTTP/1.1 500 Broken\r\nContent-Length: 0\r\n\r\n").expect("the agent reads");
+    for _ in unanswered_checks {
+        slow_server.answer_held_request(500);
     }
     wait_for_health(&observer, "native", "failing");
     wait_for_health(&observer, "consul", "failing");
@@ -76,7 +75,7 @@ fn edited_checks_keep_their_instances_live_until_they_have_a_result() {
 #[test]
 fn removing_maintenance_from_the_file_ends_it_at_a_reload_or_a_restart() {
     let dir = TempDir::new().expect("a directory");
-    let server = WebServer::start();
+    let server = RecordingServer::start_ok();
     write_definitions(dir.path(), server.address, "maintenance");
     let owner = start_owner(dir.path());
     wait_for_health(&owner, "native", "maintenance");

@@ -1,15 +1,14 @@
 //! Tests HAProxy and nginx with configurations that were written for Consul's DNS interface.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
-use std::thread;
 
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{start_nginx, start_server, write_temp_file};
+use crate::harness::stub_server::RecordingServer;
 use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
 
@@ -63,14 +62,7 @@ impl WebService {
 /// Answers every HTTP request with `text`.
 fn serve_text(listener: TcpListener, text: &'static str) {
     let response = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{text}", text.len());
-    thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            if BufReader::new(&stream).lines().map_while(Result::ok).any(|line| line.is_empty()) {
-                // The proxy may have been stopped.
-                let _ = stream.write_all(response.as_bytes());
-            }
-        }
-    });
+    RecordingServer::start_on(listener, None, move |_| response.clone());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use serde_json::Value;
 
 use crate::WAIT_TIMEOUT;
-use crate::process::Process;
+use crate::process::{Process, isolated_command};
 use crate::ring_harness::node_ip;
 
 const SEED_IP: &str = "127.0.0.1";
@@ -16,7 +16,7 @@ const SEED_IP: &str = "127.0.0.1";
 /// binary, such as an earlier release.
 fn tidings_command(args: &[&str]) -> Command {
     let mut command =
-        Command::new(std::env::var_os("TIDINGS").unwrap_or(env!("CARGO_BIN_EXE_tidings").into()));
+        isolated_command(std::env::var_os("TIDINGS").unwrap_or(env!("CARGO_BIN_EXE_tidings").into()));
     command.args(args).stdin(Stdio::null());
     command
 }

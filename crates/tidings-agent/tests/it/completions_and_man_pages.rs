@@ -1,7 +1,6 @@
 //! Tests the shell completions and the man pages.
 
-use std::process::Command;
-
+use crate::harness::process::isolated_command;
 use crate::harness::{Agent, run_tidings};
 
 /// The subcommands that the help, the completions and the man pages must list.
@@ -54,7 +53,7 @@ fn bash_completion_offers_node_key_and_service_names() {
         printf '%s|' "${COMPREPLY[@]}"
     "#;
     let complete = |line: &str, word: &str| {
-        let mut bash = Command::new("bash");
+        let mut bash = isolated_command("bash");
         bash.args(["-c", script, "bash", line, word]).env("TIDINGS", env!("CARGO_BIN_EXE_tidings"));
         let output = bash.env("TIDINGS_API", ann.api_address.to_string()).output().expect("there is a bash");
         String::from_utf8_lossy(&output.stdout).into_owned()

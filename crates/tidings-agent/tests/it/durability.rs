@@ -6,13 +6,14 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::harness::process::isolated_command;
 use crate::harness::{Agent, CommandOutput, tidings_command};
 
 const KILL_RESTART_CYCLES: u64 = 200;
@@ -193,7 +194,7 @@ fn startup_fails_if_the_generation_cannot_be_saved() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let script = "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\"";
-    let mut shell = Command::new("sh");
+    let mut shell = isolated_command("sh");
     shell.args(["-c", script, env!("CARGO_BIN_EXE_tidings"), "agent", "--name", "node", "--data-dir", path]);
     shell.args(["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]).env("TIDINGS_LOG", "off");
     let output: CommandOutput = shell.stdin(Stdio::null()).output().expect("there is a shell").into();

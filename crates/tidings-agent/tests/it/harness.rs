@@ -14,7 +14,7 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 
-use process::Process;
+use process::{Process, isolated_command};
 use wait::poll_until_ok;
 
 pub(crate) mod process;
@@ -56,9 +56,6 @@ pub(crate) struct HttpResponse {
 /// Returns a `tidings` command that inherits no `TIDINGS_` variables and uses this test's cluster name.
 pub(crate) fn tidings_command() -> Command {
     let mut command = command_with_default_signals(env!("CARGO_BIN_EXE_tidings"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDINGS_")) {
-        command.env_remove(name);
-    }
     apply_test_defaults(&mut command);
     command
 }
@@ -69,9 +66,9 @@ pub(crate) fn tidings_command() -> Command {
 /// inherit that.
 fn command_with_default_signals(program: &str) -> Command {
     if read_signal_mask("self", "SigIgn") & 0b11 == 0 {
-        return Command::new(program);
+        return isolated_command(program);
     }
-    let mut command = Command::new("env");
+    let mut command = isolated_command("env");
     command.args(["--default-signal=HUP,INT", program]);
     command
 }

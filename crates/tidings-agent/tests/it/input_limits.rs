@@ -1,16 +1,16 @@
 //! Tests that endless input, huge counts and huge durations get a quick error that states the limit.
 
 use std::fs::{self, File};
-use std::process::Command;
 use std::thread;
 
 use tempfile::TempDir;
 
+use crate::harness::process::isolated_command;
 use crate::harness::{Agent, CommandOutput};
 
 /// Runs `tidings` in 1 GB of address space, with endless zeros on stdin.
 fn run_with_endless_input(args: &str) -> CommandOutput {
-    let mut command = Command::new("sh");
+    let mut command = isolated_command("sh");
     command.args(["-c", "ulimit -v 1000000; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_tidings")]);
     command.args(args.split(' ')).stdin(File::open("/dev/zero").unwrap()).output().unwrap().into()
 }

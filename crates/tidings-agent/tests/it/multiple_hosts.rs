@@ -9,7 +9,7 @@ use std::process::{ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::harness::process::Process;
+use crate::harness::process::{Process, isolated_command};
 use crate::harness::wait::poll_until_ok;
 
 mod connection_resets;
@@ -48,7 +48,7 @@ impl NamespacedHosts {
 
     /// Returns a command that runs `program` in the namespace of `host`.
     pub(crate) fn command(&self, host: &str, program: &str) -> Command {
-        let mut command = Command::new("ip");
+        let mut command = isolated_command("ip");
         command.args(["netns", "exec", &self.namespace(host), program]);
         command
     }

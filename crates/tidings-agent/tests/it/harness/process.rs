@@ -1,5 +1,6 @@
 //! A guard for the child processes of tests.
 
+use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Read};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
@@ -12,6 +13,15 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 
 pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns a command that runs `program` without the `TIDINGS_` variables of whoever runs the tests.
+pub(crate) fn isolated_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDINGS_")) {
+        command.env_remove(name);
+    }
+    command
+}
 
 /// A child process, which is stopped and reaped on drop.
 ///

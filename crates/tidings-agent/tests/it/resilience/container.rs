@@ -7,6 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::harness::process::isolated_command;
 use crate::harness::{Agent, run_tidings};
 
 /// As process 1, the agent inherits all orphaned processes and must reap them.
@@ -53,7 +54,7 @@ fn doctor_warns_about_a_bind_mounted_key_file() {
     let run_doctor = |mount: &str| {
         let script =
             format!("{mount} && exec \"$0\" doctor --listen 127.0.0.1:0 --api 127.0.0.1:0 --key-file keys");
-        let mut command = Command::new("unshare");
+        let mut command = isolated_command("unshare");
         command.args(["--mount", "sh", "-c", &script, env!("CARGO_BIN_EXE_tidings")]).current_dir(&dir);
         let output = command.output().expect("it is there");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -9,7 +9,7 @@
 //! records both the truth and the agents' answers. `guarantee_checker` is a pure function of that history.
 //! Read it to see exactly what is demanded of an agent.
 //!
-//! `measurement` uses the same namespaces to time a few fixed situations.
+//! The subcommands in `trials` use the same namespaces to run a few fixed situations.
 
 use std::fs;
 use std::path::PathBuf;
@@ -23,23 +23,21 @@ use crate::fault_plan::FaultPlan;
 use crate::report::TestRunReport;
 use crate::run_history::History;
 use crate::test_run::TestRun;
+use crate::trials::{detection, measurement, restarts, storm};
 
 mod agent_client;
 mod ballast;
 mod child_processes;
-mod detection_trials;
 mod event_mirror;
 mod fault_injection;
 mod fault_plan;
 mod guarantee_checker;
 mod history_file;
 mod isolation;
-mod measurement;
 mod name_resolver;
 mod network_namespaces;
 mod poll_pace;
 mod report;
-mod restart_trials;
 mod run_history;
 mod service_definitions;
 mod service_layout;
@@ -49,8 +47,8 @@ mod service_registration;
 mod stalls;
 mod test_run;
 mod time_set;
+mod trials;
 mod workload;
-mod write_storm;
 
 /// The exit code of a run that could neither confirm nor refute the guarantees. A run that finds a violation
 /// exits with 1.
@@ -104,11 +102,11 @@ enum Command {
     /// Time fixed situations with bad links, and exit with 1 if one misses its goal
     Measure(measurement::MeasureArgs),
     /// Restart agents while clients keep reading, and exit with 1 if a client notices
-    Restarts(restart_trials::RestartArgs),
+    Restarts(restarts::RestartArgs),
     /// Time the detection of failures under stress, and exit with 1 if a trial misses its goal
-    Detection(detection_trials::DetectionArgs),
+    Detection(detection::DetectionArgs),
     /// Overwrite keys faster than bad links can carry, and exit with 1 after a wrong verdict or a lost write
-    Storm(write_storm::StormArgs),
+    Storm(storm::StormArgs),
 }
 
 fn main() -> ExitCode {
@@ -116,11 +114,11 @@ fn main() -> ExitCode {
     let result = if let Some(Command::Measure(args)) = &args.command {
         measurement::run(args)
     } else if let Some(Command::Restarts(args)) = &args.command {
-        restart_trials::run(args)
+        restarts::run(args)
     } else if let Some(Command::Detection(args)) = &args.command {
-        detection_trials::run(args)
+        detection::run(args)
     } else if let Some(Command::Storm(args)) = &args.command {
-        write_storm::run(args)
+        storm::run(args)
     } else if let Some(port) = args.serve {
         child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {

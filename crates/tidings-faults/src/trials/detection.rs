@@ -1,7 +1,7 @@
 //! The subcommand `detection`, which times how long agents under stress need to detect failures.
 
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use rustix::process::Signal;
 
-use crate::isolation;
+use super::{name_of, run_each};
 use crate::network_namespaces::run_shell;
 use crate::stalls::Stalls;
 use cluster::Cluster;
@@ -62,22 +62,10 @@ struct Detection {
 }
 
 pub(crate) fn run(args: &DetectionArgs) -> Result<ExitCode> {
-    if let Some(trial) = args.isolated {
-        return run_isolated(args, trial);
-    }
-    isolation::check_prerequisites([&args.binary])?;
-    let trials = if args.only.is_empty() { Trial::value_variants() } else { &args.only };
-    let mut exit_code = ExitCode::SUCCESS;
-    for trial in trials {
-        if !isolation::reexec(&["--isolated", &trial.name()], Stdio::inherit())?.status.success() {
-            exit_code = ExitCode::FAILURE;
-        }
-    }
-    Ok(exit_code)
+    run_each([&args.binary], &args.only, args.isolated, |trial| run_trial(args, trial))
 }
 
-fn run_isolated(args: &DetectionArgs, trial: Trial) -> Result<ExitCode> {
-    isolation::init_child()?;
+fn run_trial(args: &DetectionArgs, trial: Trial) -> Result<bool> {
     run_shell("ip link set lo up")?;
     let (agent_counts, goal, measure): (&[usize], _, Measure) = match trial {
         Trial::Quota => (&[45], 20 * SECOND, hang_under_quota),
@@ -86,7 +74,7 @@ fn run_isolated(args: &DetectionArgs, trial: Trial) -> Result<ExitCode> {
         Trial::Stalled => (&[2, 5, 30], SECOND / 10, kill_after_stall),
         Trial::Turnover => (&[3], 5 * SECOND, kill_short_lived_agents),
     };
-    let mut exit_code = ExitCode::SUCCESS;
+    let mut has_passed = true;
     for &agent_count in agent_counts {
         let run_once = |_| measure(&mut Cluster::start(&args.binary, agent_count)?);
         let runs: Vec<_> = (0..args.runs).map(run_once).collect::<Result<_>>()?;
@@ -94,19 +82,11 @@ fn run_isolated(args: &DetectionArgs, trial: Trial) -> Result<ExitCode> {
         let wrong_verdicts: usize = runs.iter().map(|run| run.wrong_verdicts).sum();
         println!(
             "{}, {agent_count} agents: {delays:.2?} (goal {goal:?}), {wrong_verdicts} wrong verdicts",
-            trial.name()
+            name_of(&trial)
         );
-        if wrong_verdicts > 0 || delays.iter().any(|delay| *delay > goal) {
-            exit_code = ExitCode::FAILURE;
-        }
+        has_passed &= wrong_verdicts == 0 && delays.iter().all(|delay| *delay <= goal);
     }
-    Ok(exit_code)
-}
-
-impl Trial {
-    fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
+    Ok(has_passed)
 }
 
 /// Stalls the first `stalled_count` agents, sends `signal` to all from `first_victim` on, and keeps stalling until

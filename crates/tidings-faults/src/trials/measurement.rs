@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use serde::{Deserialize, Serialize};
 
+use super::exit_code;
 use crate::isolation;
 use crate::test_run::sleep_secs;
 use cluster::Cluster;
@@ -109,7 +110,7 @@ pub(crate) fn run(args: &MeasureArgs) -> Result<ExitCode> {
     });
     print!("{summary}");
     ensure!(failed_count == 0, "{failed_count} of {} trials could not be completed", trials.len());
-    Ok(if summary.has_missed_goal() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(exit_code(!summary.has_missed_goal()))
 }
 
 /// Interleaves the situations and the two executables, so that all meet the same load on the machine.

@@ -6,12 +6,13 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::{isolation, network_namespaces};
+use super::{name_of, run_each};
+use crate::network_namespaces;
 
 mod agent;
 mod delay_proxy;
@@ -53,24 +54,13 @@ enum Trial {
 }
 
 pub(crate) fn run(args: &RestartArgs) -> Result<ExitCode> {
-    if let Some(trial) = args.isolated {
-        return run_isolated(args, trial);
-    }
-    isolation::check_prerequisites([&args.binary].into_iter().chain(&args.previous))?;
-    let trials = if args.only.is_empty() { Trial::value_variants() } else { &args.only };
-    let mut exit_code = ExitCode::SUCCESS;
-    for trial in trials {
-        if !isolation::reexec(&["--isolated", &trial.name()], Stdio::inherit())?.status.success() {
-            exit_code = ExitCode::FAILURE;
-        }
-    }
-    Ok(exit_code)
+    let binaries = [&args.binary].into_iter().chain(&args.previous);
+    run_each(binaries, &args.only, args.isolated, |trial| run_trial(args, trial))
 }
 
-fn run_isolated(args: &RestartArgs, trial: Trial) -> Result<ExitCode> {
-    isolation::init_child()?;
+fn run_trial(args: &RestartArgs, trial: Trial) -> Result<bool> {
     network_namespaces::create_namespaces(slow_checks::AGENT_COUNT)?;
-    let dir = args.out.join("restarts").join(trial.name());
+    let dir = args.out.join("restarts").join(name_of(&trial));
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }
@@ -82,12 +72,6 @@ fn run_isolated(args: &RestartArgs, trial: Trial) -> Result<ExitCode> {
         Trial::Rolling => slow_checks::restart_one_by_one(args, &dir, tally)?,
         Trial::Simultaneous => slow_checks::restart_at_once(args, &dir, tally)?,
     };
-    println!("{}: {details}\n{}", trial.name(), tally.format_table());
-    Ok(if tally.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-impl Trial {
-    fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
+    println!("{}: {details}\n{}", name_of(&trial), tally.format_table());
+    Ok(tally.is_clean())
 }

@@ -12,9 +12,9 @@ use clap::ValueEnum;
 use fastrand::Rng;
 use serde_json::Value;
 
+use super::run_each;
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
-use crate::isolation;
 use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
 use crate::run_history::RequestOutcome;
 
@@ -64,22 +64,11 @@ struct Accepted {
 }
 
 pub(crate) fn run(args: &StormArgs) -> Result<ExitCode> {
-    let has_passed = if let Some(network) = args.isolated {
-        run_trial(args, network)?
-    } else {
-        isolation::check_prerequisites([&args.binary].into_iter().chain(&args.previous))?;
-        let mut has_passed = true;
-        for network in Network::value_variants().iter().filter_map(Network::to_possible_value) {
-            let output = isolation::reexec(&["--isolated", network.get_name()], Stdio::inherit())?;
-            has_passed &= output.status.success();
-        }
-        has_passed
-    };
-    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let binaries = [&args.binary].into_iter().chain(&args.previous);
+    run_each(binaries, &[], args.isolated, |network| run_trial(args, network))
 }
 
 fn run_trial(args: &StormArgs, network: Network) -> Result<bool> {
-    isolation::init_child()?;
     create_namespaces(AGENT_COUNT)?;
     let machines: Vec<_> = (0..AGENT_COUNT).map(Machine).collect();
     for &machine in &machines {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster::{Cluster, SeedState};
 use super::summary::Sample;
 use super::{costs, health_delays, join_delays};
+use crate::trials::name_of;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 pub(super) enum Situation {
@@ -72,6 +73,6 @@ impl Situation {
 
 impl fmt::Display for Situation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.to_possible_value().expect("no variant is skipped").get_name())
+        f.pad(&name_of(self))
     }
 }

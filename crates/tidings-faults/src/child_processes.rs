@@ -8,11 +8,13 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
-use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
 
+use crate::agent::{Agent, send_signal, tidings_command};
+use crate::agent_client::{CONSUL_ADDRESS, DNS_ADDRESS};
 use crate::fault_plan::{
     LOW_SIZE_LIMIT_HOST, SEEDLESS_HOST, SHORT_FORGET_AFTER_SECS, SHORT_GRACE_SECS, SHORT_RETENTION_SECS,
 };
@@ -21,28 +23,23 @@ use crate::run_history::ClusterCondition::{
     Departed, LowLimits, MaybeOut, Out, PlannedRestart, PreviousRelease, Process, Running, Seedless,
 };
 use crate::run_history::{HOSTS, Node, Outage, Port, ResourceSample};
+use crate::service_definitions;
 use crate::service_layout::SLOW_RESPONSE_SECS;
 use crate::test_run::{TestRun, sleep_secs};
 use crate::time_set::Span;
-use crate::{agent_client, service_definitions};
 
 /// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
 /// seconds that the manual allows.
 const LEAVE_TIMEOUT_SECS: f64 = 20.0;
 
-pub(crate) fn send_signal(child: &Child, signal: Signal) {
-    // This only fails if the process has exited, which the monitor reports.
-    let _ = kill_process(Pid::from_child(child), signal);
-}
-
-/// The child process of a running agent.
+/// A running agent, whose start and stop are recorded in the history.
 pub(crate) struct AgentProcess {
     node: Node,
-    pub(crate) child: Child,
+    pub(crate) agent: Agent,
 }
 
 impl AgentProcess {
-    /// Starts an agent in the calling thread's network namespace, along with a thread that monitors it.
+    /// Starts an agent on `machine`, along with a thread that monitors it.
     ///
     /// Runs `previous_binary` if one is given, and the binary under test otherwise.
     pub(crate) fn start(
@@ -52,56 +49,45 @@ impl AgentProcess {
         previous_binary: Option<&Path>,
     ) -> Result<Self> {
         let binary = previous_binary.unwrap_or(&run.agent_binary);
-        let mut command = Command::new(binary);
-        command.args(["agent", "--name", &node.to_string(), "--listen", &machine.address().to_string()]);
-        command.args([
-            "--dns",
-            agent_client::DNS_ADDRESS,
-            "--consul",
-            agent_client::CONSUL_ADDRESS,
-            "--ready-alone-after",
-            "never",
-        ]);
+        let mut agent = Agent::new(binary, node.to_string(), machine);
+        agent.add_args(["--dns", DNS_ADDRESS, "--consul", CONSUL_ADDRESS, "--ready-alone-after", "never"]);
         if run.plan.has_seedless_host && node == SEEDLESS_HOST {
             run.recorder.begin_condition(Seedless(node));
         } else {
             for host in HOSTS {
-                command.args(["--seed", &Machine::from_host(host).address().to_string()]);
+                agent.add_flag("--seed", Machine::from_host(host).address().to_string());
             }
         }
         if !node.is_pod() {
-            command.arg("--data-dir").arg(data_dir(run, node));
-            command.arg("--config").arg(service_definitions::config_file(run, node));
-            command.arg("--consul-config-dir").arg(service_definitions::consul_config_dir(run, node));
+            agent.add_flag("--data-dir", data_dir(run, node));
+            agent.add_flag("--config", service_definitions::config_file(run, node));
+            agent.add_flag("--consul-config-dir", service_definitions::consul_config_dir(run, node));
         }
         if run.plan.has_encryption {
-            command.arg("--key-file").arg(key_file(run));
+            agent.add_flag("--key-file", key_file(run));
         }
         if run.plan.has_short_retention {
-            command.args(["--grace", &format!("{SHORT_GRACE_SECS}s")]);
-            command.args(["--forget-after", &format!("{SHORT_FORGET_AFTER_SECS}s")]);
-            command.args(["--retention", &format!("{SHORT_RETENTION_SECS}s")]);
+            agent.add_flag("--grace", format!("{SHORT_GRACE_SECS}s"));
+            agent.add_flag("--forget-after", format!("{SHORT_FORGET_AFTER_SECS}s"));
+            agent.add_flag("--retention", format!("{SHORT_RETENTION_SECS}s"));
         }
         if run.plan.has_unequal_size_limits && node == LOW_SIZE_LIMIT_HOST {
-            command.args(["--max-bytes", "512KiB"]);
+            agent.add_flag("--max-bytes", "512KiB");
             run.recorder.begin_condition(LowLimits(node));
         }
-        let log_file =
-            File::options().create(true).append(true).open(run.output_dir.join(format!("{node}.log")))?;
-        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
+        agent.log = Some(run.output_dir.join(format!("{node}.log")));
         // Unlike a flag, an unknown variable does not keep an earlier release from starting.
-        command.env("TIDINGS_LEAVE_ON_INTERRUPT", "off");
+        agent.env.push(("TIDINGS_LEAVE_ON_INTERRUPT", "off".to_owned()));
 
         run.recorder.end_conditions(&[Departed(node), PlannedRestart(node)]);
         run.recorder.begin_conditions(&[Process(node), Running(node)]);
         if previous_binary.is_some() {
             run.recorder.begin_condition(PreviousRelease(node));
         }
-        let child = command.spawn().with_context(|| format!("could not run {}", binary.display()))?;
-        let pid = child.id();
+        let pid = agent.start()?;
         hurry_clients(run, node);
         std::thread::spawn(move || monitor_agent(run, node, pid));
-        Ok(Self { node, child })
+        Ok(Self { node, agent })
     }
 
     /// Sends SIGKILL, SIGTERM or SIGINT, and waits for the agent to exit.
@@ -114,14 +100,13 @@ impl AgentProcess {
         } else if signal != Signal::KILL {
             run.recorder.begin_condition(Departed(self.node));
         }
-        send_signal(&self.child, signal);
+        self.agent.signal(signal);
         hurry_clients(run, self.node);
         let deadline = run.recorder.now() + LEAVE_TIMEOUT_SECS;
-        while self.child.try_wait()?.is_none() {
+        while self.agent.is_running()? {
             if run.recorder.now() > deadline {
                 run.recorder.record_process_failure(self.node, "ignored the signal to stop");
-                self.child.kill()?;
-                self.child.wait()?;
+                self.agent.stop(Signal::KILL)?;
             }
             sleep_secs(0.005);
         }
@@ -144,7 +129,7 @@ fn key_file(run: &TestRun) -> PathBuf {
 /// Generates the encryption key that all agents of the run share.
 pub(crate) fn generate_key_file(run: &TestRun) -> Result<()> {
     let file = File::options().write(true).create_new(true).mode(0o600).open(key_file(run))?;
-    let output = Command::new(&run.agent_binary).args(["keyring", "generate"]).stdout(file).output()?;
+    let output = tidings_command(&run.agent_binary).args(["keyring", "generate"]).stdout(file).output()?;
     ensure!(output.status.success(), "could not generate an encryption key");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::Path;
-use std::thread;
+use std::{slice, thread};
 
 use anyhow::Result;
 use fastrand::Rng;
@@ -15,7 +15,7 @@ use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
 use crate::ballast::{
     BURST_MESSAGE_BYTES, BURST_MESSAGE_COUNT, FILLER_KEY_COUNT, FILLER_VALUE_BYTES, incompressible_text,
 };
-use crate::child_processes::{AgentProcess, data_dir, send_signal};
+use crate::child_processes::{AgentProcess, data_dir};
 use crate::fault_plan::{Fault, PlannedFault};
 use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
 use crate::run_history::ClusterCondition::{
@@ -64,10 +64,11 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             Ok(())
         }),
         Fault::ThrottleAgent { host } => {
-            let agent = run.lock_agent(host);
+            let process = run.lock_agent(host);
             let ends_at = run.recorder.now() + duration_secs;
             run.recorder.record_during(&[Throttled(host)], || {
-                Stalls::CPU_QUOTA.apply_until(&[&agent.child], || run.recorder.now() >= ends_at);
+                Stalls::CPU_QUOTA
+                    .apply_until(slice::from_ref(&process.agent), || run.recorder.now() >= ends_at);
                 Ok(())
             })
         }
@@ -265,12 +266,12 @@ fn pause_agent(
     duration_secs: f64,
     while_paused: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    let agent = run.lock_agent(host);
+    let process = run.lock_agent(host);
     run.recorder.record_during(&[Paused(host)], || {
-        send_signal(&agent.child, Signal::STOP);
+        process.agent.signal(Signal::STOP);
         let result = while_paused();
         sleep_secs(duration_secs);
-        send_signal(&agent.child, Signal::CONT);
+        process.agent.signal(Signal::CONT);
         result
     })
 }

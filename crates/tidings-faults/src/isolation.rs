@@ -11,6 +11,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::EXIT_INCONCLUSIVE;
+use crate::agent::tidings_command;
 
 /// Checks that this process can create namespaces, and run each of the agents in `binaries`.
 pub(crate) fn check_prerequisites<'a>(binaries: impl IntoIterator<Item = &'a PathBuf>) -> Result<()> {
@@ -21,7 +22,7 @@ pub(crate) fn check_prerequisites<'a>(binaries: impl IntoIterator<Item = &'a Pat
     );
     for binary in binaries {
         let is_runnable =
-            Command::new(binary).arg("--version").output().is_ok_and(|output| output.status.success());
+            tidings_command(binary).arg("--version").output().is_ok_and(|output| output.status.success());
         ensure!(is_runnable, "could not run {}; give the path of a `tidings` executable", binary.display());
     }
     Ok(())

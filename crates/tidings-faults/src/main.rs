@@ -25,6 +25,7 @@ use crate::run_history::History;
 use crate::test_run::TestRun;
 use crate::trials::{detection, measurement, restarts, storm};
 
+mod agent;
 mod agent_client;
 mod ballast;
 mod child_processes;

@@ -1,12 +1,11 @@
 //! Stops and resumes processes in a fixed rhythm, which imitates a CPU quota without needing control groups.
 
-use std::process::Child;
 use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::child_processes::send_signal;
+use crate::agent::{Agent, signal_all};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stalls {
@@ -18,13 +17,11 @@ impl Stalls {
     pub(crate) const CPU_QUOTA: Self =
         Self { stopped: Duration::from_millis(370), running: Duration::from_millis(60) };
 
-    /// Stalls `processes` together until `is_done` returns `true`, and leaves them running.
-    pub(crate) fn apply_until(self, processes: &[&Child], mut is_done: impl FnMut() -> bool) {
+    /// Stalls `agents` together until `is_done` returns `true`, and leaves them running.
+    pub(crate) fn apply_until(self, agents: &[Agent], mut is_done: impl FnMut() -> bool) {
         while !is_done() {
             for (signal, duration) in [(Signal::STOP, self.stopped), (Signal::CONT, self.running)] {
-                for process in processes {
-                    send_signal(process, signal);
-                }
+                signal_all(agents, signal);
                 sleep(duration);
             }
         }

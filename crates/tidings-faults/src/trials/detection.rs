@@ -98,11 +98,11 @@ fn fail_during_stalls(
     first_victim: usize,
     signal: Signal,
 ) -> Detection {
-    let stalled: Vec<_> = cluster.agents[..stalled_count].iter().collect();
+    let stalled = &cluster.agents[..stalled_count];
     let started_at = Instant::now();
-    stalls.apply_until(&stalled, || started_at.elapsed() >= WARM_UP);
+    stalls.apply_until(stalled, || started_at.elapsed() >= WARM_UP);
     let failed_at = cluster.signal_from(first_victim, signal);
-    stalls.apply_until(&stalled, || cluster.detection(first_victim, failed_at).is_some());
+    stalls.apply_until(stalled, || cluster.detection(first_victim, failed_at).is_some());
     cluster.wait_for_detection(first_victim, failed_at)
 }
 

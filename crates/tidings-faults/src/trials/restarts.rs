@@ -5,16 +5,18 @@
 //! slow health check.
 
 use std::fs;
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::ValueEnum;
 
 use super::{name_of, run_each};
-use crate::network_namespaces;
+use crate::agent::Agent;
+use crate::agent_client::{CONSUL_ADDRESS, DNS_ADDRESS};
+use crate::network_namespaces::{self, Machine};
 
-mod agent;
 mod delay_proxy;
 mod large_owner;
 mod readers;
@@ -74,4 +76,32 @@ fn run_trial(args: &RestartArgs, trial: Trial) -> Result<bool> {
     };
     println!("{}: {details}\n{}", name_of(&trial), tally.format_table());
     Ok(tally.is_clean())
+}
+
+/// Prepares the agent of `machine`, which other nodes reach at `address_of` it, and for which SIGTERM means a
+/// planned restart. Its files are in the subdirectory of `trial_dir` that has its name.
+///
+/// The agent of the first machine has no seeds, and is the seed of all others.
+fn prepare_agent(
+    binary: &Path,
+    trial_dir: &Path,
+    machine: Machine,
+    address_of: fn(Machine) -> Ipv4Addr,
+) -> Result<Agent> {
+    let mut agent = Agent::new(binary, format!("agent-{}", machine.0), machine);
+    let dir = trial_dir.join(&agent.name);
+    fs::create_dir_all(dir.join("consul.d"))?;
+    fs::write(dir.join("tidings.toml"), "")?;
+    agent.add_args(["--dns", DNS_ADDRESS, "--consul", CONSUL_ADDRESS]);
+    agent.add_flag("--advertise", address_of(machine).to_string());
+    if machine.0 > 0 {
+        agent.add_flag("--seed", address_of(Machine(0)).to_string());
+    }
+    agent.add_flag("--data-dir", dir.join("data"));
+    agent.add_flag("--config", dir.join("tidings.toml"));
+    agent.add_flag("--consul-config-dir", dir.join("consul.d"));
+    // Unlike a flag, an unknown variable does not keep an earlier release from starting.
+    agent.env.push(("TIDINGS_LEAVE_ON_TERMINATE", "off".to_owned()));
+    agent.log = Some(dir.join("log"));
+    Ok(agent)
 }

@@ -1,8 +1,8 @@
 //! The subcommand `storm`, which overwrites keys at a high rate, and checks the verdicts and the final values.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use fastrand::Rng;
 use serde_json::Value;
 
 use super::run_each;
+use crate::agent::Agent;
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
 use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
@@ -70,28 +71,30 @@ pub(crate) fn run(args: &StormArgs) -> Result<ExitCode> {
 
 fn run_trial(args: &StormArgs, network: Network) -> Result<bool> {
     create_namespaces(AGENT_COUNT)?;
-    let machines: Vec<_> = (0..AGENT_COUNT).map(Machine).collect();
-    for &machine in &machines {
+    let mut agents = Vec::new();
+    for machine in (0..AGENT_COUNT).map(Machine) {
         let previous = args.previous.as_ref().filter(|_| machine != WRITER);
-        start_agent(machine, previous.unwrap_or(&args.binary))?;
+        let mut agent = Agent::new(previous.unwrap_or(&args.binary), machine.0.to_string(), machine);
+        agent.add_flag("--seed", WRITER.address().to_string());
+        agent.start()?;
+        agents.push(agent);
     }
-    for &machine in &machines {
-        let mut wait = Command::new(&args.binary);
-        wait.args(["wait", "--members", &AGENT_COUNT.to_string()]).env_clear().stdout(Stdio::null());
-        ensure!(machine.run_inside(|| Ok(wait.status()?))?.success(), "the agents did not find each other");
+    for agent in &agents {
+        agent.wait(&["--members", &AGENT_COUNT.to_string()])?;
+        let machine = agent.machine();
         thread::spawn(move || machine.run_inside(count_verdicts));
     }
     let mut dropped_packets = Vec::new();
     match network {
         Network::Clean => {}
         Network::SlowWriter => WRITER.limit_bandwidth(Some(1_000))?,
-        Network::SlowPeer => machines[1].limit_bandwidth(Some(1_000))?,
+        Network::SlowPeer => agents[1].machine().limit_bandwidth(Some(1_000))?,
         Network::Lossy => dropped_packets.push("numgen random mod 100 < 25".to_owned()),
     }
     with_packets_dropped(0, &dropped_packets, || {
         let accepted = WRITER.run_inside(|| write_storm(args.duration))?;
         let ended_at = Instant::now();
-        for machine in &machines {
+        for machine in agents.iter().map(Agent::machine) {
             machine.run_inside(|| wait_for_values(&accepted.last_values, ended_at + CATCH_UP_TIMEOUT))?;
         }
         let verdict_count = VERDICT_COUNT.load(Ordering::Relaxed);
@@ -103,15 +106,6 @@ fn run_trial(args: &StormArgs, network: Network) -> Result<bool> {
         );
         Ok(verdict_count == 0)
     })?
-}
-
-/// Starts an agent, whose process ends with the trial's PID namespace.
-fn start_agent(machine: Machine, binary: &Path) -> Result<Child> {
-    let mut command = Command::new(binary);
-    command.args(["agent", "--name", &machine.0.to_string(), "--listen", &machine.address().to_string()]);
-    command.args(["--seed", &WRITER.address().to_string()]);
-    command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    machine.run_inside(|| Ok(command.spawn()?))
 }
 
 fn count_verdicts() -> Result<()> {

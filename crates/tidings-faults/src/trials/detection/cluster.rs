@@ -3,21 +3,20 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use rustix::process::Signal;
 use serde::Deserialize;
 
 use super::{Detection, TIME_LIMIT, WARM_UP};
+use crate::agent::{Agent, signal_all};
 use crate::agent_client::AgentClient;
-use crate::child_processes::send_signal;
 
 pub(super) struct Cluster {
-    pub(super) agents: Vec<Child>,
+    pub(super) agents: Vec<Agent>,
     binary: PathBuf,
     verdicts: Arc<Mutex<Vec<Verdict>>>,
 }
@@ -57,29 +56,23 @@ impl Cluster {
         Ipv4Addr::new(127, 0, 1, u8::try_from(index + 1).expect("a trial has few agents"))
     }
 
-    fn command(&self, index: usize) -> Command {
-        let mut command = Command::new(&self.binary);
-        command.env("TIDINGS_API", api_address(index)).stdin(Stdio::null()).stdout(Stdio::null());
-        command
-    }
-
     /// Starts another agent, and returns its index.
     pub(super) fn add_agent(&mut self) -> Result<usize> {
         let index = self.agents.len();
-        let mut command = self.command(index);
-        command.args(["agent", "--name", &index.to_string(), "--listen", &Self::ip_of(index).to_string()]);
+        let mut agent = Agent::without_machine(&self.binary, index.to_string(), Self::ip_of(index));
+        agent.env.push(("TIDINGS_API", api_address(index)));
         if index > 0 {
-            command.args(["--seed", &Self::ip_of(0).to_string()]);
+            agent.add_flag("--seed", Self::ip_of(0).to_string());
         }
-        self.agents.push(command.stderr(Stdio::null()).spawn()?);
+        agent.start()?;
+        self.agents.push(agent);
         Ok(index)
     }
 
     /// Waits until each of the first `count` agents has exactly `count` live members.
     pub(super) fn wait_for_members(&self, count: usize) -> Result<()> {
-        for index in 0..count {
-            let arguments = ["wait", "--members", &count.to_string(), "--timeout", "2m"];
-            ensure!(self.command(index).args(arguments).status()?.success(), "agent {index} did not settle");
+        for agent in &self.agents[..count] {
+            agent.wait(&["--members", &count.to_string(), "--timeout", "2m"])?;
         }
         Ok(())
     }
@@ -87,9 +80,7 @@ impl Cluster {
     /// Sends `signal` to the agent `first` and all later ones, and returns the time just before.
     pub(super) fn signal_from(&self, first: usize, signal: Signal) -> Instant {
         let sent_at = Instant::now();
-        for agent in &self.agents[first..] {
-            send_signal(agent, signal);
-        }
+        signal_all(&self.agents[first..], signal);
         sent_at
     }
 
@@ -143,7 +134,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.signal_from(0, Signal::KILL);
         for agent in &mut self.agents {
-            let _ = agent.wait();
+            let _ = agent.stop(Signal::KILL);
         }
     }
 }

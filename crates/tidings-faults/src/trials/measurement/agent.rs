@@ -1,16 +1,15 @@
 //! One agent of a measured cluster, as its clients see it.
 
-use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
+use crate::agent::Agent;
+use crate::agent_client::HTTP_ADDRESS;
 use crate::ballast::incompressible_text;
-use crate::network_namespaces::Machine;
 use crate::run_history::RequestOutcome;
 use crate::test_run::sleep_secs;
 
@@ -19,24 +18,14 @@ use crate::test_run::sleep_secs;
 pub(super) const MEASUREMENT_TIMEOUT_SECS: f64 = 240.0;
 const SETUP_TIMEOUT_SECS: f64 = 60.0;
 
-/// A running agent. Its process ends with the trial's PID namespace.
-pub(super) struct Agent {
-    pub(super) name: String,
-    pub(super) machine: Machine,
-    pub(super) binary: PathBuf,
-    pub(super) child: Child,
-    pub(super) started_at: Instant,
-    pub(super) client: AgentClient,
-}
-
 impl Agent {
     pub(super) fn get(&self, path: &str) -> Result<Value> {
-        self.machine.run_inside(|| self.client.get_json(HTTP_ADDRESS, path))
+        self.machine().run_inside(|| self.client.get_json(HTTP_ADDRESS, path))
     }
 
     /// Repeats a request until the agent accepts it, because flow control may refuse it for a while.
     pub(super) fn send(&self, method: &str, path: &str, body: &str) -> Result<()> {
-        self.machine.run_inside(|| {
+        self.machine().run_inside(|| {
             wait_for(&format!("{} to accept {method} {path}", self.name), || {
                 self.client.send_request(method, HTTP_ADDRESS, path, body) == RequestOutcome::Acknowledged
             })
@@ -44,7 +33,7 @@ impl Agent {
     }
 
     pub(super) fn write_ballast(&self, key_count: usize, value_bytes: usize) -> Result<()> {
-        let mut rng = Rng::with_seed(self.machine.0.into());
+        let mut rng = Rng::with_seed(self.machine().0.into());
         for index in 0..key_count {
             let value = incompressible_text(value_bytes, &mut rng);
             self.send("PUT", &format!("/v1/kv/@self/ballast/{index}"), &value)?;
@@ -57,13 +46,11 @@ impl Agent {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.machine.run_inside(|| self.client.get_text("/readyz")).is_ok()
+        self.machine().run_inside(|| self.client.get_text("/readyz")).is_ok()
     }
 
     pub(super) fn fails_status_check(&self) -> bool {
-        let mut command = Command::new(&self.binary);
-        command.args(["status", "--check"]).env_clear();
-        self.machine.run_inside(|| Ok(command.output()?)).is_ok_and(|output| !output.status.success())
+        self.run(&["status", "--check"], Command::output).is_ok_and(|output| !output.status.success())
     }
 }
 

@@ -2,14 +2,12 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use super::agent::{Agent, MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
+use super::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 use super::{MeasureArgs, Trial};
-use crate::agent_client::AgentClient;
+use crate::agent::Agent;
 use crate::network_namespaces::{self, Machine};
 use crate::test_run::sleep_secs;
 
@@ -103,25 +101,16 @@ impl<'a> Cluster<'a> {
     ) -> Result<Agent> {
         let binary = self.args.baseline.as_deref().filter(|_| self.trial.is_baseline).unwrap_or(binary);
         // Names determine the order of the ring along which rumors travel, so each run has its own.
-        let name = format!("{role}-{}", self.trial.run_index);
-        let mut command = Command::new(binary);
-        command.args(["agent", "--name", &name, "--listen", &machine.address().to_string()]);
+        let mut agent = Agent::new(binary, format!("{role}-{}", self.trial.run_index), machine);
         for seed in seeds {
-            command.args(["--seed", &seed.machine.address().to_string()]);
+            agent.add_flag("--seed", seed.machine().address().to_string());
         }
-        command.args(flags).args(&self.args.agent_arg);
-        let log_file = File::create(self.trial.log_dir.join(format!("{role}.log")))?;
-        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
-        let started_at = Instant::now();
-        let child = machine.run_inside(|| Ok(command.spawn()?))?;
-        Ok(Agent {
-            name,
-            machine,
-            binary: binary.to_owned(),
-            child,
-            started_at,
-            client: AgentClient::for_polling(),
-        })
+        agent.add_args(flags);
+        agent.add_args(&self.args.agent_arg);
+        // The log of an observer that is started again covers only the measured attempt.
+        File::create(agent.log.insert(self.trial.log_dir.join(format!("{role}.log"))))?;
+        agent.start()?;
+        Ok(agent)
     }
 }
 

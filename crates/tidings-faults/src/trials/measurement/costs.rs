@@ -6,9 +6,9 @@ use anyhow::Result;
 use fastrand::Rng;
 use serde_json::json;
 
-use super::agent::Agent;
 use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
 use super::summary::{Goal, Sample};
+use crate::agent::Agent;
 use crate::test_run::sleep_secs;
 
 /// The goal for traffic that must not grow. The number of TCP acknowledgements, and of gossip rounds within
@@ -46,7 +46,7 @@ pub(super) fn idle_bytes(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     }
     cluster.settle(&agents)?;
     sleep_secs(8.0);
-    let total_bytes = || agents.iter().map(|agent| agent.machine.traffic_bytes()).sum::<Result<u64>>();
+    let total_bytes = || agents.iter().map(|agent| agent.machine().traffic_bytes()).sum::<Result<u64>>();
     let bytes_before = total_bytes()?;
     let start = Instant::now();
     // Peers and probes are chosen at random, so the traffic of 20 s varies by more than twice the goal's margin.
@@ -69,14 +69,14 @@ fn register_typical_instances(agent: &Agent, count: usize) -> Result<()> {
     const TEAMS: [&str; 8] =
         ["billing", "search", "orders", "accounts", "catalog", "mail", "media", "shipping"];
     const ROLES: [&str; 5] = ["api", "web", "worker", "cache", "db"];
-    let mut rng = Rng::with_seed(agent.machine.0.into());
+    let mut rng = Rng::with_seed(agent.machine().0.into());
     for port in (20_000..).take(count) {
         let team_index = rng.usize(..TEAMS.len());
         let role_index = rng.usize(..ROLES.len());
         let team = TEAMS[team_index];
         let definition = json!({
             "address": format!(":{port}"),
-            "zone": format!("eu-west-{}", agent.machine.0 % 3 + 1),
+            "zone": format!("eu-west-{}", agent.machine().0 % 3 + 1),
             "tags": {"env": "production", "team": team, "version": format!("2.{team_index}.{role_index}")},
         });
         let path = format!("/v1/services/{team}-{}/{port}", ROLES[role_index]);

@@ -8,9 +8,10 @@ use anyhow::Result;
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::agent::{Agent, MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
+use super::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 use super::cluster::{Cluster, OBSERVER_MACHINE};
 use super::summary::{Goal, Sample};
+use crate::agent::Agent;
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
 use crate::network_namespaces::with_packets_dropped;
@@ -24,7 +25,7 @@ const LAG_WARNING_TIMEOUT_SECS: f64 = 70.0;
 pub(super) fn slow_path(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     let instance = ObservedInstance::start(cluster)?;
     let ObservedInstance { owner, observer } = &instance;
-    observer.machine.limit_bandwidth_from(owner.machine, Some(32))?;
+    observer.machine().limit_bandwidth_from(owner.machine(), Some(32))?;
     owner.write_ballast(1, 60_000)?;
     let written_at = Instant::now();
     sleep_secs(0.3);
@@ -39,7 +40,7 @@ pub(super) fn slow_path(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
 
 pub(super) fn write_backlog(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     let instance = ObservedInstance::start(cluster)?;
-    instance.observer.machine.limit_bandwidth(Some(256))?;
+    instance.observer.machine().limit_bandwidth(Some(256))?;
     let lagging_since = Instant::now();
     instance.owner.write_ballast(60, 60_000)?;
     thread::scope(|scope| {
@@ -56,7 +57,7 @@ pub(super) fn write_backlog(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
 
 pub(super) fn message_backlog(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     let instance = ObservedInstance::start(cluster)?;
-    instance.observer.machine.limit_bandwidth(Some(1_000))?;
+    instance.observer.machine().limit_bandwidth(Some(1_000))?;
     instance.time_changes_behind(MessageLoad { per_sec: 200.0, message_bytes: 1_000 })
 }
 
@@ -135,7 +136,7 @@ impl ObservedInstance {
     fn time_drain(&self) -> Result<Option<f64>> {
         let start = Instant::now();
         let path = format!("{INSTANCE_PATH}/drain?wait=10s");
-        let result: Value = self.owner.machine.run_inside(|| self.owner.client.post_json(&path))?;
+        let result: Value = self.owner.machine().run_inside(|| self.owner.client.post_json(&path))?;
         let secs = start.elapsed().as_secs_f64();
         Ok((result["known_by"] == 2 && !self.is_listed_as("passing")).then_some(secs))
     }
@@ -144,7 +145,7 @@ impl ObservedInstance {
         let is_done = AtomicBool::new(false);
         thread::scope(|scope| {
             let publisher =
-                scope.spawn(|| self.owner.machine.run_inside(|| Ok(load.publish_until(&is_done))));
+                scope.spawn(|| self.owner.machine().run_inside(|| Ok(load.publish_until(&is_done))));
             sleep_secs(10.0);
             let changes = self.time_changes();
             is_done.store(true, Ordering::Relaxed);

@@ -3,10 +3,10 @@
 use anyhow::{Result, bail};
 use rustix::process::Signal;
 
-use super::agent::{Agent, secs_until};
+use super::agent::secs_until;
 use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
 use super::summary::{Goal, Sample};
-use crate::child_processes::send_signal;
+use crate::agent::{Agent, signal_all};
 use crate::network_namespaces::with_packets_dropped;
 use crate::test_run::sleep_secs;
 
@@ -19,14 +19,14 @@ pub(super) fn slow_seed(cluster: &Cluster<'_>, state: SeedState) -> Result<Vec<S
     let mut seeds = cluster.start_seeds_with(state)?;
     // The slow seed is the owner of the state in every third run.
     seeds.rotate_left(cluster.run_index() % 3);
-    seeds[0].machine.limit_bandwidth(Some(128))?;
+    seeds[0].machine().limit_bandwidth(Some(128))?;
     time_join(cluster, &seeds, 1, Goal::Worst(10.0))
 }
 
 pub(super) fn low_mtu_seeds(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     let mut seeds = cluster.start_seeds_with(SeedState::SmallOwners)?;
     seeds.rotate_left(cluster.run_index() % 4);
-    let good_address = seeds[3].machine.address();
+    let good_address = seeds[3].machine().address();
     let rule =
         format!("ip saddr != {good_address} ip daddr {} meta length > 1300", OBSERVER_MACHINE.address());
     with_packets_dropped(0, &[rule], || time_join(cluster, &seeds, 3, Goal::Worst(5.0)))?
@@ -58,18 +58,11 @@ fn time_join(cluster: &Cluster<'_>, seeds: &[Agent], bad_count: usize, goal: Goa
                 Sample::new("a bad seed answers first", answered_after, "s", Goal::None),
             ]);
         }
-        joiner.child.kill()?;
-        joiner.child.wait()?;
+        joiner.stop(Signal::KILL)?;
         signal_all(good_seeds, Signal::CONT);
         sleep_secs(0.5);
     }
     bail!("none of {MAX_JOINER_STARTS} joiners asked a bad seed first")
-}
-
-fn signal_all(agents: &[Agent], signal: Signal) {
-    for agent in agents {
-        send_signal(&agent.child, signal);
-    }
 }
 
 fn has_answer(joiner: &Agent) -> bool {

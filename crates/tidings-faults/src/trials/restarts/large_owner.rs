@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -10,10 +11,10 @@ use fastrand::Rng;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::RestartArgs;
-use super::agent::Agent;
 use super::delay_proxy;
 use super::readers::{Reader, Tally};
+use super::{RestartArgs, prepare_agent};
+use crate::agent::Agent;
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
 use crate::guarantee_checker::bounds::SILENCE_SECS;
@@ -41,10 +42,10 @@ pub(super) fn restart_repeatedly(args: &RestartArgs, dir: &Path, tally: &'static
     cluster.start_key_readers(tally, &["deleted", "departed", "unreachable"]);
     let services: Vec<_> = (0..SERVICE_COUNT).map(|index| (format!("svc{index}"), 1)).collect();
     for observer in &cluster.observers {
-        Reader { tally, machine: observer.machine, may_refuse: false, label: "" }
+        Reader { tally, machine: observer.machine(), may_refuse: false, label: "" }
             .look_up_services(services.clone());
     }
-    let counts_file = start_exec_handler(&cluster.observers[0])?;
+    let counts_file = start_exec_handler(&cluster.observers[0], dir)?;
     let mut slowest_secs = 0.0_f64;
     for _ in 0..args.restarts {
         let stopped_at = Instant::now();
@@ -66,7 +67,7 @@ pub(super) fn kill_during_transfer(args: &RestartArgs, dir: &Path, tally: &'stat
     let mut slowest_secs = 0.0_f64;
     for index in 0..KILL_COUNT {
         cluster.owner.stop(Signal::TERM)?;
-        cluster.owner.machine.limit_bandwidth(Some(SLOW_KBIT_PER_SEC))?;
+        cluster.owner.machine().limit_bandwidth(Some(SLOW_KBIT_PER_SEC))?;
         cluster.owner.start()?;
         sleep_secs(1.0 + 0.4 * f64::from(index));
         cluster.owner.stop(Signal::KILL)?;
@@ -76,7 +77,7 @@ pub(super) fn kill_during_transfer(args: &RestartArgs, dir: &Path, tally: &'stat
             tally.record("NotLiveInTime", secs <= SILENCE_SECS, format_args!("live for {secs:.1} s"));
         }
         slowest_secs = slowest_secs.max(secs);
-        cluster.owner.machine.limit_bandwidth(None)?;
+        cluster.owner.machine().limit_bandwidth(None)?;
         cluster.owner.start()?;
         cluster.wait_until_owner_is_known()?;
         // The next stop must not come while the peers still doubt the node.
@@ -88,7 +89,8 @@ pub(super) fn kill_during_transfer(args: &RestartArgs, dir: &Path, tally: &'stat
 impl Cluster {
     fn start(args: &RestartArgs, dir: &Path) -> Result<Self> {
         delay_proxy::start(4)?;
-        let new_agent = |binary, index| Agent::new(binary, dir, Machine(index), delay_proxy::proxy_address);
+        let new_agent =
+            |binary, index| prepare_agent(binary, dir, Machine(index), delay_proxy::proxy_address);
         let mut cluster = Self {
             observers: [new_agent(&args.binary, 0)?, new_agent(&args.binary, 1)?],
             owner: new_agent(&args.binary, 2)?,
@@ -97,20 +99,20 @@ impl Cluster {
         let mut service_tables = String::new();
         for index in 0..SERVICE_COUNT {
             // The checks connect to the agent's own gossip port, which is open whenever they run.
-            let check = format!("tcp://{}:8434", cluster.owner.machine.address());
+            let check = format!("tcp://{}:8434", cluster.owner.machine().address());
             writeln!(
                 service_tables,
                 "[[service]]\nname = 'svc{index}'\nport = {}\ncheck = '{check}'",
                 9_000 + index
             )?;
         }
-        fs::write(cluster.owner.dir.join("tidings.toml"), service_tables)?;
+        fs::write(dir.join(&cluster.owner.name).join("tidings.toml"), service_tables)?;
         for agent in cluster.observers.iter_mut().chain([&mut cluster.owner]).chain(&mut cluster.old_observer)
         {
             agent.start()?;
             agent.wait(&["--ready"])?;
         }
-        cluster.owner.machine.run_inside(write_keys)?;
+        cluster.owner.machine().run_inside(write_keys)?;
         let last_key = format!("{}/data/{}", cluster.owner.name, KEY_COUNT - 1);
         for observer in cluster.observers.iter().chain(&cluster.old_observer) {
             observer.wait(&["--key", &last_key, "--converged"])?;
@@ -125,7 +127,7 @@ impl Cluster {
         let old_observer =
             self.old_observer.iter().map(|observer| (observer, "Previous release: ", &["deleted"][..]));
         for (observer, label, forbidden_events) in observers.chain(old_observer) {
-            let reader = Reader { tally, machine: observer.machine, may_refuse: false, label };
+            let reader = Reader { tally, machine: observer.machine(), may_refuse: false, label };
             reader.read_keys(self.owner.name.clone(), KEY_COUNT);
             reader.follow_events(forbidden_events);
         }
@@ -136,7 +138,7 @@ impl Cluster {
         self.owner.wait(&["--ready"])?;
         let path = format!("/v1/members/{}", self.owner.name);
         let generation_at = |agent: &Agent| {
-            agent.machine.run_inside(|| {
+            agent.machine().run_inside(|| {
                 Ok(AgentClient::new().get_json::<Value>(HTTP_ADDRESS, &path)?["generation"].take())
             })
         };
@@ -167,11 +169,10 @@ fn write_keys() -> Result<()> {
 }
 
 /// Starts `tidings watch --exec` with a handler that counts its keys, and returns the file with those counts.
-fn start_exec_handler(observer: &Agent) -> Result<std::path::PathBuf> {
-    let counts_file = observer.dir.join("exec-counts");
+fn start_exec_handler(observer: &Agent, dir: &Path) -> Result<std::path::PathBuf> {
+    let counts_file = dir.join(&observer.name).join("exec-counts");
     let handler = format!("grep -o '\"data/[0-9]*\"' | wc -l >>'{}'", counts_file.display());
-    let mut command = observer.command(&["watch", "data/", "--exec", &handler]);
-    observer.machine.run_inside(|| Ok(command.spawn()?))?;
+    observer.run(&["watch", "data/", "--exec", &handler], Command::spawn)?;
     sleep_secs(1.0);
     Ok(counts_file)
 }
@@ -180,7 +181,7 @@ fn secs_until_no_instance_is_live(observers: &[Agent]) -> Result<f64> {
     let started_at = Instant::now();
     for observer in observers {
         let list = || lookup_instances(&AgentClient::new(), LookupInterface::HttpCatalog, "");
-        while observer.machine.run_inside(list)?.values().any(|health| *health == ListedHealth::Live) {
+        while observer.machine().run_inside(list)?.values().any(|health| *health == ListedHealth::Live) {
             ensure!(started_at.elapsed().as_secs() < 60, "the instances of a killed agent stay live");
             sleep_secs(0.05);
         }

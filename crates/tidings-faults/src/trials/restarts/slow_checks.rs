@@ -13,9 +13,9 @@ use anyhow::Result;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::RestartArgs;
-use super::agent::Agent;
 use super::readers::{Reader, Tally};
+use super::{RestartArgs, prepare_agent};
+use crate::agent::{Agent, tidings_command};
 use crate::network_namespaces::Machine;
 use crate::test_run::sleep_secs;
 
@@ -29,7 +29,7 @@ const MAX_READY_SECS: f64 = 8.0;
 /// Restarts the agents as the manual's upgrade procedure does.
 pub(super) fn restart_one_by_one(args: &RestartArgs, dir: &Path, tally: &'static Tally) -> Result<String> {
     let mut agents = start_cluster(args, dir, tally)?;
-    let conditions = agents[0].upgrade_conditions()?;
+    let conditions = upgrade_conditions(&args.binary)?;
     for _ in 0..ROLLING_ROUNDS {
         for agent in &mut agents {
             agent.stop(Signal::TERM)?;
@@ -40,6 +40,13 @@ pub(super) fn restart_one_by_one(args: &RestartArgs, dir: &Path, tally: &'static
     Ok(format!("{ROLLING_ROUNDS} rounds"))
 }
 
+/// Returns the arguments of `tidings wait` that the manual gives for upgrades, as far as `binary` has them.
+fn upgrade_conditions(binary: &Path) -> Result<Vec<&'static str>> {
+    let help = tidings_command(binary).args(["wait", "--help"]).output()?.stdout;
+    let conditions = ["--ready", "--converged", "--own-instances"].into_iter();
+    Ok(conditions.filter(|condition| String::from_utf8_lossy(&help).contains(condition)).collect())
+}
+
 /// Restarts all agents at once. In later rounds the stops are up to 35 ms apart, so that the first agent is back
 /// while the last is still stopping.
 pub(super) fn restart_at_once(args: &RestartArgs, dir: &Path, tally: &'static Tally) -> Result<String> {
@@ -48,7 +55,7 @@ pub(super) fn restart_at_once(args: &RestartArgs, dir: &Path, tally: &'static Ta
     for round in 0..SIMULTANEOUS_ROUNDS {
         let stopped_at = Instant::now();
         let restart = |agent: &mut Agent| {
-            sleep_secs(0.005 * f64::from(round) * f64::from(agent.machine.0));
+            sleep_secs(0.005 * f64::from(round) * f64::from(agent.machine().0));
             agent.stop(Signal::TERM)?;
             agent.start()?;
             agent.wait(&["--ready", "--timeout", "2m"])
@@ -72,18 +79,19 @@ fn start_cluster(args: &RestartArgs, dir: &Path, tally: &'static Tally) -> Resul
     let mut agents = Vec::new();
     let mut services = vec![("web".to_owned(), usize::from(AGENT_COUNT))];
     for index in 0..AGENT_COUNT {
-        let mut agent = Agent::new(&args.binary, dir, Machine(index), Machine::address)?;
-        let listener = agent.machine.run_inside(|| Ok(TcpListener::bind(("0.0.0.0", CHECK_PORT))?))?;
+        let mut agent = prepare_agent(&args.binary, dir, Machine(index), Machine::address)?;
+        let agent_dir = dir.join(&agent.name);
+        let listener = agent.machine().run_inside(|| Ok(TcpListener::bind(("0.0.0.0", CHECK_PORT))?))?;
         thread::spawn(move || serve_slowly(&listener));
         let check = format!("http://127.0.0.1:{CHECK_PORT}/");
         let port = 8_000 + u16::from(index);
         fs::write(
-            agent.dir.join("tidings.toml"),
+            agent_dir.join("tidings.toml"),
             format!("[[service]]\nname = 'web'\nport = {port}\ncheck = '{check}'"),
         )?;
         let name = format!("only{index}");
         let definition = json!({"service": {"name": name, "port": port + 1_000, "check": {"http": check, "interval": "5s"}}});
-        fs::write(agent.dir.join("consul.d/only.json"), definition.to_string())?;
+        fs::write(agent_dir.join("consul.d/only.json"), definition.to_string())?;
         services.push((name, 1));
         agent.start()?;
         agents.push(agent);
@@ -96,7 +104,7 @@ fn start_cluster(args: &RestartArgs, dir: &Path, tally: &'static Tally) -> Resul
     // The crash watch needs a few rounds to connect.
     sleep_secs(5.0);
     for agent in &agents {
-        Reader { tally, machine: agent.machine, may_refuse: true, label: "" }
+        Reader { tally, machine: agent.machine(), may_refuse: true, label: "" }
             .look_up_services(services.clone());
     }
     Ok(agents)

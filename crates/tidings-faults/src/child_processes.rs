@@ -218,17 +218,19 @@ impl ServiceProcess {
 }
 
 /// Answers every request on `port` with 200. This is the main function of a service process.
-pub(crate) fn serve_http_ok(port: Port, is_slow: bool) -> Result<()> {
-    for mut stream in TcpListener::bind(("0.0.0.0", port))?.incoming().flatten() {
+pub(crate) fn run_service(port: Port, is_slow: bool) -> Result<()> {
+    serve_http_ok(&TcpListener::bind(("0.0.0.0", port))?, if is_slow { SLOW_RESPONSE_SECS } else { 0.0 });
+    Ok(())
+}
+
+pub(crate) fn serve_http_ok(listener: &TcpListener, delay_secs: f64) {
+    for mut stream in listener.incoming().flatten() {
         // Each connection has its own thread, so that one silent client cannot make the service look
         // unhealthy.
         std::thread::spawn(move || {
             let _request_len = stream.read(&mut [0; 4096])?;
-            if is_slow {
-                sleep_secs(SLOW_RESPONSE_SECS);
-            }
+            sleep_secs(delay_secs);
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
         });
     }
-    Ok(())
 }

@@ -121,7 +121,7 @@ fn main() -> ExitCode {
     } else if let Some(Command::Storm(args)) = &args.command {
         storm::run(args)
     } else if let Some(port) = args.serve {
-        child_processes::serve_http_ok(port, args.slow).map(|()| ExitCode::SUCCESS)
+        child_processes::run_service(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {
         history_file::load(path).map(|history| judge_history(&history, &path.display().to_string()))
     } else if args.isolated {

@@ -270,10 +270,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a panic ends the process")
 }
 
-fn run_in_parallel<const N: usize>(tasks: [impl FnOnce() -> Result<()> + Send; N]) -> Result<()> {
+pub(crate) fn run_in_parallel<T: Send>(
+    tasks: impl IntoIterator<Item = impl FnOnce() -> Result<T> + Send>,
+) -> Result<Vec<T>> {
     thread::scope(|scope| {
-        let threads = tasks.map(|task| scope.spawn(task));
-        threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the process"))
+        let threads: Vec<_> = tasks.into_iter().map(|task| scope.spawn(task)).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a panic ends the process")).collect()
     })
 }
 

@@ -18,6 +18,7 @@ use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
 use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
 use crate::run_history::RequestOutcome;
+use crate::test_run::run_in_parallel;
 
 const WRITER: Machine = Machine(0);
 const AGENT_COUNT: u8 = 3;
@@ -143,16 +144,12 @@ fn write_storm(duration: Duration) -> Result<Accepted> {
         }
         Ok(accepted)
     };
-    thread::scope(|scope| {
-        let writers: Vec<_> = (0..CONNECTIONS).map(|index| scope.spawn(move || write_share(index))).collect();
-        let mut total = Accepted::default();
-        for writer in writers {
-            let share = writer.join().expect("a panic ends the process")?;
-            total.count += share.count;
-            total.last_values.extend(share.last_values);
-        }
-        Ok(total)
-    })
+    let mut total = Accepted::default();
+    for share in run_in_parallel((0..CONNECTIONS).map(|index| move || write_share(index)))? {
+        total.count += share.count;
+        total.last_values.extend(share.last_values);
+    }
+    Ok(total)
 }
 
 fn wait_for_values(expected: &BTreeMap<u32, String>, deadline: Instant) -> Result<()> {

@@ -3,7 +3,6 @@
 //! Each agent has one instance of `web` with a native check, and the only instance of a service of its own with a
 //! Consul check. Clients read on all five agents.
 
-use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::Instant;
@@ -16,8 +15,9 @@ use serde_json::json;
 use super::readers::{Reader, Tally};
 use super::{RestartArgs, prepare_agent};
 use crate::agent::{Agent, tidings_command};
+use crate::child_processes::serve_http_ok;
 use crate::network_namespaces::Machine;
-use crate::test_run::sleep_secs;
+use crate::test_run::{run_in_parallel, sleep_secs};
 
 pub(super) const AGENT_COUNT: u8 = 5;
 const CHECK_SECS: f64 = 1.2;
@@ -60,10 +60,7 @@ pub(super) fn restart_at_once(args: &RestartArgs, dir: &Path, tally: &'static Ta
             agent.start()?;
             agent.wait(&["--ready", "--timeout", "2m"])
         };
-        thread::scope(|scope| {
-            let threads: Vec<_> = agents.iter_mut().map(|agent| scope.spawn(|| restart(agent))).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the process"))
-        })?;
+        run_in_parallel(agents.iter_mut().map(|agent| || restart(agent)))?;
         let secs = stopped_at.elapsed().as_secs_f64();
         tally.record("ReadyInTime", secs <= MAX_READY_SECS, format_args!("ready after {secs:.1} s"));
         slowest_secs = slowest_secs.max(secs);
@@ -82,7 +79,7 @@ fn start_cluster(args: &RestartArgs, dir: &Path, tally: &'static Tally) -> Resul
         let mut agent = prepare_agent(&args.binary, dir, Machine(index), Machine::address)?;
         let agent_dir = dir.join(&agent.name);
         let listener = agent.machine().run_inside(|| Ok(TcpListener::bind(("0.0.0.0", CHECK_PORT))?))?;
-        thread::spawn(move || serve_slowly(&listener));
+        thread::spawn(move || serve_http_ok(&listener, CHECK_SECS));
         let check = format!("http://127.0.0.1:{CHECK_PORT}/");
         let port = 8_000 + u16::from(index);
         fs::write(
@@ -108,15 +105,4 @@ fn start_cluster(args: &RestartArgs, dir: &Path, tally: &'static Tally) -> Resul
             .look_up_services(services.clone());
     }
     Ok(agents)
-}
-
-fn serve_slowly(listener: &TcpListener) {
-    for mut stream in listener.incoming().flatten() {
-        thread::spawn(move || {
-            // An agent that has stopped no longer waits for the response.
-            let _ = stream.read(&mut [0; 4_096]);
-            sleep_secs(CHECK_SECS);
-            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-        });
-    }
 }

@@ -99,7 +99,8 @@ impl ObservingAgent {
         }
         command.env("TIDINGS_LOG", "error");
         let process = Process::spawn_reading(&mut command);
-        let ready_line = process.next_json();
+        let ready_line = process.next_line_within(WAIT_TIMEOUT).expect("the agent starts");
+        let ready_line: Value = serde_json::from_str(&ready_line).expect("a JSON line");
         let api_address = ready_line["api"].as_str().expect("an address").to_owned();
         let dns_address = ready_line["dns"].as_str().expect("an address").parse().expect("an address");
         Self { process, api_address, dns_address }

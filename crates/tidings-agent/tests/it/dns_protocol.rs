@@ -124,7 +124,7 @@ fn reply_source_address_matches_the_query_destination() {
 #[test]
 #[ignore = "needs root, ip and dig"]
 fn replies_from_each_address_of_a_multihomed_host() {
-    let mut machines = SimulatedMachines::new("dns", Duration::from_secs(60));
+    let mut machines = SimulatedMachines::new("dns");
     let mut run_ok = |machine: &str, command: &str| {
         let output = machines.run(machine, command, None);
         assert_eq!(output.exit_code, "0", "{machine}: {command}\n{}{}", output.stdout, output.stderr);

@@ -4,7 +4,6 @@
 //! Run with `cargo test -p tidings-agent --test it -- --ignored docs`.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use crate::doc_example_parser::{self, ConsoleCommand, DocCodeBlock};
 use crate::simulated_machines::{MACHINE_NAMES, SimulatedMachines};
@@ -264,9 +263,7 @@ fn commands_for_example(
 
 /// Runs all examples of `page` in order, and panics if any of them differs from the page.
 fn assert_page_examples_work(page: &str) {
-    // The limit only catches hangs. A page that runs simulations takes over a minute on a busy machine.
-    let time_limit = Duration::from_secs(5 * 60);
-    let mut machines = SimulatedMachines::new(page.rsplit('/').next().unwrap(), time_limit);
+    let mut machines = SimulatedMachines::new(page.rsplit('/').next().unwrap());
     let mut mismatches = String::new();
     let mut pending_setup: Vec<_> =
         IMPLICIT_SETUP_STEPS.iter().filter(|(setup_page, ..)| *setup_page == page).collect();

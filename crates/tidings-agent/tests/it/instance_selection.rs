@@ -2,7 +2,6 @@
 //! instances (whose health cannot be confirmed) serve as a fallback.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use domain::base::iana::{ExtendedErrorCode, Rcode, Rtype};
 use serde_json::{Value, json};
@@ -141,7 +140,7 @@ fn srv_response_with_unconfirmed_instances_is_marked_stale() {
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn service_requests_succeed_while_gossip_is_blocked() {
-    let mut machines = SimulatedMachines::new("routing", Duration::from_secs(180));
+    let mut machines = SimulatedMachines::new("routing");
     let mut run_ok = |machine: &str, command: &str| {
         let output = machines.run(machine, command, None);
         assert_eq!(output.exit_code, "0", "{machine}: {command}\n{}{}", output.stdout, output.stderr);

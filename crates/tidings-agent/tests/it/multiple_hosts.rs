@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::net::SocketAddr;
 use std::process::{ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::harness::process::{Process, isolated_command};
 use crate::harness::wait::poll_until_ok;
@@ -77,14 +77,6 @@ impl NamespacedHosts {
 
     fn run(&self, host: &str, args: &[&str]) -> Output {
         self.tidings_command(host).args(args).output().expect("the command runs")
-    }
-
-    /// Returns whether `tidings status` on `host` gets a response from the API at `address` within half a
-    /// second.
-    fn can_reach_api(&self, host: &str, address: &str) -> bool {
-        let mut request = self.command(host, "timeout");
-        request.args(["0.5", env!("CARGO_BIN_EXE_tidings"), "status", "--api", address]);
-        request.output().expect("the command runs").status.success()
     }
 
     /// Repeats a `tidings` command on `host` until its stdout contains `expected_text`. Panics after a
@@ -298,25 +290,9 @@ fn cluster_tracks_ip_address_changes_of_a_node() {
             hosts.run_script(&format!(
                 "ip -n @y addr add {network_prefix}{host_number}/{prefix_suffix} dev eth0"
             ));
-            let started_at = Instant::now();
             let new_address = address_of(host_number, 8080).to_string();
-            let mut failed_requests = 0;
-            let mut learned_after = None;
-            while learned_after.is_none() || !hosts.can_reach_api("x", &new_address) {
-                let picked = hosts.run("x", &["pick", "web"]).stdout;
-                let picked = String::from_utf8_lossy(&picked).trim().to_owned();
-                if learned_after.is_none() && picked == new_address {
-                    learned_after = Some(started_at.elapsed());
-                }
-                failed_requests += u32::from(!hosts.can_reach_api("x", &picked));
-                assert!(
-                    started_at.elapsed() < Duration::from_secs(60),
-                    "x takes {picked:?} for {new_address}"
-                );
-            }
-            println!(
-                "{case}: {failed_requests} requests failed, and x had {new_address} after {learned_after:?}"
-            );
+            hosts.wait_for_output("x", &["pick", "web"], &new_address);
+            hosts.wait_for_output("x", &["members", "--api", &new_address], "1 live");
         }
         hosts.wait_for_output("x", &["get", "y", "color"], "green");
         hosts.wait_for_output("y", &["status"], "this node is healthy\n");

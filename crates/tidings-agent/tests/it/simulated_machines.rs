@@ -18,6 +18,9 @@ use crate::multiple_hosts::NamespacedHosts;
 
 pub(crate) const MACHINE_NAMES: [&str; 3] = ["api-1", "api-2", "api-3"];
 
+/// The limit only catches hangs. On a busy machine, a hundred commands or a simulation take over a minute.
+const TIME_LIMIT: Duration = Duration::from_secs(5 * 60);
+
 /// The machines' `/etc/hosts` file, which resolves the host names that the documentation uses.
 const HOSTS_FILE: &str = "127.0.0.1 localhost
 10.0.0.7 api-1 api-1.example node-1.example
@@ -50,9 +53,9 @@ pub(crate) struct SimulatedMachines {
 }
 
 impl SimulatedMachines {
-    /// Creates the machines. All commands of the test must finish within `time_limit` from now.
-    pub(crate) fn new(test_name: &str, time_limit: Duration) -> Self {
-        let deadline = Instant::now() + time_limit;
+    /// Creates the machines. All commands of the test must finish within [`TIME_LIMIT`] from now.
+    pub(crate) fn new(test_name: &str) -> Self {
+        let deadline = Instant::now() + TIME_LIMIT;
         let mut hosts = NamespacedHosts::new(test_name);
         hosts.run_script(
             "

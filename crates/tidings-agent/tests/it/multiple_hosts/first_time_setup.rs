@@ -1,16 +1,10 @@
 //! Tests a new user's first cluster: they run `tidings agent` on one machine and
 //! `tidings agent --seed ADDRESS` on another, and then follow only the advice that the program prints.
 
-use std::time::Duration;
-
 use crate::simulated_machines::SimulatedMachines;
 
 const FIRST_MACHINE: &str = "api-1";
 const SECOND_MACHINE: &str = "api-2";
-
-fn create_machines(test_name: &str) -> SimulatedMachines {
-    SimulatedMachines::new(test_name, Duration::from_secs(120))
-}
 
 /// Runs a command on `machine`, asserts that it succeeds, and returns its stdout.
 fn run_ok(machines: &mut SimulatedMachines, machine: &str, command: &str) -> String {
@@ -56,7 +50,7 @@ fn restart_seed_expecting_join(machines: &mut SimulatedMachines, flags: &str) {
 #[test]
 #[ignore = "needs root and ip"]
 fn first_agent_recommends_a_working_listen_flag() {
-    let mut machines = create_machines("first-flag");
+    let mut machines = SimulatedMachines::new("first-flag");
     start_agent(&mut machines, FIRST_MACHINE, "");
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7");
     let flag = recommended_listen_flag(&wait_for_warning(&mut machines, FIRST_MACHINE));
@@ -76,7 +70,7 @@ fn first_agent_recommends_a_working_listen_flag() {
 #[test]
 #[ignore = "needs root and ip"]
 fn joining_agent_recommends_a_listen_flag_for_the_seed() {
-    let mut machines = create_machines("second-flag");
+    let mut machines = SimulatedMachines::new("second-flag");
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7");
     start_agent(&mut machines, FIRST_MACHINE, "");
     let flag = recommended_listen_flag(&wait_for_warning(&mut machines, SECOND_MACHINE));
@@ -93,7 +87,7 @@ fn joining_agent_recommends_a_listen_flag_for_the_seed() {
 #[test]
 #[ignore = "needs root and ip"]
 fn recommended_listen_flag_works_on_an_ipv6_only_network() {
-    let mut machines = create_machines("v6-flag");
+    let mut machines = SimulatedMachines::new("v6-flag");
     for (machine, address) in [(FIRST_MACHINE, "fd00::7"), (SECOND_MACHINE, "fd00::8")] {
         let command = format!("ip -4 addr flush dev eth0 && ip addr add {address}/64 dev eth0 nodad");
         run_ok(&mut machines, machine, &command);
@@ -107,7 +101,7 @@ fn recommended_listen_flag_works_on_an_ipv6_only_network() {
 #[test]
 #[ignore = "needs root and ip"]
 fn recommended_listen_address_follows_the_current_default_route() {
-    let mut machines = create_machines("addresses");
+    let mut machines = SimulatedMachines::new("addresses");
     run_ok(&mut machines, FIRST_MACHINE, "ip addr flush dev eth0");
     start_agent(&mut machines, FIRST_MACHINE, "");
     let status = run_ok(&mut machines, FIRST_MACHINE, "tidings status --check");
@@ -122,7 +116,7 @@ fn recommended_listen_address_follows_the_current_default_route() {
 #[test]
 #[ignore = "needs root and ip"]
 fn duplicate_hostname_error_recommends_the_name_flag() {
-    let mut machines = create_machines("hostname");
+    let mut machines = SimulatedMachines::new("hostname");
     start_agent(&mut machines, FIRST_MACHINE, "--listen 10.0.0.7");
     let duplicate_result =
         machines.run(SECOND_MACHINE, "hostname api-1 && tidings agent --seed 10.0.0.7", None);

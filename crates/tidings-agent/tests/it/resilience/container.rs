@@ -17,14 +17,22 @@ fn agent_as_pid_1_reaps_orphaned_processes() {
     let dir = TempDir::new().expect("a directory");
     let [config_path, check_log, pid_file] =
         ["tidings.toml", "marks", "process"].map(|name| dir.path().join(name));
-    let service_table = |name: &str, port: u16, check: &str| {
-        format!("[[service]]\nname = \"{name}\"\nport = {port}\ncheck = \"cmd:{check}\"\nevery = \"200ms\"\n")
+    let service_table = |name: &str, port: u16, check: &str, every: &str| {
+        format!(
+            "[[service]]\nname = \"{name}\"\nport = {port}\ncheck = \"cmd:{check}\"\nevery = \"{every}\"\n"
+        )
     };
-    let zombie_check = "test $(cat /proc/[0-9]*/status | grep -c '^State:.Z') -lt 5";
+    // Each run of the slow check leaves an orphan. A pass counts only after thirty of them, because an
+    // instance stays live for a while after its check has begun to fail.
+    let zombie_check = format!(
+        "test $(wc -l <{}) -gt 30 && test $(cat /proc/[0-9]*/status | grep -c '^State:.Z') -lt 5",
+        check_log.display()
+    );
+    // The interval also limits each run, so only the check that is meant to time out has a short one.
     let tables = [
-        service_table("slow", 1, &format!("echo >>{}; sleep 100; true", check_log.display())),
-        service_table("clean", 2, zombie_check),
-        service_table("bad", 3, "exit 7"),
+        service_table("slow", 1, &format!("echo >>{}; sleep 100; true", check_log.display()), "200ms"),
+        service_table("clean", 2, &zombie_check, "2s"),
+        service_table("bad", 3, "exit 7", "2s"),
     ];
     fs::write(&config_path, tables.concat()).expect("the file is written");
     let record_pid = format!("echo $$ >{}", pid_file.display());
@@ -33,7 +41,7 @@ fn agent_as_pid_1_reaps_orphaned_processes() {
         Agent::start_via_shell(&script, "a", &["--config", config_path.to_str().expect("a path in UTF-8")]);
     let check_count = || fs::read_to_string(&check_log).unwrap_or_default().lines().count();
     agent.poll_json_until("/v1/services/slow/1", |_| check_count() > 30);
-    assert_eq!(agent.get_json("/v1/services/clean/2")["live"], true);
+    agent.poll_json_until("/v1/services/clean/2", |instance| instance["live"] == true);
     let error = agent.get_json("/v1/services/bad/3")["error"].to_string();
     assert!(error.contains("exited with status 7"), "{error}");
 

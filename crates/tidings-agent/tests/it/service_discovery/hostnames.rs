@@ -1,7 +1,5 @@
 //! Tests instances and checks with host names that stop resolving, begin to resolve, or move.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use super::crash_recovery::status_problems;
@@ -45,7 +43,7 @@ struct Machines(SimulatedMachines);
 
 impl Machines {
     fn start(test_name: &str, address: &str, checked_host: &str) -> Self {
-        let mut machines = Self(SimulatedMachines::new(test_name, Duration::from_secs(180)));
+        let mut machines = Self(SimulatedMachines::new(test_name));
         let target = format!("{checked_host}:9000");
         let table = format!(
             "[[service]]\nname = 'native'\naddress = '{address}:9000'\ncheck = 'tcp://{target}'\nevery = '1s'\n"

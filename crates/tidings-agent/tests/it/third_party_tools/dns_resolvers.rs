@@ -4,7 +4,6 @@
 //! Run as root with `cargo test -p tidings-agent --test it -- --ignored resolvers`.
 
 use std::process::Command;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -27,7 +26,7 @@ struct AgentMachine(SimulatedMachines);
 
 impl AgentMachine {
     fn new(test_name: &str, dns_address: &str) -> Self {
-        let mut machine = Self(SimulatedMachines::new(test_name, Duration::from_secs(60)));
+        let mut machine = Self(SimulatedMachines::new(test_name));
         machine.run_ok(&format!("tidings agent --dns {dns_address} >agent.log 2>&1 & tidings wait --ready"));
         machine
     }

@@ -3,11 +3,12 @@
 //! Each use is counted, so that a campaign shows how much its scenarios were excused.
 
 use super::Checker;
+use crate::simulation::Simulation;
 
 /// The prefix of the coverage counters that count allowances.
 pub const ALLOWANCE_PREFIX: &str = "allowance: ";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Allowance {
     /// A late detection by a node that was paused or slowed down, and so could not probe.
     ObserverHindered,
@@ -29,6 +30,26 @@ pub(super) enum Allowance {
     DroppedWhileIsolated,
     /// A convergence that had to wait for streams, or for a node to refute a claim about its state.
     SlowConvergence,
+    /// A slow transfer through a bottleneck that also had to carry copies for other nodes.
+    SharedBottleneck,
+    /// A slow transfer whose best path lost packets or carried no streams, which only a timeout reveals.
+    PathNeedsTimeout,
+    /// A slow transfer to a node that could use only some of its peers, and so heard of the data later.
+    UnusablePeers,
+    /// A slow transfer during which a much faster path appeared, which the node first had to find.
+    FasterPathAppeared,
+    /// A slow join that waited for writes which the node's best source lacked too.
+    JoinAwaitsBacklog,
+    /// A transfer whose deadline started again, because no usable peer had the data.
+    NoSource,
+}
+
+impl Simulation {
+    pub(super) fn use_allowance(&mut self, allowance: Allowance) {
+        if let Some(checker) = &mut self.checker {
+            checker.use_allowance(allowance);
+        }
+    }
 }
 
 impl Checker {
@@ -44,6 +65,12 @@ impl Checker {
             Allowance::DroppedNearFault => "allowance: running node dropped near a fault",
             Allowance::DroppedWhileIsolated => "allowance: running node dropped by an isolated node",
             Allowance::SlowConvergence => "allowance: slow convergence with streams or refutations",
+            Allowance::SharedBottleneck => "allowance: slow transfer through a shared bottleneck",
+            Allowance::PathNeedsTimeout => "allowance: slow transfer with loss or without streams",
+            Allowance::UnusablePeers => "allowance: slow transfer while some peers were unusable",
+            Allowance::FasterPathAppeared => "allowance: slow transfer after a faster path appeared",
+            Allowance::JoinAwaitsBacklog => "allowance: slow join behind an owner's backlog",
+            Allowance::NoSource => "allowance: transfer without a usable source",
         });
     }
 }

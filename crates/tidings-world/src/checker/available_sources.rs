@@ -79,10 +79,13 @@ impl Simulation {
         source_count: usize,
         elapsed: Duration,
     ) -> Duration {
-        let core = self.core(receiver);
-        let live = core.node_ids().iter().filter(|&&id| core.member_state(id) == Some(MemberState::Live));
-        let peer_count = live.count().max(source_count).max(1);
+        let peer_count = self.live_peer_count(receiver).max(source_count).max(1);
         elapsed.mul_f64(source_count as f64 / peer_count as f64)
+    }
+
+    pub(super) fn live_peer_count(&self, node: NodeIndex) -> usize {
+        let core = self.core(node);
+        core.node_ids().iter().filter(|&&id| core.member_state(id) == Some(MemberState::Live)).count()
     }
 }
 

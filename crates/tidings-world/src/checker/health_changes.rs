@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidings_core::{Generation, Gossiper, Key, MemberState, Moment, NodeId, NodeName, RumorSpread, Version};
 
+use super::allowances::Allowance;
 use super::available_sources::send_time;
 use super::{Checker, Promise, max_convergence_rounds};
 use crate::sim_node::NodeIndex;
@@ -98,15 +99,15 @@ impl Simulation {
             let useful_time = self.useful_gossip_time(*viewer, sources.len(), elapsed);
             let age = previous.get(&registration).map_or(Duration::ZERO, |age| *age + useful_time);
             let has_all_relays = sources.len() + 1 == self.running_nodes().len();
-            let deadline = self.news_time(*viewer, has_all_relays)
-                + ROUND_TRIPS * direct.path.round_trip
-                + self.health_transfer_time(*owner, *viewer, &nodes);
-            if age > deadline {
+            let request_time = self.news_time(*viewer, has_all_relays) + ROUND_TRIPS * direct.path.round_trip;
+            if age > request_time + self.health_transfer_time(*owner, *viewer, &nodes) {
                 let name = self.name(*owner).clone();
                 let description = format_args!(
                     "the node's lookups still return {key} {age:.1?} after {name} withdrew or changed it"
                 );
                 self.record_violation(Promise::L1, *viewer, description);
+            } else if age > request_time + self.health_transfer_time(*owner, *viewer, &[]) {
+                self.use_allowance(Allowance::SharedBottleneck);
             }
             ages.insert(registration, age);
         }

@@ -3,11 +3,12 @@
 //! A transfer's deadline follows from the missing bytes and the best path to a peer that has them, whichever
 //! peer the node actually asks. The time starts again whenever the node has no such peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_core::{Generation, MemberState, Moment, Version};
 
+use super::allowances::Allowance;
 use super::available_sources::{Source, send_time};
 use super::{Promise, max_convergence_rounds};
 use crate::sim_node::NodeIndex;
@@ -60,6 +61,10 @@ struct Wait {
     best_rate: f64,
     /// The bytes that the best path could have delivered after the search.
     deliverable_bytes: f64,
+    /// What `deliverable_bytes` would be without any allowance.
+    strict_deliverable_bytes: f64,
+    /// The allowances that have extended the deadline. They count as used once the strict deadline has passed.
+    allowances: BTreeSet<Allowance>,
 }
 
 /// What one node lacks at the time of a check, and where it could get that.
@@ -88,10 +93,15 @@ impl Simulation {
             for goal in goals {
                 let wait = previous.remove(&(receiver, goal));
                 let Some(wait) = self.continue_wait(&backlog, goal, wait, &lagging, elapsed) else {
+                    self.use_allowance(Allowance::NoSource);
                     continue;
                 };
                 if wait.deliverable_bytes > wait.total_bytes as f64 {
                     self.report_overdue(receiver, goal, &wait);
+                } else if wait.strict_deliverable_bytes > wait.total_bytes as f64 {
+                    for &allowance in &wait.allowances {
+                        self.use_allowance(allowance);
+                    }
                 }
                 waits.insert((receiver, goal), wait);
             }
@@ -140,31 +150,47 @@ impl Simulation {
             // Nodes compare only the state of the owners that they consider live.
             core.has_joined()
                 && revision_at(source.node) >= wait.revision
-                && (goal != Goal::Join || !self.lacks_bulk_that_is_awaited(source.node, receiver))
                 && owner.is_none_or(|owner| {
                     owner == source.node || core.member_state(self.id(owner)) == Some(MemberState::Live)
                 })
         };
-        let offers = backlog
-            .sources
-            .iter()
-            .filter(can_help)
-            .map(|source| (self.transfer_rate(source, receiver, lagging), source.path));
+        let helpful = backlog.sources.iter().filter(can_help);
+        let unshared_rate = |source| self.transfer_rate(source, receiver, &[]);
+        let strict_rate = helpful.clone().map(unshared_rate).fold(0.0, f64::max);
+        let helpful = helpful
+            .filter(|source| goal != Goal::Join || !self.lacks_bulk_that_is_awaited(source.node, receiver));
+        let full_rate = helpful.clone().map(unshared_rate).fold(0.0, f64::max);
+        if full_rate < strict_rate {
+            wait.allowances.insert(Allowance::JoinAwaitsBacklog);
+        }
+        let offers = helpful.map(|source| (self.transfer_rate(source, receiver, lagging), source.path));
         let (rate, path) = offers.max_by(|first, second| first.0.total_cmp(&second.0))?;
+        if rate < full_rate {
+            wait.allowances.insert(Allowance::SharedBottleneck);
+        }
         let rounds = self.nodes[receiver.0].config.interval * max_convergence_rounds(self.nodes.len());
         let mut max_search_time = rounds.max(MIN_SEARCH_TIME) + SETUP_ROUND_TRIPS * path.round_trip;
+        if self.now.since(wait.since) >= max_search_time + elapsed {
+            wait.strict_deliverable_bytes += strict_rate * (elapsed / SLOWDOWN_FACTOR).as_secs_f64();
+        }
         if path.is_lossy || !path.carries_streams {
             max_search_time += TIMEOUT_ALLOWANCE;
+            wait.allowances.insert(Allowance::PathNeedsTimeout);
         }
         wait.max_search_time = wait.max_search_time.max(max_search_time);
-        if rate > f64::from(SLOWDOWN_FACTOR) * wait.best_rate {
-            wait.search_time = wait.search_time.min(wait.max_search_time.saturating_sub(MIN_SEARCH_TIME));
+        let renewed_search_time = wait.max_search_time.saturating_sub(MIN_SEARCH_TIME);
+        if rate > f64::from(SLOWDOWN_FACTOR) * wait.best_rate && wait.search_time > renewed_search_time {
+            wait.search_time = renewed_search_time;
+            wait.allowances.insert(Allowance::FasterPathAppeared);
         }
         wait.best_rate = wait.best_rate.max(rate);
         wait.total_bytes += backlog.bytes.saturating_sub(wait.backlog_bytes);
         wait.backlog_bytes = backlog.bytes;
         if wait.search_time < wait.max_search_time {
             wait.search_time += self.useful_gossip_time(receiver, backlog.sources.len(), elapsed);
+            if backlog.sources.len() < self.live_peer_count(receiver) {
+                wait.allowances.insert(Allowance::UnusablePeers);
+            }
         } else {
             wait.deliverable_bytes += rate * (elapsed / SLOWDOWN_FACTOR).as_secs_f64();
         }

@@ -229,10 +229,7 @@ impl Scenario {
             retention: self.retention,
             durable: self.disk,
             requests: RequestPolicy::Keys(vec!["k*".to_owned()]),
-            // The budgets are small so that nodes exhaust them.
-            rumor_datagrams: 32,
-            topic_datagrams: 32,
-            ..Config::new("lab")
+            ..defaults::agent_config()
         }
     }
 }
@@ -245,6 +242,11 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub mod defaults {
     use std::time::Duration;
 
+    use tidings_core::Config;
+
+    pub(super) fn agent_config() -> Config {
+        Config::new("lab")
+    }
     pub(super) fn random_seed() -> u64 {
         1
     }
@@ -260,16 +262,15 @@ pub mod defaults {
     pub(super) fn max_datagram_bytes() -> usize {
         1_200
     }
-    /// Returns the default limit on one node's state, in bytes. It is low enough for scenarios to approach
-    /// it, because a limit that is never reached is never tested.
+    /// Returns the default limit on one node's state, in bytes.
     #[must_use]
     pub fn max_bytes() -> usize {
-        256 << 10
+        agent_config().max_bytes
     }
     /// Returns the default maximum number of nodes that each node may know.
     #[must_use]
     pub fn max_nodes() -> usize {
-        20_000
+        agent_config().max_nodes
     }
     /// Returns the default time for which tombstones are kept.
     #[must_use]

@@ -17,9 +17,14 @@ use tidings_world::scenario::{
     Action, Scenario, ScenarioFile, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
 };
 
+/// A limit on one node's state that is low enough for ordinary scenarios to reach it.
+pub(super) const SMALL_MAX_BYTES: usize = 256 << 10;
+/// A budget for rumors that is low enough for nodes to exhaust it, in datagrams per second.
+const SMALL_DATAGRAM_BUDGET: u32 = 32;
+
 /// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy drivers,
-/// service registrations, or a final transfer over uneven links. One seed in 25 instead gives a scenario in
-/// which nodes fail while the others are under stress.
+/// service registrations, small budgets, or a final transfer over uneven links. One seed in 25 instead gives a
+/// scenario in which nodes fail while the others are under stress.
 #[must_use]
 pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
     if let Some(scenario) = stress_scenarios::generate(seed) {
@@ -32,6 +37,10 @@ pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
     }
     if rng.random_ratio(1, 3) {
         turn_keys_into_registrations(&mut file.scenario);
+    }
+    if rng.random_ratio(1, 3) {
+        file.setup.rumor_datagrams = SMALL_DATAGRAM_BUDGET;
+        file.setup.topic_datagrams = SMALL_DATAGRAM_BUDGET;
     }
     file.links = uneven_link_faults::append_transfer(&mut file.scenario);
     file.scenario.steps.sort_by_key(|step| step.at);
@@ -153,7 +162,7 @@ fn random_base_scenario(rng: &mut Rng, seed: u64) -> Scenario {
         interval,
         fanout: choose_random(rng, &[1, 1, 1, 2, 3]),
         datagram: choose_random(rng, &[1_200, 1_200, 1_200, 512, 1_400]),
-        max_bytes: choose_random(rng, &[64 << 10, 256 << 10]),
+        max_bytes: choose_random(rng, &[64 << 10, SMALL_MAX_BYTES]),
         max_nodes: defaults::max_nodes(),
         grace: defaults::grace(),
         forget_after: defaults::forget_after(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidings_core::Mode;
 use tidings_world::scenario::{Action, Scenario, StreamFaultKind, Topology, defaults};
 
-use super::scenario_generator::{ScenarioGenerator, choose_random};
+use super::scenario_generator::{SMALL_MAX_BYTES, ScenarioGenerator, choose_random};
 
 /// A condition that makes it hard for a node to receive the state of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl StateTransferFault {
     /// Adjusts the scenario's topology, size limit and cluster size to what this fault needs.
     pub(super) fn adjust_scenario(self, scenario: &mut Scenario) {
         scenario.shape = Topology::Full;
-        scenario.max_bytes = defaults::max_bytes();
+        scenario.max_bytes = SMALL_MAX_BYTES;
         if self != Self::MassJoin {
             scenario.nodes = scenario.nodes.min(8);
         }

@@ -7,9 +7,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{Mode, Rng};
-use tidings_world::scenario::{Action, LinkLimit, Scenario, Topology, defaults};
+use tidings_world::scenario::{Action, LinkLimit, Scenario, Topology};
 
-use super::scenario_generator::{ScenarioGenerator, choose_random};
+use super::scenario_generator::{SMALL_MAX_BYTES, ScenarioGenerator, choose_random};
 use super::state_transfer_faults::add_bulk_writes;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(super) fn append_transfer(scenario: &mut Scenario) -> Vec<LinkLimit> {
         && scenario.shape == Topology::Full
         && scenario.mode == Mode::PushPull
         && scenario.interval == SECOND
-        && scenario.max_bytes == defaults::max_bytes();
+        && scenario.max_bytes == SMALL_MAX_BYTES;
     if !is_suitable {
         return Vec::new();
     }

@@ -5,7 +5,7 @@
 
 use tidings_core::{PlantedFault, plant};
 use tidings_sim::checker::Promise;
-use tidings_sim::scenario::{Scenario, run};
+use tidings_sim::scenario::{Scenario, ScenarioFile, run};
 use tidings_sim::swarm::{generate_scenario, generate_scenario_file};
 
 /// The number of random seeds to try before a planted fault (a deliberate bug) counts as undetected.
@@ -37,7 +37,11 @@ fn assert_fault_is_detected(fault: PlantedFault, promise: Promise, known_seed: u
     let guard = PlantedFaultGuard::new(fault);
     let mut other_violations = Vec::new();
     for seed in std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT) {
-        match run(&generate_scenario(seed)).broken {
+        let mut file = ScenarioFile::from(generate_scenario(seed));
+        // Some faults show only when a budget is exhausted.
+        file.setup.rumor_datagrams = 32;
+        file.setup.topic_datagrams = 32;
+        match file.run_unmeasured().broken {
             Some(violation) if violation.promise == promise => {
                 eprintln!("{fault:?}: {promise} by seed {seed}: {}", violation.what);
                 return;

@@ -132,8 +132,10 @@ fn step_with_invalid_key_or_topic_is_rejected_with_a_reason() {
 }
 
 #[test]
-fn invalid_link_limit_or_legacy_node_is_rejected_with_a_reason() {
+fn invalid_budget_link_limit_or_legacy_node_is_rejected_with_a_reason() {
     for (toml, reason) in [
+        ("rumor-datagrams = 0", "`rumor-datagrams` is 0: it must be from 1 to 100000"),
+        ("topic-datagrams = 100001", "`topic-datagrams` is 100001"),
         ("legacy-nodes = [3]", "`legacy-nodes` is 3: the scenario has only 3 nodes"),
         ("[[link]]\nfrom = [3]\nlargest = 900", "`link.from` is 3"),
         ("[[link]]\nto = [4]\nlargest = 900", "`link.to` is 4"),

@@ -190,12 +190,13 @@ impl<'a> ScenarioRunner<'a> {
         (self.run(), self.sim.trace().to_owned())
     }
 
-    /// Returns the protocol configuration for the next node that is added, including the rule for when to
-    /// contact seeds, which comes from the scenario's [`Setup`].
+    /// Returns the protocol configuration for the next node that is added, including the settings from
+    /// the scenario's [`Setup`].
     pub(super) fn node_config(&self) -> Config {
         let seed_rule = if self.setup.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed };
         let crash_watch = self.scenario.has_crash_watch_at(self.sim.nodes.len());
-        Config { seed_rule, crash_watch, ..self.scenario.node_config() }
+        let Setup { rumor_datagrams, topic_datagrams, .. } = self.setup;
+        Config { seed_rule, crash_watch, rumor_datagrams, topic_datagrams, ..self.scenario.node_config() }
     }
 
     fn run_phases(&mut self) {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidings_core::Config;
 use toml::de::{DeTable, Deserializer};
 
-use super::{LinkLimit, Scenario, ScenarioError, serde_duration};
+use super::{LinkLimit, Scenario, ScenarioError, defaults, serde_duration};
 
 /// The contents of a scenario file: a [`Scenario`], and the additional settings for its nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -13,8 +14,8 @@ use super::{LinkLimit, Scenario, ScenarioError, serde_duration};
 pub struct ScenarioFile {
     /// The cluster's settings and the steps to execute.
     pub scenario: Scenario,
-    /// The file's settings that [`Scenario`] has no fields for: when nodes contact seeds, and when the first
-    /// node starts.
+    /// The file's settings that [`Scenario`] has no fields for: when nodes contact seeds, when the first node
+    /// starts, and the budgets for rumors.
     pub setup: Setup,
     /// The limits on particular links.
     pub links: Vec<LinkLimit>,
@@ -50,15 +51,20 @@ pub struct Setup {
     /// already in place when the nodes first meet.
     #[serde(with = "serde_duration")]
     pub start: Duration,
+    /// The datagrams per second that a node may send as rumors about keys.
+    pub rumor_datagrams: u32,
+    /// The datagrams per second that a node may send as rumors about topics.
+    pub topic_datagrams: u32,
 }
 
 impl Setup {
-    const TOML_KEYS: [&str; 2] = ["seed-rule", "start"];
+    const TOML_KEYS: [&str; 4] = ["seed-rule", "start", "rumor-datagrams", "topic-datagrams"];
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { seed_rule: true, start: Duration::ZERO }
+        let Config { rumor_datagrams, topic_datagrams, .. } = defaults::agent_config();
+        Self { seed_rule: true, start: Duration::ZERO, rumor_datagrams, topic_datagrams }
     }
 }
 
@@ -94,6 +100,15 @@ impl ScenarioFile {
                 given: humantime::format_duration(setup.start).to_string(),
                 bound: "the nodes must start before the fault phase (`chaos`) ends".to_owned(),
             });
+        }
+        for (what, budget) in
+            [("rumor-datagrams", setup.rumor_datagrams), ("topic-datagrams", setup.topic_datagrams)]
+        {
+            let range = Config::RUMOR_DATAGRAMS_RANGE;
+            if !range.contains(&budget) {
+                let bound = format!("it must be from {} to {}", range.start(), range.end());
+                return Err(ScenarioError::Range { what, given: budget.to_string(), bound });
+            }
         }
         let file = Self { scenario, setup, links, legacy_nodes };
         file.validate_lists().map_err(|(what, given, bound)| ScenarioError::Range { what, given, bound })?;

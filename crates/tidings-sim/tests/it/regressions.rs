@@ -108,7 +108,7 @@ regression_tests! {
     state_is_not_fetched_from_an_earlier_namesake: "state-is-not-fetched-from-an-earlier-namesake";
     checker_waits_for_late_tombstone_collection: "checker-waits-for-late-tombstone-collection";
     checker_allows_for_gossip_on_a_shared_uplink: "checker-allows-for-gossip-on-a-shared-uplink";
-    checker_allows_a_join_to_wait_for_the_only_source: "checker-allows-a-join-to-wait-for-the-only-source";
+    join_does_not_wait_for_a_slow_owners_backlog: "join-does-not-wait-for-a-slow-owners-backlog";
     busy_owners_do_not_hide_a_small_path_mtu: "busy-owners-do-not-hide-a-small-path-mtu";
     often_relayed_heartbeat_is_no_proof: "often-relayed-heartbeat-is-no-proof";
     overload_of_a_large_cluster_ends_with_its_cause: "overload-of-a-large-cluster-ends-with-its-cause";

@@ -14,8 +14,6 @@ pub(super) enum Allowance {
     ObserverHindered,
     /// A late detection by a node whose own links were faulty, so that the silence proved nothing.
     ObserverLinksFaulty,
-    /// A late detection while other nodes, which have to confirm the failure, had faults.
-    HelpersHindered,
     /// A late detection on a host that had less than twice the CPU time that its nodes need at rest.
     Starvation,
     /// A late detection on a busy host, whose nodes send fewer probes so that the overload can end.
@@ -30,7 +28,7 @@ pub(super) enum Allowance {
     DroppedWhileIsolated,
     /// A convergence that had to wait for streams, or for a node to refute a claim about its state.
     SlowConvergence,
-    /// A slow transfer through a bottleneck that also had to carry copies for other nodes.
+    /// A slow transfer through a bottleneck that also had to carry copies for nodes without another source.
     SharedBottleneck,
     /// A slow transfer whose best path lost packets or carried no streams, which only a timeout reveals.
     PathNeedsTimeout,
@@ -38,8 +36,6 @@ pub(super) enum Allowance {
     UnusablePeers,
     /// A slow transfer during which a much faster path appeared, which the node first had to find.
     FasterPathAppeared,
-    /// A slow join that waited for writes which the node's best source lacked too.
-    JoinAwaitsBacklog,
     /// A transfer whose deadline started again, because no usable peer had the data.
     NoSource,
 }
@@ -57,7 +53,6 @@ impl Checker {
         self.increment_coverage_counter(match allowance {
             Allowance::ObserverHindered => "allowance: late detection by a paused or slow node",
             Allowance::ObserverLinksFaulty => "allowance: late detection over faulty links",
-            Allowance::HelpersHindered => "allowance: late detection while other nodes had faults",
             Allowance::Starvation => "allowance: late detection on a starved host",
             Allowance::BusyHost => "allowance: late detection on a busy host",
             Allowance::FlapDamping => "allowance: late verdict after a recovery",
@@ -69,7 +64,6 @@ impl Checker {
             Allowance::PathNeedsTimeout => "allowance: slow transfer with loss or without streams",
             Allowance::UnusablePeers => "allowance: slow transfer while some peers were unusable",
             Allowance::FasterPathAppeared => "allowance: slow transfer after a faster path appeared",
-            Allowance::JoinAwaitsBacklog => "allowance: slow join behind an owner's backlog",
             Allowance::NoSource => "allowance: transfer without a usable source",
         });
     }

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tidings_core::{MemberState, Mode};
 
+use super::membership_events::STARTUP_GRACE_INTERVALS;
 use crate::network::PathQuality;
 use crate::sim_node::NodeIndex;
 use crate::simulation::Simulation;
 
 /// The bandwidth that gossip itself may use up, in bytes per interval. An exchange has three datagrams.
-const GOSSIP_BYTES_PER_INTERVAL: usize = 3_600;
+pub(super) const GOSSIP_BYTES_PER_INTERVAL: usize = 3_600;
 /// The largest clock skew with which nodes are sure to accept each other's generations, in milliseconds. It is
 /// half of the difference at which they refuse them as implausible.
 pub(crate) const MAX_PLAUSIBLE_SKEW_MS: u64 = 12 * 3_600_000;
@@ -56,6 +57,12 @@ impl Simulation {
         let interval = node.config.interval;
         let to_source = |&peer: &NodeIndex| {
             let is_known = match self.core(receiver).member_state(self.id(peer)) {
+                // A verdict that no fault explains does not excuse the node from fetching.
+                Some(MemberState::Unreachable) => self.checker.as_ref().is_some_and(|checker| {
+                    let grace = STARTUP_GRACE_INTERVALS * interval;
+                    checker.assumptions.is_close
+                        && checker.was_node_pair_fault_free(self.now, receiver, self.id(peer), grace)
+                }),
                 Some(state) => state == MemberState::Live,
                 None => node.seeds.contains(&peer) && self.address(peer) == peer.address(),
             };
@@ -69,6 +76,40 @@ impl Simulation {
             Some(Source { node: peer, path: self.network.path_quality(peer, receiver)? })
         };
         working.iter().filter_map(to_source).collect()
+    }
+
+    /// Returns the bytes per second that `source` can send to `receiver` while `peers` need the same data.
+    ///
+    /// One copy is enough for a group of nodes that can pass it on faster than `source`, so each group takes one share.
+    pub(super) fn bandwidth_share(
+        &self,
+        source: NodeIndex,
+        receiver: NodeIndex,
+        peers: &[NodeIndex],
+    ) -> usize {
+        let Some(full_rate) = self.network.fair_share(source, receiver, &[]) else { return usize::MAX };
+        if self.network.fair_share(source, receiver, peers) == Some(full_rate) {
+            return full_rate;
+        }
+        let can_relay = |from, to| {
+            self.network.path_quality(from, to).is_some()
+                && self.network.fair_share(from, to, &[]).is_none_or(|rate| rate > full_rate)
+        };
+        let others = peers.iter().filter(|&&peer| peer != source && peer != receiver);
+        // Earlier releases cannot be told to wait for another source.
+        let (mut served, mut waiting): (Vec<_>, Vec<_>) =
+            others.partition(|peer| self.nodes[peer.0].has_legacy_driver);
+        waiting.push(receiver);
+        while let Some(first) = waiting.pop() {
+            served.push(first);
+            let mut group = vec![first];
+            while let Some(member) = group.pop() {
+                group.extend(
+                    waiting.extract_if(.., |&mut peer| can_relay(member, peer) || can_relay(peer, member)),
+                );
+            }
+        }
+        self.network.fair_share(source, receiver, &served).unwrap_or(full_rate)
     }
 
     /// Returns the part of `elapsed` that `receiver` spends gossiping with `source_count` of its peers. It picks

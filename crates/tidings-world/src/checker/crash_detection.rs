@@ -7,16 +7,16 @@
 use tidings_core::{Config, Generation, MemberState, Mode, Moment, NodeId};
 
 use super::allowances::Allowance;
-use super::link_fault_history::LinkEffect::{Delays, Harmless, Loses};
+use super::link_fault_history::LinkEffect::{Delays, Harmless, Loses, Queues};
 use super::{Checker, NodeObservations, Promise};
 use crate::sim_node::NodeIndex;
 
 /// The largest number of crashed nodes for which [`DETECTION_INTERVALS_FEW_CRASHES`] applies.
 const FAST_DETECTION_MAX_CRASHES: usize = 2;
 /// The number of gossip intervals within which every node must detect a crash, if at most
-/// [`FAST_DETECTION_MAX_CRASHES`] nodes are down and there is no other fault.
+/// [`FAST_DETECTION_MAX_CRASHES`] nodes are down or paused, and the node has no fault of its own.
 const DETECTION_INTERVALS_FEW_CRASHES: u32 = 15;
-/// The same if more nodes are down, or during other faults.
+/// The same if more nodes are down, or between the node's own short stalls.
 const DETECTION_INTERVALS_MANY_CRASHES: u32 = 30;
 /// The same on a host that is busy, but not starved.
 const DETECTION_INTERVALS_BUSY_HOST: u32 = 60;
@@ -39,15 +39,17 @@ pub(super) fn max_intervals_without_probes(config: &Config, node_count: usize, s
 pub(super) struct ObserverConditions {
     now: Moment,
     node_index: NodeIndex,
-    /// The number of gossip intervals that detection may take once all faults have ended.
+    /// The number of gossip intervals that detection may take once the node's own faults have ended.
     fault_free_limit: u32,
-    faults_until: Moment,
     own_link_faults_until: Moment,
 }
 
 impl Checker {
     pub(super) fn observer_conditions(&self, now: Moment, node_index: NodeIndex) -> ObserverConditions {
-        let down_nodes = self.owner_histories.values().filter(|history| history.running_processes.is_empty());
+        let down_nodes = self.owner_histories.values().filter(|history| {
+            let mut processes = history.running_processes.iter();
+            processes.all(|process| self.node_observations[process.0].is_in_noticeable_pause(now))
+        });
         let fault_free_limit = if down_nodes.count() <= FAST_DETECTION_MAX_CRASHES {
             DETECTION_INTERVALS_FEW_CRASHES
         } else {
@@ -57,7 +59,6 @@ impl Checker {
             now,
             node_index,
             fault_free_limit,
-            faults_until: self.link_faults_until(&[Loses, Delays]).max(self.node_faults_until(now)),
             own_link_faults_until: self.own_link_faults_until(node_index),
         }
     }
@@ -71,8 +72,7 @@ impl Checker {
         silent_since: Moment,
         is_in_lookups: bool,
     ) {
-        let ObserverConditions { now, node_index, fault_free_limit, faults_until, own_link_faults_until } =
-            observer;
+        let ObserverConditions { now, node_index, fault_free_limit, own_link_faults_until } = observer;
         let record = &self.node_observations[node_index.0];
         let Some(observed) = record.observed_members.get(&id) else { return };
         let interval = record.gossip_interval;
@@ -86,21 +86,25 @@ impl Checker {
         } else {
             DETECTION_INTERVALS_MANY_CRASHES
         };
+        let stalled_until = record.last_stalled_at.unwrap_or_default();
+        let own_faults_until = own_link_faults_until.max(stalled_until).max(self.node_faults.busy_until);
+        let is_recent = |fault_until| fault_until > since && is_within(fault_until, limit);
         let allowances = [
-            (Allowance::HelpersHindered, is_within(since, DETECTION_INTERVALS_MANY_CRASHES)),
-            (Allowance::BusyHost, is_within(since, limit)),
-            (Allowance::Starvation, is_within(self.node_faults.starved_until, limit)),
-            (Allowance::ObserverHindered, is_within(record.hindered_until(now), limit)),
-            (Allowance::ObserverLinksFaulty, is_within(own_link_faults_until, limit)),
+            (Allowance::Starvation, is_recent(self.node_faults.starved_until)),
+            (Allowance::BusyHost, self.node_faults.busy_until > since && is_within(since, limit)),
+            (Allowance::ObserverHindered, is_recent(record.hindered_until(now))),
+            (Allowance::ObserverLinksFaulty, is_recent(own_link_faults_until)),
+            (Allowance::ObserverHindered, is_within(since, limit)),
         ];
         // A fault can cause a further recovery without an event, and a silence that follows renews the damping.
         let is_damped = observed.recovered_at.is_some_and(|recovered_at| {
+            let faults_until = own_faults_until.max(self.subject_faults_until(id));
             since.since(recovered_at.max(faults_until)) <= (FLAP_DAMPING_INTERVALS + limit) * interval
                 && is_within(since.max(faults_until), FLAP_DAMPING_INTERVALS + limit)
         });
         let allowance = allowances
             .into_iter()
-            .find(|(_, applies)| *applies && is_within(faults_until, fault_free_limit))
+            .find(|(_, applies)| *applies && is_within(own_faults_until, fault_free_limit))
             .map(|(allowance, _)| allowance)
             .or((is_damped && !is_in_lookups).then_some(Allowance::FlapDamping));
         if let Some(allowance) = allowance {
@@ -111,6 +115,16 @@ impl Checker {
         let symptom = if is_in_lookups { "lookups still return" } else { "the node has no verdict on" };
         let description = format_args!("{symptom} {name}, which failed {:?} ago", now.since(silent_since));
         self.record_violation(Promise::F1, now, node_index, description);
+    }
+
+    /// Returns when a process of node `id` last stalled, resumed or had a harmful fault on its links.
+    fn subject_faults_until(&self, id: NodeId) -> Moment {
+        let processes =
+            self.node_observations.iter().enumerate().filter(|(_, record)| record.node_id == Some(id));
+        let fault_ends = processes.map(|(index, record)| {
+            self.own_link_faults_until(NodeIndex(index)).max(record.last_stalled_at.unwrap_or_default())
+        });
+        fault_ends.max().unwrap_or_default()
     }
 
     /// Checks that the node at `node_index`, on first learning of node `id`, does not report a dead node as
@@ -126,7 +140,7 @@ impl Checker {
         let interval = self.node_observations_mut(node_index).gossip_interval;
         // After any fault, the introduction may have been sent long before it arrived.
         let faults_until =
-            self.link_faults_until(&[Harmless, Loses, Delays]).max(self.node_faults_until(now));
+            self.link_faults_until(&[Harmless, Queues, Loses, Delays]).max(self.node_faults_until(now));
         let is_introduction_fresh = self.assumptions.is_prompt && self.assumptions.is_heard
             || self.assumptions.is_close && now.since(faults_until) > LATE_MESSAGE_INTERVALS * interval;
         let is_down = self.owner_history(id).is_some_and(|history| history.running_processes.is_empty());

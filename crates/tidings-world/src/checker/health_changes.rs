@@ -132,7 +132,7 @@ impl Simulation {
         let values =
             entries.filter(|(key, _)| key.is_health_key()).filter_map(|(_, entry)| entry.value.as_ref());
         let bytes = values.map(|value| value.as_bytes().len()).sum();
-        2 * send_time(bytes, self.network.fair_share(owner, viewer, rivals).unwrap_or(usize::MAX))
+        2 * send_time(bytes, self.bandwidth_share(owner, viewer, rivals))
     }
 
     fn stale_registrations(&self, viewer: NodeIndex, owners: &[NodeIndex]) -> Vec<StaleRegistration> {

@@ -3,12 +3,14 @@
 //! For example, if two nodes are running and no link between them is faulty, neither may mark the other as
 //! unreachable, whatever happens to other nodes.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Moment, NodeId};
+use tidings_core::{Config, Moment, NodeId};
 
 use super::Checker;
-use crate::network::{Links, RuleId};
+use super::available_sources::{GOSSIP_BYTES_PER_INTERVAL, send_time};
+use crate::network::{Links, RuleId, STREAM_QUEUE_DELAY};
 use crate::sim_node::NodeIndex;
 
 /// How a link fault affects failure detection.
@@ -16,10 +18,37 @@ use crate::sim_node::NodeIndex;
 pub(crate) enum LinkEffect {
     /// The failure detector must work as if there were no fault.
     Harmless,
+    /// Messages wait in a short queue, behind which the failure detector must still work.
+    Queues,
     /// Many messages are lost.
     Loses,
     /// Messages arrive late, and may be lost.
     Delays,
+}
+
+impl LinkEffect {
+    /// Returns the effect of a bandwidth limit that `links` share, among `node_count` nodes that run with `config`.
+    ///
+    /// The limit excuses the failure detector only if gossip alone may fill the links, or if the queue that a single
+    /// stream keeps is longer than the fifth of an interval that promise F2 tolerates. Any other congestion is the
+    /// protocol's own doing.
+    pub(crate) fn of_bandwidth_limit(
+        links: &Links,
+        bytes_per_second: NonZeroU32,
+        node_count: usize,
+        config: &Config,
+    ) -> Self {
+        let nodes = || (0..node_count).map(NodeIndex);
+        let sender_count = nodes().filter(|&from| nodes().any(|to| links.contains(from, to))).count();
+        let receiver_count = nodes().filter(|&to| nodes().any(|from| links.contains(from, to))).count();
+        let gossip_bytes = GOSSIP_BYTES_PER_INTERVAL * config.fanout * sender_count.min(receiver_count);
+        let is_saturated = send_time(gossip_bytes, bytes_per_second.get() as usize) > config.interval;
+        if is_saturated || STREAM_QUEUE_DELAY > config.interval / 5 { Self::Delays } else { Self::Queues }
+    }
+
+    fn is_harmful(self) -> bool {
+        matches!(self, Self::Loses | Self::Delays)
+    }
 }
 
 /// An injected fault on a set of links, with the time at which it ended, if it has.
@@ -48,11 +77,11 @@ impl Checker {
     }
 
     /// Records a link fault that the scenario's assumptions did not account for, because they hold until it starts.
-    pub(crate) fn on_link_limit_started(&mut self, rule: RuleId, links: Links) {
-        self.assumptions.no_false_conviction = false;
+    pub(crate) fn on_link_limit_started(&mut self, rule: RuleId, links: Links, effect: LinkEffect) {
+        self.assumptions.no_false_conviction &= !effect.is_harmful();
         self.assumptions.is_heard = false;
         self.assumptions.is_prompt = false;
-        self.on_link_fault_started(rule, links, LinkEffect::Delays);
+        self.on_link_fault_started(rule, links, effect);
     }
 
     /// Records that the fault of `rule` has ended, or that all link faults have ended if `rule` is `None`.
@@ -84,7 +113,7 @@ impl Checker {
     }
 
     fn harmful_link_faults(&self) -> impl Iterator<Item = &LinkFaultRecord> {
-        self.link_faults.iter().filter(|fault| fault.effect != LinkEffect::Harmless)
+        self.link_faults.iter().filter(|fault| fault.effect.is_harmful())
     }
 
     /// Returns whether the node at `node_index` and node `id` have both run for `duration` without a harmful fault
@@ -123,5 +152,22 @@ impl Checker {
                 < running_nodes.len()
         };
         history.running_processes.iter().chain([&node_index]).all(is_well_connected)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bandwidth_limit_excuses_verdicts_only_if_gossip_or_one_queue_explains_them() {
+        let is_excused = |links: &Links, interval_millis| {
+            let config = Config { interval: Duration::from_millis(interval_millis), ..Config::new("test") };
+            LinkEffect::of_bandwidth_limit(links, NonZeroU32::new(32_000).unwrap(), 20, &config).is_harmful()
+        };
+        let uplink = Links::FromAny([NodeIndex(0)].into());
+        assert!(!is_excused(&uplink, 1_000));
+        assert!(is_excused(&uplink, 200));
+        assert!(is_excused(&Links::All, 1_000));
     }
 }

@@ -110,7 +110,8 @@ impl Checker {
         {
             return;
         }
-        if self.link_faults_until(&[LinkEffect::Delays]).max(self.node_faults.slowed_until) >= silent_since {
+        let delayed_until = self.link_faults_until(&[LinkEffect::Queues, LinkEffect::Delays]);
+        if delayed_until.max(self.node_faults.slowed_until) >= silent_since {
             self.use_allowance(Allowance::DelayedSignOfLife);
             return;
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings_core::{Generation, MemberState, Moment, Version};
+use tidings_core::{Generation, Key, MemberState, Moment, Version};
 
 use super::allowances::Allowance;
 use super::available_sources::{Source, send_time};
@@ -50,6 +50,8 @@ struct Wait {
     since: Moment,
     /// The owner's revision when the wait began.
     revision: Option<(Generation, Version)>,
+    /// The key that the owner wrote in that revision.
+    key: Option<Key>,
     /// The bytes of all owners that the node lacked at the last check. They share the node's paths.
     backlog_bytes: usize,
     /// The initial backlog, plus what has been added to it since.
@@ -140,16 +142,18 @@ impl Simulation {
     ) -> Option<Wait> {
         let receiver = backlog.receiver;
         let owner = if let Goal::CatchUp(owner) = goal { Some(owner) } else { None };
-        let revision_at = |holder| self.replica_revision(holder, owner?);
-        let Some(mut wait) = wait.filter(|wait| owner.is_none() || revision_at(receiver) < wait.revision)
-        else {
-            return Some(Wait { since: self.now, revision: owner.and_then(revision_at), ..Wait::default() });
+        let is_pending =
+            |wait: &Wait| owner.is_none_or(|owner| !self.holds_awaited_write(receiver, owner, wait));
+        let Some(mut wait) = wait.filter(is_pending) else {
+            let revision = owner.and_then(|owner| self.replica_revision(owner, owner));
+            let key = owner.and_then(|owner| self.last_written_key(owner));
+            return Some(Wait { since: self.now, revision, key, ..Wait::default() });
         };
         let can_help = |source: &&Source| {
             let core = self.core(source.node);
             // Nodes compare only the state of the owners that they consider live.
             core.has_joined()
-                && revision_at(source.node) >= wait.revision
+                && owner.is_none_or(|owner| self.holds_awaited_write(source.node, owner, &wait))
                 && owner.is_none_or(|owner| {
                     owner == source.node || core.member_state(self.id(owner)) == Some(MemberState::Live)
                 })
@@ -157,15 +161,9 @@ impl Simulation {
         let helpful = backlog.sources.iter().filter(can_help);
         let unshared_rate = |source| self.transfer_rate(source, receiver, &[]);
         let strict_rate = helpful.clone().map(unshared_rate).fold(0.0, f64::max);
-        let helpful = helpful
-            .filter(|source| goal != Goal::Join || !self.lacks_bulk_that_is_awaited(source.node, receiver));
-        let full_rate = helpful.clone().map(unshared_rate).fold(0.0, f64::max);
-        if full_rate < strict_rate {
-            wait.allowances.insert(Allowance::JoinAwaitsBacklog);
-        }
         let offers = helpful.map(|source| (self.transfer_rate(source, receiver, lagging), source.path));
         let (rate, path) = offers.max_by(|first, second| first.0.total_cmp(&second.0))?;
-        if rate < full_rate {
+        if rate < strict_rate {
             wait.allowances.insert(Allowance::SharedBottleneck);
         }
         let rounds = self.nodes[receiver.0].config.interval * max_convergence_rounds(self.nodes.len());
@@ -197,22 +195,32 @@ impl Simulation {
         Some(wait)
     }
 
-    /// Returns the bytes per second that `source` can deliver to `receiver` while all `lagging` nodes fetch.
+    fn last_written_key(&self, owner: NodeIndex) -> Option<Key> {
+        let replica = self.core(owner).replica(self.id(owner))?;
+        replica
+            .entries()
+            .find(|(_, entry)| entry.version == replica.max_version())
+            .map(|(key, _)| key.clone())
+    }
+
+    /// Returns whether `holder` has the write of `owner` that `wait` is for, or a later write of the same key. The
+    /// revision alone does not show that, because a replica skips overwritten versions without receiving a value.
+    fn holds_awaited_write(&self, holder: NodeIndex, owner: NodeIndex, wait: &Wait) -> bool {
+        let has_value = |node| {
+            let value =
+                wait.key.as_ref().and_then(|key| self.core(node).value(self.name(owner), key.as_str()));
+            value.map(|(generation, value)| (generation, value.version)) >= wait.revision
+        };
+        self.replica_revision(holder, owner) >= wait.revision && (has_value(holder) || !has_value(owner))
+    }
+
+    /// Returns the bytes per second that `source` can deliver to `receiver` while the `lagging` nodes need data too.
     fn transfer_rate(&self, source: &Source, receiver: NodeIndex, lagging: &[NodeIndex]) -> f64 {
         let path = source.path;
         let window =
             if path.carries_streams && !path.is_lossy { STREAM_WINDOW_BYTES } else { DATAGRAM_WINDOW_BYTES };
-        let share = self.network.fair_share(source.node, receiver, lagging).unwrap_or(usize::MAX);
+        let share = self.bandwidth_share(source.node, receiver, lagging);
         window as f64 / send_time(window, share).max(path.round_trip).as_secs_f64()
-    }
-
-    /// Returns whether `source` itself lacks much of an owner that the joining `receiver` already knows. A node
-    /// does not finish joining with part of an owner's state, so only a better source can complete the join.
-    fn lacks_bulk_that_is_awaited(&self, source: NodeIndex, receiver: NodeIndex) -> bool {
-        self.running_nodes().into_iter().any(|owner| {
-            self.replica_revision(receiver, owner).is_some()
-                && self.bytes_to_fetch(source, owner, owner) > STREAM_WINDOW_BYTES
-        })
     }
 
     /// Returns the size of everything that `receiver` lacks. For an owner that is down, that is what `sources` hold.
@@ -324,6 +332,16 @@ mod tests {
         });
         assert!(bystander.unwrap().contains("lacks updates from owner"));
         assert_eq!(viewer, None);
+    }
+
+    #[test]
+    fn uplink_is_divided_only_among_peers_without_another_source() {
+        let mut sim = cluster_with_backlog(true);
+        sim.network.heal();
+        sim.network.limit_bandwidth(Links::FromAny([OWNER].into()), NonZeroU32::new(8_000).unwrap());
+        assert_eq!(sim.bandwidth_share(OWNER, VIEWER, &[VIEWER, BYSTANDER]), 8_000);
+        sim.network.partition(&[VIEWER], &[BYSTANDER]);
+        assert_eq!(sim.bandwidth_share(OWNER, VIEWER, &[VIEWER, BYSTANDER]), 4_000);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::runner::{ScenarioRunner, ScheduledTask};
 use super::serde_duration;
 use super::step::serde_optional_duration;
+use crate::checker::LinkEffect;
 use crate::{LinkFault, Links, NodeIndex, Rule};
 
 /// A limit on the directed links from some nodes to others.
@@ -46,16 +47,21 @@ impl LinkLimit {
 impl ScenarioRunner<'_> {
     /// Applies `limit`, and schedules its end.
     pub(super) fn limit_links(&mut self, limit: &LinkLimit) {
+        let config = self.node_config();
+        let node_count = self.scenario.total_node_count();
         let network = &mut self.sim.network;
-        let bottleneck = limit.bandwidth.map(|rate| network.limit_bandwidth(limit.links(), rate));
-        let black_hole = limit
-            .largest
-            .map(|bytes| network.add_rule(Rule { links: limit.links(), trouble: LinkFault::Largest(bytes) }));
-        for (name, rule) in [("bottlenecks", bottleneck), ("black holes", black_hole)] {
-            let Some(rule) = rule else { continue };
+        let bottleneck = limit.bandwidth.map(|rate| {
+            let effect = LinkEffect::of_bandwidth_limit(&limit.links(), rate, node_count, &config);
+            ("bottlenecks", network.limit_bandwidth(limit.links(), rate), effect)
+        });
+        let black_hole = limit.largest.map(|bytes| {
+            let rule = Rule { links: limit.links(), trouble: LinkFault::Largest(bytes) };
+            ("black holes", network.add_rule(rule), LinkEffect::Delays)
+        });
+        for (name, rule, effect) in bottleneck.into_iter().chain(black_hole) {
             *self.action_counts.entry(name).or_default() += 1;
             if let Some(checker) = &mut self.sim.checker {
-                checker.on_link_limit_started(rule, limit.links());
+                checker.on_link_limit_started(rule, limit.links(), effect);
             }
             self.schedule_after(limit.lasts, ScheduledTask::RemoveNetworkRule(rule));
         }

@@ -88,7 +88,7 @@ impl Scenario {
     }
 
     /// Returns the number of nodes, including those that join later.
-    fn total_node_count(&self) -> usize {
+    pub(super) fn total_node_count(&self) -> usize {
         self.steps.iter().map(|step| step.action.added_node_count()).fold(self.nodes, usize::saturating_add)
     }
 

@@ -8,6 +8,7 @@
 mod campaign;
 mod cluster_faults;
 mod crash_watch_faults;
+mod heavy_transfers;
 mod scenario_generator;
 mod shrink;
 mod state_transfer_faults;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidings_core::{Mode, Rng, RumorSpread, RumorStopRule};
 
 use super::cluster_faults::ClusterFault;
-use super::{crash_watch_faults, stress_scenarios, uneven_link_faults};
+use super::{crash_watch_faults, heavy_transfers, stress_scenarios, uneven_link_faults};
 use tidings_world::DiskAfterCrash;
 use tidings_world::scenario::{
     Action, Scenario, ScenarioFile, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
@@ -24,11 +24,15 @@ const SMALL_DATAGRAM_BUDGET: u32 = 32;
 
 /// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy drivers,
 /// service registrations, small budgets, or a final transfer over uneven links. One seed in 25 instead gives a
-/// scenario in which nodes fail while the others are under stress.
+/// scenario in which nodes fail while the others are under stress. From seed 10,000 on, another one in 25 moves
+/// a large state over bad links.
 #[must_use]
 pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
     if let Some(scenario) = stress_scenarios::generate(seed) {
         return scenario.into();
+    }
+    if let Some(file) = heavy_transfers::generate(seed) {
+        return file;
     }
     let mut file = ScenarioFile::from(generate_scenario(seed));
     let mut rng = Rng::new(!seed.rotate_left(47));

@@ -11,8 +11,8 @@ use tidings_world::scenario::{Action, Scenario, Step};
 use super::scenario_generator::ScenarioGenerator;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Lower seeds have no scenario with 150 nodes, so that a short campaign stays quick.
-const FIRST_HEAVY_SEED: u64 = 10_000;
+/// Lower seeds have no scenario with 150 nodes or megabytes of state, so that a short campaign stays quick.
+pub(super) const FIRST_HEAVY_SEED: u64 = 10_000;
 
 /// Returns the stress scenario for `seed`, or `None` for the seeds that have an ordinary scenario.
 pub(super) fn generate(seed: u64) -> Option<Scenario> {

@@ -8,10 +8,13 @@ use clap::ValueEnum;
 
 use crate::isolation;
 
+mod agent;
 pub(crate) mod detection;
 pub(crate) mod measurement;
+mod parallel;
 pub(crate) mod restarts;
 pub(crate) mod storm;
+mod summary;
 
 /// Runs the trials in `only`, or all if it is empty, one after the other, and fails unless all of them pass.
 ///

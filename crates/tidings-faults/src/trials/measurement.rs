@@ -1,34 +1,21 @@
 //! `tidings-faults measure`: times fixed situations with bad links, and compares the results with their goals.
-//!
-//! Each trial (one run of one situation) has its own process and namespaces. Trials mostly wait, so many run
-//! at once.
 
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
-use std::sync::Mutex;
-use std::{fs, thread};
+use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use clap::ValueEnum as _;
-use serde::{Deserialize, Serialize};
 
-use super::exit_code;
+use super::parallel;
 use crate::isolation;
-use crate::test_run::sleep_secs;
 use cluster::Cluster;
 use situation::Situation;
-use summary::{Sample, Summary};
 
-mod agent;
 mod cluster;
 mod costs;
 mod health_delays;
 mod join_delays;
 mod situation;
-mod summary;
-
-/// The least time between the starts of two trials, in seconds. Setting up a cluster is what needs the CPU.
-const TRIAL_SPACING_SECS: f64 = 0.5;
 
 #[derive(clap::Args)]
 pub(crate) struct MeasureArgs {
@@ -60,57 +47,16 @@ pub(crate) struct MeasureArgs {
     isolated: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Trial {
-    situation: Situation,
-    run_index: u16,
-    is_baseline: bool,
-    log_dir: PathBuf,
-}
+type Trial = parallel::Trial<Situation>;
 
 pub(crate) fn run(args: &MeasureArgs) -> Result<ExitCode> {
     if let Some(trial) = &args.isolated {
-        isolation::init_child()?;
-        let trial: Trial = serde_json::from_str(trial)?;
-        let samples = trial.situation.measure(&Cluster::create(args, &trial)?)?;
-        println!("{}", serde_json::to_string(&samples)?);
-        return Ok(ExitCode::SUCCESS);
+        return parallel::run_isolated(trial, |trial: &Trial| {
+            trial.situation.measure(&Cluster::create(args, trial)?)
+        });
     }
     isolation::check_prerequisites([&args.binary].into_iter().chain(&args.previous).chain(&args.baseline))?;
-    let trials = plan_trials(args);
-    let queue = Mutex::new(trials.iter());
-    let next_trial =
-        || queue.lock().expect("no worker panics").next().inspect(|_| sleep_secs(TRIAL_SPACING_SECS));
-    let mut summary = Summary::default();
-    let mut failed_count = 0;
-    thread::scope(|scope| {
-        let (sender, results) = std::sync::mpsc::channel();
-        for _ in 0..args.jobs {
-            let sender = sender.clone();
-            scope.spawn(move || {
-                while let Some(trial) = next_trial() {
-                    let _ = sender.send((trial, run_trial(trial)));
-                }
-            });
-        }
-        drop(sender);
-        for (trial, result) in results {
-            match result {
-                Ok(samples) => {
-                    let texts: Vec<_> = samples.iter().map(Sample::to_string).collect();
-                    eprintln!("{}: {}", trial.log_dir.display(), texts.join(", "));
-                    summary.add(trial.situation, trial.is_baseline, samples);
-                }
-                Err(error) => {
-                    eprintln!("{}: {error:#}", trial.log_dir.display());
-                    failed_count += 1;
-                }
-            }
-        }
-    });
-    print!("{summary}");
-    ensure!(failed_count == 0, "{failed_count} of {} trials could not be completed", trials.len());
-    Ok(exit_code(!summary.has_missed_goal()))
+    parallel::run_all(&plan_trials(args), args.jobs)
 }
 
 /// Interleaves the situations and the two executables, so that all meet the same load on the machine.
@@ -137,11 +83,4 @@ fn plan_trials(args: &MeasureArgs) -> Vec<Trial> {
         }
     }
     trials
-}
-
-fn run_trial(trial: &Trial) -> Result<Vec<Sample>> {
-    fs::create_dir_all(&trial.log_dir).context("could not create the directory")?;
-    let output = isolation::reexec(&["--isolated", &serde_json::to_string(trial)?], Stdio::piped())?;
-    ensure!(output.status.success(), "the trial could not be completed");
-    Ok(serde_json::from_slice(&output.stdout)?)
 }

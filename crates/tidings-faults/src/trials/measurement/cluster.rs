@@ -5,11 +5,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 use super::{MeasureArgs, Trial};
 use crate::agent::Agent;
 use crate::network_namespaces::{self, Machine};
 use crate::test_run::sleep_secs;
+use crate::trials::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 
 pub(super) const OBSERVER_MACHINE: Machine = Machine(4);
 /// The last key that each seed writes. Updates arrive in order, so a node that has this key has the others.

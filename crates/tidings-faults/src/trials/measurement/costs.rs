@@ -7,9 +7,9 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
-use super::summary::{Goal, Sample};
 use crate::agent::Agent;
 use crate::test_run::sleep_secs;
+use crate::trials::summary::{Goal, Sample};
 
 /// The goal for traffic that must not grow. The number of TCP acknowledgements, and of gossip rounds within
 /// the measured time, varies between runs of the same executable.

@@ -8,15 +8,15 @@ use anyhow::Result;
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 use super::cluster::{Cluster, OBSERVER_MACHINE};
-use super::summary::{Goal, Sample};
 use crate::agent::Agent;
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
 use crate::network_namespaces::with_packets_dropped;
 use crate::run_history::RequestOutcome;
 use crate::test_run::sleep_secs;
+use crate::trials::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
+use crate::trials::summary::{Goal, Sample};
 
 const INSTANCE_PATH: &str = "/v1/services/web/8080";
 /// How long a trial waits for the observer's status to report its lag, in seconds.

@@ -3,12 +3,12 @@
 use anyhow::{Result, bail};
 use rustix::process::Signal;
 
-use super::agent::secs_until;
 use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
-use super::summary::{Goal, Sample};
 use crate::agent::{Agent, signal_all};
 use crate::network_namespaces::with_packets_dropped;
 use crate::test_run::sleep_secs;
+use crate::trials::agent::secs_until;
+use crate::trials::summary::{Goal, Sample};
 
 /// The longest time for which the good seeds are held back, in seconds.
 const MAX_HEAD_START_SECS: f64 = 0.4;

@@ -7,9 +7,9 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, SeedState};
-use super::summary::Sample;
 use super::{costs, health_delays, join_delays};
 use crate::trials::name_of;
+use crate::trials::summary::Sample;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 pub(super) enum Situation {

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use super::situation::Situation;
+use super::name_of;
 
 /// An upper limit for a measured quantity.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -100,11 +101,14 @@ impl fmt::Display for Row {
 }
 
 /// The rows by situation, and by the position of their quantity among a trial's samples.
-#[derive(Default)]
-pub(super) struct Summary(BTreeMap<(Situation, usize), Row>);
+pub(super) struct Summary<S>(BTreeMap<(S, usize), Row>);
 
-impl Summary {
-    pub(super) fn add(&mut self, situation: Situation, is_baseline: bool, samples: Vec<Sample>) {
+impl<S: Copy + Ord> Summary<S> {
+    pub(super) fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    pub(super) fn add(&mut self, situation: S, is_baseline: bool, samples: Vec<Sample>) {
         for (position, sample) in samples.into_iter().enumerate() {
             let row = self.0.entry((situation, position)).or_default();
             let series = if is_baseline { &mut row.baseline } else { &mut row.measured };
@@ -117,11 +121,11 @@ impl Summary {
     }
 }
 
-impl fmt::Display for Summary {
+impl<S: ValueEnum> fmt::Display for Summary<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<24}{:<26}RUNS{:>12}{:>12}{:>7}", "SITUATION", "QUANTITY", "MEDIAN", "WORST", "GOAL")?;
         for ((situation, _), row) in &self.0 {
-            writeln!(f, "{situation:<24}{row}")?;
+            writeln!(f, "{:<24}{row}", name_of(situation))?;
         }
         Ok(())
     }

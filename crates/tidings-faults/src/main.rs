@@ -23,7 +23,7 @@ use crate::fault_plan::FaultPlan;
 use crate::report::TestRunReport;
 use crate::run_history::History;
 use crate::test_run::TestRun;
-use crate::trials::{detection, measurement, restarts, storm};
+use crate::trials::{detection, measurement, restarts, storm, transfers};
 
 mod agent;
 mod agent_client;
@@ -108,6 +108,8 @@ enum Command {
     Detection(detection::DetectionArgs),
     /// Overwrite keys faster than bad links can carry, and exit with 1 after a wrong verdict or a lost write
     Storm(storm::StormArgs),
+    /// Time large transfers over bad links, and exit with 1 if one misses its goal
+    Transfers(transfers::TransferArgs),
 }
 
 fn main() -> ExitCode {
@@ -120,6 +122,8 @@ fn main() -> ExitCode {
         detection::run(args)
     } else if let Some(Command::Storm(args)) = &args.command {
         storm::run(args)
+    } else if let Some(Command::Transfers(args)) = &args.command {
+        transfers::run(args)
     } else if let Some(port) = args.serve {
         child_processes::run_service(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {

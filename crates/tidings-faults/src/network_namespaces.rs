@@ -76,13 +76,18 @@ impl Machine {
     /// Limits the machine's bandwidth in both directions to `kbit_per_sec`, or removes the limit for `None`.
     pub(crate) fn limit_bandwidth(self, kbit_per_sec: Option<u32>) -> Result<()> {
         let (action, qdisc) = match kbit_per_sec {
-            Some(kbit_per_sec) => ("add", format!("tbf rate {kbit_per_sec}kbit burst 16k latency 200ms")),
+            Some(kbit_per_sec) => ("add", link_qdisc(kbit_per_sec)),
             None => ("del", String::new()),
         };
         let index = self.0;
         run_shell(&format!(
             "tc qdisc {action} dev port{index} root {qdisc}; tc -n m{index} qdisc {action} dev eth0 root {qdisc}"
         ))
+    }
+
+    /// Limits only what the machine sends. The machine must have no other limit.
+    pub(crate) fn limit_uplink(self, kbit_per_sec: u32) -> Result<()> {
+        run_shell(&format!("tc -n m{} qdisc add dev eth0 root {}", self.0, link_qdisc(kbit_per_sec)))
     }
 
     /// Limits only the path from `source` to this machine, or removes the limit for `None`. The machine must
@@ -101,6 +106,10 @@ impl Machine {
             source.address()
         ))
     }
+}
+
+fn link_qdisc(kbit_per_sec: u32) -> String {
+    format!("tbf rate {kbit_per_sec}kbit burst 16k latency 200ms")
 }
 
 /// Creates the network namespace of every machine, and links it to the router. The caller must be in private
@@ -156,10 +165,19 @@ pub(crate) fn with_tcp_rejected(
     with_router_rules(filter_id, &rules.concat(), action)?
 }
 
-fn with_router_rules<T>(filter_id: u64, rules: &str, action: impl FnOnce() -> T) -> Result<T> {
+/// Makes the router refuse all new TCP connections for the rest of the test.
+pub(crate) fn refuse_all_tcp() -> Result<()> {
+    add_router_table("no_tcp", "tcp flags syn reject with tcp reset; ")
+}
+
+fn add_router_table(name: &str, rules: &str) -> Result<()> {
     run_shell(&format!(
-        "nft 'table ip f{filter_id} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}'"
-    ))?;
+        "nft 'table ip {name} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}'"
+    ))
+}
+
+fn with_router_rules<T>(filter_id: u64, rules: &str, action: impl FnOnce() -> T) -> Result<T> {
+    add_router_table(&format!("f{filter_id}"), rules)?;
     let result = action();
     run_shell(&format!("nft delete table ip f{filter_id}"))?;
     Ok(result)

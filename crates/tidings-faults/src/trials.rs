@@ -15,6 +15,7 @@ mod parallel;
 pub(crate) mod restarts;
 pub(crate) mod storm;
 mod summary;
+pub(crate) mod transfers;
 
 /// Runs the trials in `only`, or all if it is empty, one after the other, and fails unless all of them pass.
 ///

@@ -91,7 +91,7 @@ impl fmt::Display for Row {
         };
         let verdict = self.meets_goal().map_or("", |is_met| if is_met { "met" } else { "MISSED" });
         let runs = self.measured.len();
-        write!(f, "{quantity:<26}{runs:>4}{:>12}{:>12}{goal:>7}  {verdict}", format(median), format(worst))?;
+        write!(f, "{quantity:<26}{runs:>4}{:>12}{:>12}{goal:>9}  {verdict}", format(median), format(worst))?;
         if let Some(baseline) = Statistics::of(&self.baseline) {
             write!(f, " (median {:.3}x of {}", median / baseline.median, format(baseline.median))?;
             write!(f, ", worst {:.3}x of {})", worst / baseline.worst, format(baseline.worst))?;
@@ -123,7 +123,7 @@ impl<S: Copy + Ord> Summary<S> {
 
 impl<S: ValueEnum> fmt::Display for Summary<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<24}{:<26}RUNS{:>12}{:>12}{:>7}", "SITUATION", "QUANTITY", "MEDIAN", "WORST", "GOAL")?;
+        writeln!(f, "{:<24}{:<26}RUNS{:>12}{:>12}{:>9}", "SITUATION", "QUANTITY", "MEDIAN", "WORST", "GOAL")?;
         for ((situation, _), row) in &self.0 {
             writeln!(f, "{:<24}{row}", name_of(situation))?;
         }

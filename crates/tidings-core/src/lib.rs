@@ -145,5 +145,12 @@ pub use wire::message::{
 };
 pub use wire::transport::{MessageSource, RejectedMessageError, StreamEnd, StreamId, Transmit};
 
+// For the model checker.
+#[doc(hidden)]
+pub use {
+    state::replica::shadow::{Assembly, ShadowReplica},
+    types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk},
+};
+
 #[doc(hidden)]
 pub use compat::*;

@@ -113,6 +113,12 @@ mod enabled {
         /// Truncates a reset delta (one that replaces the whole replica) like an incremental delta. Violates
         /// S7 (replicas are complete up to their version).
         TruncatesReset,
+        /// Applies a shadow replica before its last chunk has arrived. Violates S7 (replicas are complete up
+        /// to their version).
+        SwapsInIncompleteShadow,
+        /// Continues a shadow replica although tombstones were collected since its last chunk. Violates S4
+        /// (deleted keys stay deleted).
+        ContinuesShadowAcrossCollection,
         /// Builds and applies a delta on top of a version from another incarnation. Violates S7 (replicas are
         /// complete up to their version).
         MixesGenerations,

@@ -7,6 +7,7 @@ pub(crate) mod config;
 pub(crate) mod counter_plausibility;
 pub(crate) mod death_certificate;
 pub(crate) mod delta;
+pub(crate) mod delta_chunk;
 pub(crate) mod digest_entry;
 pub(crate) mod digest_summary;
 pub(crate) mod key_value;

@@ -6,8 +6,10 @@
 //! replica has exactly that write. [`Replica::build_delta`] and [`Replica::apply`] preserve this even if
 //! deltas are lost, reordered or duplicated (PROTOCOL.md, "Deltas").
 
+mod chunks;
 mod entry_store;
 mod expiry;
+pub(crate) mod shadow;
 pub(crate) mod tail;
 
 use crate::state::replica::entry_store::EntryStore;

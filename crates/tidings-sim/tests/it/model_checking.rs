@@ -9,7 +9,7 @@ use tidings_core::{
     ApplyOutcome, Delta, DeltaSpan, Entry, Generation, Heartbeat, Introduction, Key, Moment, NodeId,
     NodeName, Replica, StateSize, Value, Version,
 };
-use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore};
+use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore, explore_with_chunks};
 
 /// The result of model checking one incarnation that writes up to five versions. It covers deletes, garbage
 /// collection, truncated deltas and resets (deltas that replace a whole replica).
@@ -101,6 +101,21 @@ fn independent_expiry_on_each_node_violates_no_invariant() {
         assert_invariants_hold(search);
         let stats = &search.tally;
         assert!(stats.expiries > 1_000 && stats.raises > 100 && stats.resets > 100, "{search:?}");
+    }
+}
+
+/// The owner writes, deletes, collects and restarts between two chunks, which can come from different nodes.
+#[test]
+fn chunked_transfers_violate_no_invariant() {
+    for bounds in [
+        Bounds { versions: 4, ..Bounds::default() },
+        Bounds { versions: 3, lives: 3, ..Bounds::default() },
+        Bounds { versions: 2, lives: 2, expiry: true, ..Bounds::default() },
+    ] {
+        let search = explore_with_chunks(bounds);
+        println!("{bounds:?}: {} states", search.states);
+        assert_invariants_hold(&search);
+        assert!(search.states > explore(bounds).states, "no state has a shadow replica");
     }
 }
 
@@ -202,6 +217,9 @@ fn invariants_hold_within_wider_bounds() {
         println!("{bounds:?}: {} states", search.states);
         assert_invariants_hold(&search);
     }
+    for bounds in [Bounds { versions: 5, ..bounds }, Bounds { versions: 4, lives: 2, ..bounds }] {
+        assert_invariants_hold(&explore_with_chunks(bounds));
+    }
 }
 
 #[test]
@@ -282,7 +300,7 @@ fn sample_delta(generation: u64, after_version: Option<u64>, through: u64, gc_ve
 mod planted {
     use tidings_core::{PlantedFault, plant};
 
-    use super::{Bounds, Invariant, explore};
+    use super::{Bounds, Invariant, explore, explore_with_chunks};
 
     fn assert_fault_detected(fault: PlantedFault, invariant: Invariant) {
         let bounds = Bounds { versions: 4, ..Bounds::default() };
@@ -345,6 +363,20 @@ mod planted {
     #[test]
     fn detects_truncated_replica_resets() {
         assert_fault_detected(PlantedFault::TruncatesReset, Invariant::OnlyDeleted);
+    }
+
+    #[test]
+    fn detects_incomplete_and_outdated_shadow_replicas() {
+        for (fault, invariant) in [
+            (PlantedFault::SwapsInIncompleteShadow, Invariant::Together),
+            (PlantedFault::ContinuesShadowAcrossCollection, Invariant::NoResurrection),
+        ] {
+            plant(Some(fault));
+            let search = explore_with_chunks(Bounds::default());
+            plant(None);
+            let counterexample = search.broken.unwrap_or_else(|| panic!("{fault:?} is not found"));
+            assert_eq!(counterexample.promise, invariant, "{fault:?}:\n{counterexample}");
+        }
     }
 
     #[test]

@@ -12,8 +12,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tidings_core::{
-    ApplyOutcome, Body, Delta, DeltaBatch, Entry, Generation, Heartbeat, HeartbeatState, Introduction, Key,
-    Message, MessageCodec, Moment, NodeName, Replica, Sender, StateSize, Value, Version,
+    ApplyOutcome, Body, ChunkRequest, Delta, DeltaBatch, DeltaChunk, Entry, Generation, Heartbeat,
+    HeartbeatState, Introduction, Key, Message, MessageCodec, Moment, NodeName, Replica, Sender, StateSize,
+    Value, Version,
 };
 
 use super::key_owner::{KEYS, WriteId};
@@ -277,6 +278,22 @@ impl MemoizedCore {
         deltas
     }
 
+    /// Returns every chunk of one key that the replica `sender` can send in response to `request`.
+    pub(super) fn sendable_chunks(&self, sender: ReplicaId, request: &ChunkRequest) -> Vec<DeltaChunk> {
+        let introduction = &self.owner_introduction;
+        let build_chunk = |digest_entry| {
+            self.replica(sender)?.build_chunk(
+                introduction.name.id(),
+                introduction,
+                digest_entry,
+                request,
+                NOW,
+                0,
+            )
+        };
+        self.possible_digest_entries().into_iter().filter_map(build_chunk).collect()
+    }
+
     fn possible_digest_entries(&self) -> Vec<Option<(Generation, Version)>> {
         let revisions = (1..=self.bounds.lives).flat_map(|generation| {
             let versions = 0..=u64::from(self.bounds.versions);
@@ -287,7 +304,7 @@ impl MemoizedCore {
 
     /// Passes `delta` through the encoder and decoder, and returns its id. Returns `None` if the decoder
     /// rejects it.
-    fn encode_and_intern_delta(&mut self, delta: Delta) -> Option<DeltaId> {
+    pub(super) fn encode_and_intern_delta(&mut self, delta: Delta) -> Option<DeltaId> {
         let heartbeat = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
         let sender = Sender { id: delta.owner, head: heartbeat, max: delta.max };
         let body = Body::Ack2(DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() });
@@ -419,7 +436,7 @@ impl MemoizedCore {
 }
 
 /// The fixed time at which all deltas are built and applied.
-const NOW: Moment = Moment::from_micros(0);
+pub(super) const NOW: Moment = Moment::from_micros(0);
 
 type ReportedKeyChange = (Key, Option<Value>, Version);
 

@@ -14,6 +14,7 @@
 //! assert!(result.states > 100);
 //! ```
 
+mod chunked_transfer;
 mod invariants;
 mod key_owner;
 mod memoized_core;
@@ -24,7 +25,7 @@ mod transition;
 use std::fmt;
 
 pub use search_stats::SearchStats;
-pub use state_space_search::explore;
+pub use state_space_search::{explore, explore_with_chunks};
 
 /// The limits on the state space that [`explore`] searches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
+use super::chunked_transfer::{ChunkOutcome, ChunkedTransfers, ShadowId};
 use super::invariants::{InvariantViolation, check_no_key_lost, check_replica, check_replicas_agree};
 use super::key_owner::{MAX_INCARNATIONS, ModelOwner, OwnerAction};
 use super::memoized_core::{
@@ -21,13 +22,27 @@ use super::{Bounds, Counterexample, Invariant, SearchResult, SearchStats};
 /// If a value exceeds the limits documented in [`Bounds`].
 #[must_use]
 pub fn explore(bounds: Bounds) -> SearchResult {
+    run_search(bounds, None)
+}
+
+/// Explores like [`explore`], and also transfers one delta at a time in chunks. Any other transition can happen
+/// between two chunks, and each chunk can come from another node.
+///
+/// # Panics
+/// If a value exceeds the limits documented in [`Bounds`].
+#[must_use]
+pub fn explore_with_chunks(bounds: Bounds) -> SearchResult {
+    run_search(bounds, Some(ChunkedTransfers::default()))
+}
+
+fn run_search(bounds: Bounds, chunked_transfers: Option<ChunkedTransfers>) -> SearchResult {
     assert!(bounds.versions < 16 && bounds.delayed <= 2, "these bounds are too wide: {bounds:?}");
     assert!((1..=MAX_NON_OWNER_NODES).contains(&bounds.others), "these bounds are too wide: {bounds:?}");
     assert!(
         (1..=MAX_INCARNATIONS).contains(&usize::from(bounds.lives)),
         "these bounds are too wide: {bounds:?}"
     );
-    let mut search = BreadthFirstSearch::new(bounds);
+    let mut search = BreadthFirstSearch::new(bounds, chunked_transfers);
     let counterexample = search.run();
     let (replica_count, delta_count) = search.core.replica_and_delta_counts();
     let undecodable_deltas = search.core.undecodable_delta_count;
@@ -55,6 +70,7 @@ struct SearchState {
     owner: OwnerStateId,
     non_owner_replicas: [ReplicaId; MAX_NON_OWNER_NODES],
     delayed_deltas: [DeltaId; 2],
+    shadow: Option<ShadowId>,
 }
 
 /// A transition from some state, with the resulting state and any invariant that the transition violates.
@@ -67,6 +83,7 @@ struct SearchStep {
 struct BreadthFirstSearch {
     bounds: Bounds,
     core: MemoizedCore,
+    chunked_transfers: Option<ChunkedTransfers>,
     owners: Vec<ModelOwner>,
     owner_ids: HashMap<ModelOwner, OwnerStateId, DeterministicBuildHasher>,
     owner_actions_cache: HashMap<OwnerStateId, Rc<[(OwnerAction, OwnerStateId)]>, DeterministicBuildHasher>,
@@ -84,12 +101,13 @@ struct BreadthFirstSearch {
 }
 
 impl BreadthFirstSearch {
-    fn new(bounds: Bounds) -> Self {
+    fn new(bounds: Bounds, chunked_transfers: Option<ChunkedTransfers>) -> Self {
         let mut core = MemoizedCore::new(bounds);
         let owner = ModelOwner::new(&mut core);
         let mut search = Self {
             bounds,
             core,
+            chunked_transfers,
             owners: Vec::new(),
             owner_ids: HashMap::default(),
             owner_actions_cache: HashMap::default(),
@@ -106,6 +124,7 @@ impl BreadthFirstSearch {
             owner,
             non_owner_replicas: [ReplicaId(0); MAX_NON_OWNER_NODES],
             delayed_deltas: [DeltaId(0); 2],
+            shadow: None,
         };
         search.states.push(initial_state);
         search.parent_indices.push(0);
@@ -158,6 +177,7 @@ impl BreadthFirstSearch {
             });
         }
         for from in std::iter::once(ModelNode::Owner).chain(self.non_owner_nodes()) {
+            self.collect_chunk_steps(state, from, steps);
             let sendable_deltas = self.core.sendable_deltas(self.replica_at(state, from));
             for &delta in &*sendable_deltas {
                 for to in (0..self.bounds.others).filter(|to| from != ModelNode::NonOwner(*to)) {
@@ -210,6 +230,29 @@ impl BreadthFirstSearch {
                 next_state,
                 violation: None,
             });
+        }
+    }
+
+    /// Appends a step for each chunk that the node `from` can send.
+    fn collect_chunk_steps(&mut self, state: SearchState, from: ModelNode, steps: &mut Vec<SearchStep>) {
+        let sender = self.replica_at(state, from);
+        let Some(transfers) = &mut self.chunked_transfers else { return };
+        for &outcome in &*transfers.outcomes(&mut self.core, sender, state.shadow) {
+            match outcome {
+                ChunkOutcome::Partial(shadow) => steps.push(SearchStep {
+                    transition: Transition::SendChunk { from },
+                    next_state: SearchState { shadow: Some(shadow), ..state },
+                    violation: None,
+                }),
+                ChunkOutcome::Complete(delta) => {
+                    let state = SearchState { shadow: None, ..state };
+                    for to in 0..self.bounds.others {
+                        let result = self.core.apply_delta(state.non_owner_replicas[to], delta);
+                        let transition = Transition::CompleteShadow { from, to, delta, result };
+                        steps.push(self.build_replica_update_step(state, to, result, transition));
+                    }
+                }
+            }
         }
     }
 
@@ -323,7 +366,7 @@ impl BreadthFirstSearch {
     /// Returns the canonical form of `state`, in which the nodes and the delayed deltas are sorted. It also
     /// drops the history of any incarnation that no replica or delta refers to.
     fn canonicalize(&mut self, mut state: SearchState) -> SearchState {
-        let mut generation_mask = 0_u8;
+        let mut generation_mask = state.shadow.map_or(0_u8, |shadow| 1 << shadow.generation);
         for id in state.non_owner_replicas {
             generation_mask |= 1 << self.core.compact_replica(id).generation;
         }
@@ -424,13 +467,15 @@ impl BreadthFirstSearch {
                 self.stats.count_owner_action(action);
                 return;
             }
-            Transition::DeliverDeltaImmediately { delta, to, result, .. } => (delta, to, result, false),
+            Transition::DeliverDeltaImmediately { delta, to, result, .. }
+            | Transition::CompleteShadow { delta, to, result, .. } => (delta, to, result, false),
             Transition::DeliverDelayedDelta { delta, to, result } => (delta, to, result, true),
             Transition::ExpireValues { .. } => {
                 self.stats.expiries += 1;
                 return;
             }
             Transition::SendDelayedDelta { .. }
+            | Transition::SendChunk { .. }
             | Transition::DropDelayedDelta { .. }
             | Transition::RestartWithoutState { .. } => return,
         };

@@ -21,6 +21,10 @@ pub(super) enum Transition {
     DeliverDelayedDelta { to: usize, delta: DeltaId, result: DeltaApplyResult },
     /// An in-flight delta is removed, because it is lost or has arrived for the last time.
     DropDelayedDelta { delta: DeltaId },
+    /// A node sends a chunk that does not complete the shadow replica.
+    SendChunk { from: ModelNode },
+    /// A node sends the last chunk, and the receiver applies the assembled delta.
+    CompleteShadow { from: ModelNode, to: usize, delta: DeltaId, result: DeltaApplyResult },
     /// All values that can expire do so at one non-owner node.
     ExpireValues { node: usize },
     /// A non-owner node restarts, and loses its replica of the owner's state.
@@ -59,6 +63,16 @@ impl Transition {
             }
             Self::DropDelayedDelta { delta } => {
                 format!("the network drops the delayed {}", describe_delta(core.delta(delta)))
+            }
+            Self::SendChunk { from } => format!("{} sends a chunk to the shadow replica", node_name(from)),
+            Self::CompleteShadow { from, to, delta, result } => {
+                let delta_text = describe_delta(core.delta(delta));
+                let outcome = result.outcome.describe();
+                format!(
+                    "with a chunk from {}, {} completes {delta_text}: {outcome}",
+                    node_name(from),
+                    names[to]
+                )
             }
             Self::ExpireValues { node } => format!("{} expires all values that have a TTL", names[node]),
             Self::RestartWithoutState { node } => format!("{} restarts without its state", names[node]),

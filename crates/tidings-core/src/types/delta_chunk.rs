@@ -1,0 +1,55 @@
+//! The parts in which a large delta travels if it has to be applied whole (PROTOCOL.md, "Chunks").
+//!
+//! Chunks divide a delta by key, not by version. Two sources can hold the same key at different versions, so
+//! in version order a key could fall between the chunks of one source and those of the next.
+
+use crate::types::delta::Delta;
+use crate::types::key_value::Key;
+use crate::types::node_name::NodeId;
+use crate::types::state_size::StateSize;
+use crate::types::version::{Generation, Version};
+
+/// The entries of a delta whose keys lie in one range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeltaChunk {
+    /// The delta with only this chunk's entries. Applying it to a replica would lose the other keys.
+    pub partial_delta: Delta,
+    /// The `through` version and the last key of the preceding chunk, or `None` in the first chunk. This
+    /// chunk also has the writes that were made to earlier keys since that version.
+    pub after: Option<(Version, Key)>,
+    /// The last key of the range, or `None` in the last chunk.
+    pub last_key: Option<Key>,
+    /// The size of the sender's replica, by which a receiver can refuse it at the first chunk.
+    pub replica_size: StateSize,
+}
+
+impl DeltaChunk {
+    /// Returns the position after this chunk, or `None` if it is the last one.
+    #[must_use]
+    pub fn end(&self) -> Option<ChunkCursor> {
+        let Delta { owner, generation, through, .. } = self.partial_delta;
+        let base = self.partial_delta.base_version();
+        Some(ChunkCursor { owner, generation, base, through, last_key: self.last_key.clone()? })
+    }
+}
+
+/// How much of a delta a node has: the entries in `(base, through]` whose keys are at most `last_key`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChunkCursor {
+    pub(crate) owner: NodeId,
+    pub(crate) generation: Generation,
+    pub(crate) base: Version,
+    pub(crate) through: Version,
+    pub(crate) last_key: Key,
+}
+
+/// What a node that accepts chunks adds to a fetch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChunkRequest {
+    /// Whether no delta may be truncated, because the node is joining.
+    pub wants_whole_deltas: bool,
+    /// The deltas that the node has in part.
+    pub cursors: Vec<ChunkCursor>,
+}

@@ -339,3 +339,26 @@ fn replication_lag_grows_only_during_a_partition() {
     assert!(lag(&sim, nodes[0]) > 7 * SECOND);
     assert!(lag(&sim, nodes[1]) < 12 * SECOND);
 }
+
+/// The two nodes that cannot send still hear their peers, so they take their failed probes for packet loss.
+#[test]
+fn node_that_cannot_send_drops_a_crashed_peer_from_lookups() {
+    for seed in 0..5 {
+        let mut sim = Simulation::new(seed);
+        let nodes = start_cluster(&mut sim, 5, &config());
+        sim.run(46 * SECOND);
+        for &mute in &nodes[..2] {
+            for &peer in &nodes[2..] {
+                sim.network.cut(mute, peer);
+            }
+        }
+        sim.run(18 * SECOND);
+        sim.crash(nodes[4]);
+        let is_dropped = |sim: &Simulation| {
+            member_state(sim, nodes[0], nodes[4]) != Some(MemberState::Live)
+                || sim.core(nodes[0]).unresponsive_nodes(sim.moment()).nodes.contains(sim.name(nodes[4]))
+        };
+        let elapsed = sim.run_until(MINUTE, is_dropped).expect("the peer is dropped");
+        assert!(elapsed <= 10 * SECOND, "seed {seed}: {elapsed:?}");
+    }
+}

@@ -29,7 +29,7 @@ pub(crate) struct DetectionRules<'a> {
 /// The number of helpers that are asked at a time to probe a suspected node indirectly.
 pub(crate) const INDIRECT_PROBE_HELPERS: usize = 8;
 /// The number of failed probes of one suspected node after which retries slow down.
-const MAX_FAST_PROBES: u32 = 16;
+pub(super) const MAX_FAST_PROBES: u32 = 16;
 /// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
 /// all other nodes are probing too.
 const MASS_FAILURE_MIN_SUSPECTS: usize = 16;

@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::protocol::failure::detection_rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
+use crate::protocol::failure::detection_rules::{
+    DetectionRules, MAX_FAST_PROBES, SILENCE_THRESHOLD_INTERVALS,
+};
 use crate::state::suspicion::Suspicion;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{MemberState, PhiBreakdown};
@@ -97,7 +99,7 @@ impl DetectionRules<'_> {
     }
 
     /// Returns the live nodes that have been without contact for [`SILENCE_THRESHOLD_INTERVALS`], and whose phi
-    /// from this node's own failed probes reaches the threshold.
+    /// from this node's own failed probes reaches the threshold, or that have missed all its fast probes.
     fn silent_suspects(&self) -> Vec<(NodeId, &Suspicion)> {
         let interval = self.config.interval;
         let has_lost_contact = |(id, suspicion): &(NodeId, &Suspicion)| {
@@ -109,7 +111,11 @@ impl DetectionRules<'_> {
         // their phi values add up. This is only valid if three intervals of silence are significant.
         let are_judged_together = self.has_frequent_heartbeats() || self.is_isolated();
         if !(are_judged_together && self.do_own_failures_reach_threshold(suspects.iter().copied())) {
-            suspects.retain(|&suspect| self.do_own_failures_reach_threshold([suspect]));
+            // A node that cannot send learns to expect failures, and its probes slow down before they suffice.
+            suspects.retain(|&(id, suspicion)| {
+                suspicion.own_failed_probes >= MAX_FAST_PROBES
+                    || self.do_own_failures_reach_threshold([(id, suspicion)])
+            });
         }
         suspects
     }

@@ -13,12 +13,12 @@ use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_H
 use crate::protocol::failure::local_health::max_timer_delay;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::rumor::RumorClass;
-use crate::types::digest_entry::HeartbeatEntry;
+use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, HeartbeatState};
-use crate::wire::message::{Evidence, Rumor, Sender};
+use crate::wire::message::{Body, Evidence, Rumor, Sender};
 use crate::wire::transport::DatagramMetadata;
 
 #[cfg(test)]
@@ -191,6 +191,12 @@ impl Gossiper {
         if self.cluster.member_state(sender.id) != Some(MemberState::Live) {
             self.count_drop("stranger");
             return;
+        }
+        let unknown_suspect = DigestEntry::unknown(suspect_id);
+        if self.cluster.digest_entry(suspect_id) == unknown_suspect && self.round_budget.repair_pulls > 0 {
+            // The verdict may wait for this node's probes, and rounds are slow to repair while most peers are dead.
+            self.round_budget.repair_pulls -= 1;
+            self.send_datagram(received.source_address, 0, Body::Ask(vec![unknown_suspect]));
         }
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
         if self.detection_handler(now).try_answer_without_probing(sender.id, &evidence) {

@@ -26,6 +26,8 @@ use crate::wire::size;
 const UPDATE_WAIT_INTERVALS: u32 = 3;
 /// The maximum number of owners that are asked for missing updates in one round.
 const MAX_PROBES_PER_ROUND: usize = 4;
+/// The phi from missing heartbeats at which a rejected owner is probed.
+const REJECTED_OWNER_PROBE_PHI: f64 = 2.0;
 
 impl Gossiper {
     /// Returns a read-only view of the updates that this node is known to lack.
@@ -60,7 +62,15 @@ impl Gossiper {
         };
         let overdue_owners =
             self.needs.doubted_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
-        let probe_targets: Vec<_> = overdue_owners.take(MAX_PROBES_PER_ROUND).collect();
+        // A rejected owner's departure cannot arrive, and the nodes that know of it suspect nothing.
+        let quiet_rejected_owners = self.needs.owners_with_rejections().filter(|&id| {
+            let rules = self.detection_rules(now.moment);
+            rules.is_unsuspected(id)
+                && self.address_book.can_gossip_with(id)
+                && rules.silence_phi(id) >= REJECTED_OWNER_PROBE_PHI
+        });
+        let probe_targets: Vec<_> =
+            overdue_owners.chain(quiet_rejected_owners).take(MAX_PROBES_PER_ROUND).collect();
         for id in probe_targets {
             self.detection_handler(now).owe_probe(id, now.moment);
         }

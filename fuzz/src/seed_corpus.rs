@@ -49,7 +49,7 @@ fn golden_messages() -> io::Result<Vec<(String, Vec<u8>)>> {
 }
 
 /// Returns the seed inputs for the stream target: a request for missing state and the response to it, each
-/// with and without compression, and all reference ("golden") messages in a row.
+/// plain, compressed and in chunks, and all reference ("golden") messages in a row.
 fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     let golden = golden_messages()?;
     let framed = |name: &str| {
@@ -63,6 +63,11 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(vec![
         ("ask_compressed".to_owned(), compressed_ask),
         ("answer_compressed".to_owned(), [compressed_answer, final_frame.clone()].concat()),
+        ("ask_chunks".to_owned(), framed("transfer_fetch")),
+        (
+            "answer_chunks".to_owned(),
+            ["transfer_first_chunk", "transfer_last_chunk", "transfer_wait"].map(framed).concat(),
+        ),
         ("ask".to_owned(), framed("fetch")),
         ("answer".to_owned(), [framed("ack2"), framed("ack2"), final_frame].concat()),
         ("everything".to_owned(), golden.iter().flat_map(|(_, bytes)| frame(bytes)).collect()),

@@ -47,6 +47,7 @@ mod program_dispatch;
 pub(crate) mod program_kernel;
 mod round;
 mod rumors;
+mod serving;
 mod socket_backlog;
 mod state_transfer;
 mod topic_backlog;
@@ -188,6 +189,8 @@ pub struct Gossiper {
     /// The position, among all nodes, of the node whose short (compactly encoded) heartbeat is relayed next.
     short_heartbeat_cursor: usize,
     round_targets: RoundTargets,
+    /// Whether the driver has used a method that drops optional sections. Chunks need them in both directions.
+    driver_drops_sections: bool,
     outbox: Outbox,
 }
 

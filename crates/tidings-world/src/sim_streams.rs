@@ -147,7 +147,7 @@ impl Simulation {
         let message = &envelope.message;
         let node = &self.nodes[node_index.0];
         let bytes = node.codec.encode_envelope(envelope);
-        self.traffic_counts.record_stream_frame(message);
+        self.traffic_counts.record_stream_frame(envelope);
         if let Some(checker) = &mut self.checker {
             checker.on_stream_frame_sent(self.now, node_index, node, message, bytes.len());
         }

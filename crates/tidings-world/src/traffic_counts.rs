@@ -2,7 +2,7 @@
 //!
 //! Experiments and tests subtract two readings to measure the cost of an operation.
 
-use tidings_core::{Body, Delta, Entry, Key, Message};
+use tidings_core::{Body, Delta, Entry, Envelope, Key, Message};
 
 use crate::network::DatagramFaultEffects;
 
@@ -176,12 +176,10 @@ impl std::ops::Sub for TrafficCounts {
 }
 
 impl TrafficCounts {
-    pub(crate) fn record_stream_frame(&mut self, message: &Message) {
+    pub(crate) fn record_stream_frame(&mut self, envelope: &Envelope) {
         self.frames += 1;
-        if let Body::Ack2(ack2) = &message.body {
-            self.entries += count_entries(&ack2.deltas);
-            self.published += count_publications(&ack2.deltas);
-        }
+        self.entries += count_entries(envelope.transferred_deltas());
+        self.published += count_publications(envelope.transferred_deltas());
     }
 }
 

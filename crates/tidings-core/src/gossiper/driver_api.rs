@@ -137,6 +137,7 @@ impl Gossiper {
             heartbeat_cursor: 0,
             short_heartbeat_cursor: 0,
             round_targets: RoundTargets::default(),
+            driver_drops_sections: false,
             outbox: Outbox::default(),
             config,
             extended_config,
@@ -176,9 +177,10 @@ impl Gossiper {
         &mut self,
         now: Time,
         source: MessageSource,
-        envelope: Envelope,
+        mut envelope: Envelope,
     ) -> Result<(), RejectedMessageError> {
         self.begin_call(now);
+        envelope.transfer.take_if(|section| self.driver_drops_sections && section.as_request().is_some());
         let result = match source {
             MessageSource::Datagram { from, len } => {
                 let Message { sender, exchange: exchange_id, body } = envelope.message;
@@ -186,6 +188,7 @@ impl Gossiper {
                     &DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id },
                     body,
                     envelope.health_notice,
+                    envelope.transfer.as_deref(),
                 );
                 self.name_checker().query_name_holder_before_refuting(now, from);
                 result
@@ -210,6 +213,7 @@ impl Gossiper {
         source: MessageSource,
         message: Message,
     ) -> Result<(), RejectedMessageError> {
+        self.driver_drops_sections = true;
         self.handle_envelope(now, source, message.into())
     }
 
@@ -247,8 +251,8 @@ impl Gossiper {
     /// message. To its peers, a driver that uses this method looks like a release that has no such sections.
     #[must_use]
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        // Without its section, a health notice would be an empty message.
-        let is_notice = |action: &NetworkAction| matches!(action, NetworkAction::Datagram { envelope, .. } if envelope.health_notice.is_some());
+        self.driver_drops_sections = true;
+        let is_notice = |action: &NetworkAction| matches!(action, NetworkAction::Datagram { envelope, .. } if envelope.is_only_a_carrier());
         std::iter::from_fn(|| self.poll_network_action())
             .find(|action| !is_notice(action))
             .map(Transmit::from)

@@ -27,6 +27,7 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, Body, DeltaBatch, GenerationRefusal, Push, Sender, Syn};
 use crate::wire::size;
+use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
@@ -35,6 +36,7 @@ impl Gossiper {
         &mut self,
         received: &DatagramMetadata,
         body: Body,
+        transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
         // Name checks and diagnostic checks are handled even before this node has started.
         if let Body::Who(process_id) = body {
@@ -56,13 +58,14 @@ impl Gossiper {
             }
             return Err(self.reject_own_name_message(received, &body));
         }
-        self.receive_from_peer(received, body)
+        self.receive_from_peer(received, body, transfer)
     }
 
     fn receive_from_peer(
         &mut self,
         received: &DatagramMetadata,
         body: Body,
+        transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         let answered_exchange =
@@ -88,13 +91,20 @@ impl Gossiper {
             Body::Refusal(refusal) => self.receive_generation_refusal(received, refusal)?,
             Body::Help(evidence) => self.receive_indirect_probe_request(received, evidence),
             Body::Report(evidence) => self.receive_probe_report(received, evidence),
-            Body::FetchPieces(fetch) => self.receive_fetch_pieces(received, fetch)?,
+            Body::FetchPieces(fetch) => {
+                self.receive_fetch_pieces(received, &fetch, transfer.and_then(TransferSection::as_request))?;
+            }
             Body::Piece(piece) => self.receive_piece(received, &piece)?,
             Body::Reply(_) | Body::Receipt(_) => self.dispatch_program_message(received, body)?,
             Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::Who(_) | Body::Namesake(_) => {
                 return Err(RejectedMessageError::Unsolicited);
             }
             Body::Check(_) | Body::Seen(_) => return Err(RejectedMessageError::Unsolicited),
+        }
+        match transfer {
+            Some(&TransferSection::Progress(progress)) => self.receive_progress(received, progress),
+            Some(&TransferSection::Wait { fetch, delay }) => self.receive_wait(now, sender.id, fetch, delay),
+            Some(TransferSection::Request(_) | TransferSection::Chunk(_)) | None => {}
         }
         self.compare_replica_with_owner(now, sender_digest_entry(sender));
         Ok(())
@@ -379,6 +389,9 @@ impl Gossiper {
         let large_owners = self.missing_updates().owners_to_stream(ack);
         let from = exchange.peer_address;
         self.fetch_planner().request_fetches(now, from, sender.id, &large_owners, Bulk::Oversized);
+        if ack.cookie.is_none() {
+            self.fetch_declined_deltas(now, from, sender.id, &ack.deltas);
+        }
         if ack.has_much || needs_everything {
             self.fetch_planner().request_full_fetch(now, from, sender);
         }
@@ -393,6 +406,19 @@ impl Gossiper {
                 self.fetch_planner().on_caught_up_with(sender.id);
             }
         }
+        self.continue_catching_up(received, &exchange, ack, is_behind);
+        Ok(())
+    }
+
+    /// Repeats `exchange`, or turns to a stream, if its `ack` has not brought everything.
+    fn continue_catching_up(
+        &mut self,
+        received: &DatagramMetadata,
+        exchange: &PendingExchange,
+        ack: &Ack,
+        is_behind: bool,
+    ) {
+        let &DatagramMetadata { now, sender, .. } = received;
         // Further exchanges would only duplicate a fetch of everything, so the scheduler decides first.
         let is_initial_fetch_running = !self.has_joined() && self.scheduler.is_fetching(Subject::Everything);
         self.schedule_fetches(now);
@@ -409,8 +435,14 @@ impl Gossiper {
                 ack.cookie,
                 self.config.datagram,
             );
+        } else if self.needs_deep_digest
+            && !self.has_joined()
+            && ack.newcomer.is_none()
+            && self.scheduler.is_idle()
+        {
+            // Otherwise the join would have to wait for further rounds.
+            self.fetch_planner().request_full_fetch(now, exchange.peer_address, sender);
         }
-        Ok(())
     }
 
     fn receive_ack2(&mut self, received: &DatagramMetadata, batch: &DeltaBatch) {
@@ -433,6 +465,7 @@ impl Gossiper {
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
             self.fetch_planner().request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
             self.fetch_planner().request_fetches(now, from, sender.id, &batch.large, Bulk::Oversized);
+            self.fetch_declined_deltas(now, from, sender.id, &batch.deltas);
             if has_much {
                 self.fetch_planner().request_full_fetch(now, from, sender);
             }

@@ -13,9 +13,7 @@ use super::peer_routing::RouteTable;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::{Bulk, Source};
-use crate::protocol::transfer::scheduler::{
-    Action, Demand, FetchEnd, FetchId, Route, Scheduler, Subject, Transport,
-};
+use crate::protocol::transfer::scheduler::{Action, Demand, FetchEnd, Route, Scheduler, Subject, Transport};
 use crate::protocol::transfer::tcp_streams::{FetchScope, Streams};
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
@@ -24,6 +22,7 @@ use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::wire::message::Sender;
+use crate::wire::transfer_section::{FetchId, TransferSection};
 
 /// The number of peers that one search for further sources contacts.
 const PEERS_PER_SEARCH: usize = 3;
@@ -62,6 +61,9 @@ impl Gossiper {
                 Action::Start(fetch) => self.transfer_handler().start_fetch(now, &fetch),
                 Action::Close(fetch) => self.transfer_handler().close_fetch(now, fetch),
                 Action::FindSources(subject) => self.find_sources(now, subject),
+                Action::Report(address, progress) => {
+                    self.send_transfer_section(address, TransferSection::Progress(progress));
+                }
             }
         }
     }

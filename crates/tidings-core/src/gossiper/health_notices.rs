@@ -33,6 +33,7 @@ use crate::types::version::Revision;
 use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::health_notice::{HealthNotice, MAX_NOTICE_DATAGRAM, NoticeBody, Page, PageRequest};
 use crate::wire::message::{Body, DeltaBatch};
+use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
@@ -67,13 +68,14 @@ impl Gossiper {
         received: &DatagramMetadata,
         body: Body,
         notice: Option<HealthNotice>,
+        transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
         if !self.extended_config.health_notices {
-            return self.receive_datagram(received, body);
+            return self.receive_datagram(received, body, transfer);
         }
         let announced = self.health_notice_handler().missing_announced_versions(received.sender, &body);
         let notice = notice.filter(|_| matches!(body, Body::Ack2(_)));
-        self.receive_datagram(received, body)?;
+        self.receive_datagram(received, body, transfer)?;
         for digest_entry in &announced {
             self.health_notice_handler().on_version_announced(received, digest_entry, false);
         }

@@ -4,6 +4,8 @@
 //! cluster as the first node. Until then the node may lack part of the cluster's state, and its ACKs say so.
 //! This module applies the rules of [`JoinProgress`] to rounds and ACKs.
 
+use std::net::SocketAddr;
+
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
 use super::over_limit_owners::is_replica_behind;
@@ -11,10 +13,12 @@ use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::join_progress::{JoinProgress, SEEDS_PER_ROUND};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::needs::fetches::Bulk;
 use crate::protocol::transfer::scheduler::{Scheduler, Subject};
 use crate::protocol::transfer::tcp_streams::OutboundStream;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
+use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Time;
@@ -32,6 +36,29 @@ impl Gossiper {
             needs_deep_digest: self.needs_deep_digest,
             join_progress: &mut self.join_progress,
         }
+    }
+
+    /// Returns whether this joining node has to fetch the whole of a `delta` that a datagram has brought in part.
+    /// Applying the part would make the join depend on a sender that may be slow (rule J1).
+    pub(super) fn declines_truncated_delta(&self, delta: &Delta) -> bool {
+        delta.through < delta.max
+            && !self.has_joined()
+            && !self.driver_drops_sections
+            && !self.needs.has_partial_state(delta.owner)
+    }
+
+    /// Requests the [declined](Self::declines_truncated_delta) `deltas` from the peer at the validated `address`.
+    pub(super) fn fetch_declined_deltas(
+        &mut self,
+        now: Time,
+        address: SocketAddr,
+        peer: NodeId,
+        deltas: &[Delta],
+    ) {
+        let declined = deltas.iter().filter(|delta| self.declines_truncated_delta(delta));
+        let offered: Vec<_> =
+            declined.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }).collect();
+        self.fetch_planner().request_fetches(now, address, peer, &offered, Bulk::Oversized);
     }
 
     /// Contacts several seeds per round until a node that has already joined responds. Regular rounds would

@@ -142,7 +142,11 @@ impl Gossiper {
                 }
                 self.on_own_version_reported(delta.generation, delta.through);
             } else {
-                self.apply_remote_delta(now, from, delta, &mut summary);
+                if arrival_path != ArrivalPath::Stream && self.declines_truncated_delta(delta) {
+                    self.needs.stop_awaiting_update(delta.owner);
+                } else {
+                    self.apply_remote_delta(now, from, delta, &mut summary);
+                }
                 self.programs.queries.count_traced_write_copies(delta, arrival_path);
                 self.record_newer_peer_versions(now, from, [&DigestEntry { max: delta.max, ..digest_entry }]);
             }

@@ -34,7 +34,7 @@ impl Gossiper {
     pub fn handle_stream_written(&mut self, now: Time, stream: StreamId) {
         self.begin_call(now);
         self.streams.record_progress(stream, now.moment);
-        self.transfer_handler().serve_next_frame(now, stream);
+        self.serve_next_frame(now, stream);
         self.end_call(now);
     }
 
@@ -63,7 +63,7 @@ impl Gossiper {
         self.begin_call(now);
         self.streams.inbound.remove(&stream);
         if let Some(outbound) = self.streams.outbound.remove(&stream) {
-            self.on_stream_failed(now, &outbound.fetch, outbound.failure_cause(end, now.moment));
+            self.on_stream_failed(now, &outbound, outbound.failure_cause(end, now.moment));
         }
         self.on_watch_closed(now, stream);
         self.end_call(now);

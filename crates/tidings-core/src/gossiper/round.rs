@@ -121,6 +121,11 @@ impl Gossiper {
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
+        self.streams.expire(&self.cluster, now.moment);
+        if self.streams.uploads.has_waiting_peers() {
+            // These datagrams would send further copies over the busy uplink.
+            self.round_budget.extra_datagrams = 0;
+        }
         self.detector.begin_round(self.cluster.endpoints().len());
         self.detection_handler(now).expire_evidence();
         self.collect_tombstones_if_due(now);

@@ -52,6 +52,8 @@ const LATENESS_BACKOFF_FACTOR: u32 = 20;
 const MAX_TOPIC_LATENESS_BACKOFF: Duration = Duration::from_millis(60);
 /// The maximum number of times that this node pulls an update that a rumor has advertised.
 const MAX_PULL_ATTEMPTS: u32 = 12;
+/// The longest backlog of keys that a peer may pull in datagrams, in bytes.
+const MAX_PULLED_BYTES: usize = 16 << 10;
 /// The upper and the lower bound on the limit of newly discovered nodes that are announced by rumor per
 /// gossip interval. The limit falls as the cluster grows. Gossip rounds spread the nodes beyond the limit.
 const JOIN_RUMOR_RATE_LIMITS: (u32, u32) = (16, 8);
@@ -164,8 +166,12 @@ impl Gossiper {
         let reply_allowance = self.max_reply_bytes(received);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
         let max_bytes = payload_capacity(datagram_size.min(reply_allowance));
-        let (batch, _) =
+        let (mut batch, _) =
             digest::build_delta_batch(&self.cluster, digest_entries, now.moment, max_bytes, datagram_size);
+        // A peer that asks again without having started a fetch may be waiting for a stream that has stalled.
+        if !self.rumors.is_peer_fetching(sender.id, now.moment) || self.streams.uploads.knows(sender.id) {
+            self.refer_backlogs_to_fetches(&mut batch);
+        }
         if batch == DeltaBatch::default() {
             return;
         }
@@ -187,6 +193,20 @@ impl Gossiper {
             self.rumors.record_informed_peer(delta.owner, sender.id);
         }
         self.send_datagram(from, offer_token, Body::Ack2(batch));
+    }
+
+    /// Lists owners as large instead of sending the beginning of a long backlog of keys. Unlike fetches, pulls
+    /// do not adapt to a slow uplink.
+    fn refer_backlogs_to_fetches(&self, batch: &mut DeltaBatch) {
+        let has_backlog = |delta: &mut Delta| {
+            delta.through < delta.max
+                && !delta.entries.iter().any(|(key, _)| key.is_topic_or_query_key())
+                && batch.large.iter().all(|large| large.id != delta.owner)
+                && self.cluster.estimate_missing_bytes(&delta.digest_entry(), MAX_PULLED_BYTES)
+                    > MAX_PULLED_BYTES
+        };
+        let backlogs: Vec<_> = batch.deltas.extract_if(.., has_backlog).collect();
+        batch.large.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
     }
 }
 

@@ -3,55 +3,52 @@
 //! A node opens a stream (TCP) and sends a FETCH if it lacks a large part of one owner's state, or much of
 //! the cluster's state. The peer responds with frames of deltas and ends with an empty frame. Where streams
 //! do not work, for example behind a firewall, the node instead fetches each delta in datagram-sized pieces.
-//! `fetching.rs` decides what to fetch, and from whom.
+//! `fetching.rs` decides what to fetch, and from whom, and `serving.rs` has the responding side.
 
-use std::collections::BTreeSet;
+mod pieces;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
+use super::over_limit_owners::is_replica_behind;
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::transfer::delta_pieces::{PieceRequest, ReassemblyOutcome};
-use crate::protocol::transfer::held_deltas::{HeldDelta, presume_unreachable, refresh_heartbeat};
+use crate::protocol::transfer::delta_pieces::PieceRequest;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::rejections::RejectionCause;
 use crate::protocol::transfer::over_limit_deltas::{AppendOutcome, OverLimitDeltas};
-use crate::protocol::transfer::scheduler::{FetchEnd, FetchId, PlannedFetch, Route, Subject, Transport};
+use crate::protocol::transfer::scheduler::{FetchEnd, PlannedFetch, Route, Subject, Transport};
+use crate::protocol::transfer::shadows::ChunkOutcome;
 use crate::protocol::transfer::tcp_streams::{OutboundStream, Streams};
+use crate::protocol::transfer::uploads::{MAX_WAIT, MIN_WAIT};
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox::{self, Outbox};
-use crate::state::owner::flow_control::FlowControl;
 use crate::types::config::Config;
 use crate::types::counter_plausibility;
-use crate::types::delta::{Delta, Introduction};
+use crate::types::delta::Delta;
+use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk};
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::NodeId;
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
 use crate::wire::envelope::{Envelope, NetworkAction};
-use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, FetchPieces, Message, Piece, Sender};
-use crate::wire::size;
-use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId};
+use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, Sender};
+use crate::wire::transfer_section::{FetchId, TransferRequest, TransferSection};
+use crate::wire::transport::{RejectedMessageError, StreamEnd, StreamId};
 
 /// How long a message on a stream may take before the heartbeats that it relays are aged by that time.
 const SLOW_MESSAGE_TIME: Duration = Duration::from_secs(10);
-/// The maximum bytes of deltas in one stream frame, unless a single version is larger.
-const MAX_FRAME_BYTES: usize = 64 << 10;
-/// The minimum age reported for the heartbeat in a delta that is sent in datagram-sized pieces. It keeps a
-/// slow transfer from making a crashed node look alive. The age is capped at half the time after which nodes
-/// are forgotten.
-const PIECEWISE_MIN_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
 /// The maximum size of a FETCH request on a stream, in bytes.
 const MAX_FETCH_REQUEST_BYTES: usize = 256 << 10;
 
 impl Gossiper {
-    /// Returns the handler that opens and serves streams, and requests deltas in datagram-sized pieces where
+    /// Returns the handler that opens streams, and requests deltas in datagram-sized pieces where
     /// no stream works.
     pub(super) fn transfer_handler(&mut self) -> TransferHandler<'_> {
         TransferHandler {
@@ -59,10 +56,10 @@ impl Gossiper {
             cluster: &self.cluster,
             rtt_estimator: &self.rtt_estimator,
             allows_compression: self.extended_config.compression,
+            accepts_chunks: !self.driver_drops_sections,
             streams: &mut self.streams,
             needs: &self.needs,
             join_progress: &self.join_progress,
-            flow_control: &mut self.flow_control,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
         }
@@ -76,9 +73,10 @@ impl Gossiper {
         len: usize,
         envelope: Envelope,
     ) -> Result<(), RejectedMessageError> {
-        let Message { sender, body, .. } = envelope.message;
+        let sender = envelope.message.sender;
+        let body = &envelope.message.body;
         if self.watches.contains(stream) {
-            self.watch_handler().on_message(stream, sender, &body);
+            self.watch_handler().on_message(stream, sender, body);
             return Ok(());
         }
         let rejection = if !self.is_active() {
@@ -95,19 +93,26 @@ impl Gossiper {
             return Err(error);
         }
         let expects_request =
-            self.streams.inbound.get(&stream).is_some_and(|inbound| inbound.unsent_peer_entries.is_none());
+            self.streams.inbound.get(&stream).is_some_and(|inbound| inbound.response.is_none());
         let expects_response = self.streams.outbound.contains_key(&stream);
-        if expects_request && let Body::Fetch(fetch) = &body {
-            self.transfer_handler().receive_fetch(now, stream, fetch, envelope.accepts_compression);
+        if expects_request && let Body::Fetch(fetch) = body {
+            self.receive_fetch(now, stream, fetch, &envelope);
         } else if matches!(body, Body::Watch | Body::Unwatch) && !expects_response {
-            if expects_request && body == Body::Watch && self.is_crash_watch_active() {
+            if expects_request && *body == Body::Watch && self.is_crash_watch_active() {
                 self.watch_handler().accept(stream, sender);
             } else {
                 // This is no error: both ends may close a watch connection at the same time.
                 self.transfer_handler().close_stream(stream);
             }
-        } else if expects_response && let Body::Ack2(batch) = &body {
-            self.receive_fetch_response(now, stream, len, sender, batch);
+        } else if expects_response && let Body::Ack2(batch) = body {
+            self.receive_fetch_response(
+                now,
+                stream,
+                len,
+                sender,
+                batch,
+                envelope.transfer.map(|section| *section),
+            );
         } else {
             self.abort_stream(now, stream);
             return Err(RejectedMessageError::Unsolicited);
@@ -122,40 +127,46 @@ impl Gossiper {
         len: usize,
         sender: Sender,
         batch: &DeltaBatch,
+        section: Option<TransferSection>,
     ) {
-        let outbound = self.streams.outbound.get_mut(&stream);
-        let delay = outbound.map(|outbound| outbound.on_message(now.moment)).unwrap_or_default();
-        let is_slow = delay > SLOW_MESSAGE_TIME;
-        // After a long delay, an old heartbeat may be due to that delay, and not to a cluster that is larger
-        // than known so far.
-        self.raise_expected_cluster_size(now, &batch.deltas, &[], !is_slow);
+        let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
+        let fetch = outbound.fetch.id;
+        let peer = outbound.fetch.route.peer;
+        let delay = outbound.on_message(now.moment);
+        self.scheduler.on_bytes(fetch, outbound.count_message(len), now.moment);
+        let outcome = match section {
+            Some(TransferSection::Chunk(chunk)) => Some(self.stage_chunk(now, *chunk)),
+            Some(TransferSection::Wait { delay, .. }) => {
+                self.transfer_handler().close_stream(stream);
+                return self.receive_wait(now, peer, fetch, delay);
+            }
+            Some(TransferSection::Request(_) | TransferSection::Progress(_)) | None => None,
+        };
+        let deltas = match &outcome {
+            Some(ChunkOutcome::Gap) => return self.abort_stream(now, stream),
+            Some(ChunkOutcome::Complete(delta)) => std::slice::from_ref(&**delta),
+            _ => &batch.deltas,
+        };
         let previous_entries: Vec<DigestEntry> =
-            batch.deltas.iter().map(|delta| self.cluster.digest_entry(delta.owner)).collect();
-        let mut is_owner_too_large = false;
-        for delta in &batch.deltas {
-            // An owner may have crashed while its heartbeat was in transit. So may the sender, whose kernel
-            // keeps sending. Without other signs of life of the sender, however, the stream has to count as one.
-            let is_stale = self.is_restart_of_monitored_node(delta) || is_slow && delta.owner != sender.id;
-            let aged_delta = is_stale.then(|| with_older_heartbeat(delta, delay));
-            is_owner_too_large |=
-                !self.apply_fetched_delta(now, stream, sender.id, aged_delta.as_ref().unwrap_or(delta));
-        }
+            deltas.iter().map(|delta| self.cluster.digest_entry(delta.owner)).collect();
+        let is_owner_too_large = !self.apply_frame(now, stream, sender.id, deltas, delay)
+            || matches!(outcome, Some(ChunkOutcome::TooLarge(_)));
         let updated_owners = previous_entries
             .iter()
             .filter(|digest_entry| self.cluster.compare_digest_entry(digest_entry).is_gt())
             .map(|digest_entry| digest_entry.id);
         let updated_owners: Vec<_> = updated_owners.collect();
         let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
-        let fetch = outbound.fetch.id;
-        self.scheduler.on_bytes(fetch, outbound.count_message(len), now.moment);
+        outbound.is_filling_shadow = outcome == Some(ChunkOutcome::Staged);
         if outbound.over_limit_deltas.is_none() {
-            self.scheduler.on_applied(fetch, !updated_owners.is_empty(), now.moment);
+            let has_updates = outbound.is_filling_shadow || !updated_owners.is_empty();
+            self.scheduler.on_applied(fetch, has_updates, now.moment);
         }
         outbound.updated_owners.extend(updated_owners);
         let subjects = &outbound.fetch.subjects;
         let is_only_owner_too_large =
             is_owner_too_large && subjects.len() == 1 && !subjects.contains(&Subject::Everything);
-        if batch.deltas.is_empty() || is_only_owner_too_large {
+        if deltas.is_empty() && outcome.is_none() || is_only_owner_too_large {
             let Some(outbound) = self.transfer_handler().close_stream(stream) else { return };
             self.streams.record_success(outbound.fetch.route.address);
             self.fetch_planner().on_fetch_complete(now, fetch, &outbound.updated_owners);
@@ -164,6 +175,36 @@ impl Gossiper {
             self.transfer_handler().close_stream(stream);
             self.scheduler.on_end(fetch, FetchEnd::Interrupted, now.moment);
         }
+    }
+
+    /// Applies the `deltas` of a frame that arrived `delay` after the previous one. Returns `false` if an owner's
+    /// state exceeds this node's limits.
+    fn apply_frame(
+        &mut self,
+        now: Time,
+        stream: StreamId,
+        from: NodeId,
+        deltas: &[Delta],
+        delay: Duration,
+    ) -> bool {
+        let opened_at = self.streams.outbound.get(&stream).map_or(now.moment, |outbound| outbound.opened_at);
+        let is_slow = delay > SLOW_MESSAGE_TIME;
+        // After a long delay, an old heartbeat may be due to that delay, and not to a cluster that is larger
+        // than known so far.
+        self.raise_expected_cluster_size(now, deltas, &[], !is_slow);
+        let mut is_within_limits = true;
+        for delta in deltas {
+            // An owner may have crashed while its heartbeat was in transit. So may the sender, whose kernel
+            // keeps sending. Without other signs of life of the sender, however, the stream has to count as one.
+            let aged_delta = if self.is_restart_of_monitored_node(delta) {
+                Some(with_older_heartbeat(delta, now.moment.since(opened_at)))
+            } else {
+                (is_slow && delta.owner != from).then(|| with_older_heartbeat(delta, delay))
+            };
+            is_within_limits &=
+                self.apply_fetched_delta(now, stream, from, aged_delta.as_ref().unwrap_or(delta));
+        }
+        is_within_limits
     }
 
     /// Returns whether `delta` brings a later incarnation of a node that is live or unreachable. That
@@ -187,7 +228,7 @@ impl Gossiper {
         }
         for stream in self.streams.timed_out_streams(now.moment) {
             if let Some(outbound) = self.transfer_handler().close_stream(stream) {
-                self.on_stream_failed(now, &outbound.fetch, StreamEnd::Stalled);
+                self.on_stream_failed(now, &outbound, StreamEnd::Stalled);
             }
         }
         for fetch in self.streams.reassembler.take_failed_fetches(now.moment) {
@@ -203,10 +244,14 @@ impl Gossiper {
 
     /// Records the failure of an outbound stream. If streams to that address now count as blocked, the peer
     /// remains a source, from which the scheduler fetches in pieces.
-    pub(super) fn on_stream_failed(&mut self, now: Time, fetch: &PlannedFetch, end: StreamEnd) {
+    pub(super) fn on_stream_failed(&mut self, now: Time, outbound: &OutboundStream, end: StreamEnd) {
+        let fetch = &outbound.fetch;
         let Route { peer, address, .. } = fetch.route;
         self.count_drop("stream_failed");
-        if self.streams.record_failure(address, end, now.moment) {
+        if end == StreamEnd::Broken && outbound.is_filling_shadow {
+            // Another source might have to start again.
+            self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
+        } else if self.streams.record_failure(address, end, now.moment) {
             self.emit_event(now, peer, EventKind::StreamFailed { address, end });
             self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
         } else {
@@ -241,128 +286,47 @@ impl Gossiper {
         true
     }
 
-    /// Sends the requested pieces (datagram-sized fragments) of a large delta. The response is much larger
-    /// than the request, so only a validated address gets it.
-    pub(super) fn receive_fetch_pieces(
+    /// Adds `chunk` to a shadow replica. The caller has to apply the delta if that completes it.
+    fn stage_chunk(&mut self, now: Time, chunk: DeltaChunk) -> ChunkOutcome {
+        let delta = &chunk.partial_delta;
+        if !is_replica_behind(&self.cluster, now, &delta.digest_entry()) {
+            return ChunkOutcome::Redundant;
+        }
+        let offered = DigestEntry { max: delta.max, ..delta.digest_entry() };
+        let name = delta.introduction.as_ref().map(|introduction| introduction.name.clone());
+        let outcome = self.streams.shadows.add_chunk(chunk, now.moment);
+        if let ChunkOutcome::TooLarge(size) = outcome {
+            let has_too_many_keys = size.keys > 2 * self.config.max_keys;
+            let cause = if has_too_many_keys { RejectionCause::Keys } else { RejectionCause::Bytes };
+            self.refuse_large_owner(now, offered, name, cause);
+        }
+        outcome
+    }
+
+    fn refuse_large_owner(
         &mut self,
-        received: &DatagramMetadata,
-        fetch: FetchPieces,
-    ) -> Result<(), RejectedMessageError> {
-        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
-        if !self.address_validator.is_validated(from, now.moment) {
-            return Err(RejectedMessageError::Unproved);
-        }
-        let datagram_size = self.routes().max_datagram_bytes(Some(sender.id)).min(1_200);
-        self.path_mtus.on_piece_request(sender.id, &fetch, datagram_size, now.moment);
-        let max_piece_bytes = datagram_size.min(self.path_mtus.max_datagram_size(sender.id, now.moment))
-            - size::MESSAGE_OVERHEAD
-            - size::PIECE_OVERHEAD;
-        let cluster = &self.cluster;
-        let build_delta = || {
-            let mut delta =
-                cluster.next_delta(&fetch.line, now.moment, cluster.next_delta_len(&fetch.line))?;
-            let shows_departure = delta.through == delta.max
-                && cluster.endpoint(delta.owner).is_some_and(|owner| owner.has_departed());
-            if let Some(introduction) = delta.introduction.as_mut().filter(|_| !shows_departure) {
-                // Ageing the heartbeat ensures that the pieces cannot make a node look alive, however long
-                // they are in transit. A departed node would only be forgotten too early.
-                introduction.age = introduction
-                    .age
-                    .max(PIECEWISE_MIN_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2));
-            }
-            Some(delta)
-        };
-        for piece in
-            self.streams.encoded_deltas.requested_pieces(&fetch, max_piece_bytes, now.moment, build_delta)
-        {
-            self.send_datagram(from, exchange_id, Body::Piece(piece));
-        }
-        Ok(())
+        now: Time,
+        offered: DigestEntry,
+        name: Option<NodeName>,
+        cause: RejectionCause,
+    ) {
+        self.rejection_tracker().record_rejection(now, offered, name, cause);
+        self.needs.on_refused_update(offered.id);
+        self.count_drop("too_large");
     }
 
-    pub(super) fn receive_piece(
-        &mut self,
-        received: &DatagramMetadata,
-        piece: &Piece,
-    ) -> Result<(), RejectedMessageError> {
-        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
-        let timeout = self.transfer_handler().piece_timeout();
-        let fetch = self.streams.reassembler.find_fetch(from, exchange_id, piece);
-        let fetch = fetch.ok_or(RejectedMessageError::Unsolicited)?;
-        let outcome = self.streams.reassembler.on_piece(fetch, piece, now.moment, timeout);
-        if !matches!(outcome, ReassemblyOutcome::Ignored) {
-            self.scheduler.on_bytes(fetch, piece.bytes.len(), now.moment);
-        }
-        match outcome {
-            ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),
-            ReassemblyOutcome::Ignored | ReassemblyOutcome::Incomplete => {}
-            ReassemblyOutcome::RequestMore(request) => self.transfer_handler().request_pieces(request),
-            ReassemblyOutcome::Complete(mut delta) => {
-                self.on_direct_contact(now, sender);
-                if !refresh_heartbeat(&mut delta, sender) && self.should_probe_owner_first(&delta) {
-                    presume_unreachable(&mut delta);
-                    if self.streams.held_deltas.can_hold(delta.owner) {
-                        self.streams.held_deltas.hold(*delta, fetch, sender.id, now.moment);
-                        return Ok(());
-                    }
-                }
-                let owner = delta.owner;
-                let held_by_peer = DigestEntry { max: delta.max, ..delta.digest_entry() };
-                let summary = self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]);
-                self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
-                let has_advanced = self.cluster.compare_digest_entry(&piece.line).is_gt();
-                if has_advanced && self.fetch_planner().should_fetch(now, &held_by_peer) {
-                    self.transfer_handler().fetch_in_pieces(now, fetch, from, owner);
-                } else {
-                    self.fetch_planner().on_fetch_complete(
-                        now,
-                        fetch,
-                        &BTreeSet::from_iter(has_advanced.then_some(owner)),
-                    );
-                }
-            }
-            ReassemblyOutcome::TooLong(missing, name) => {
-                self.rejection_tracker().record_rejection(now, missing, name, RejectionCause::Bytes);
-                self.needs.on_refused_update(missing.id);
-                self.fetch_planner().on_fetch_complete(now, fetch, &BTreeSet::new());
-                self.count_drop("too_large");
-            }
-            ReassemblyOutcome::Invalid(reason) => {
-                self.fetch_planner().on_fetch_failed(now, fetch);
-                self.count_drop(reason);
-            }
-        }
-        Ok(())
+    /// Handles the request of `peer` to end `fetch`. The wait varies, so that the waiting peers take turns.
+    pub(super) fn receive_wait(&mut self, now: Time, peer: NodeId, fetch: FetchId, delay: Duration) {
+        let delay = delay.clamp(MIN_WAIT, MAX_WAIT);
+        let until = now.moment + (delay - self.rng.random_fraction_of(delay / 4));
+        self.scheduler.postpone(fetch, peer, until, now.moment);
     }
 
-    /// Returns whether the reassembled `delta` introduces an incarnation that this node can probe.
-    fn should_probe_owner_first(&self, delta: &Delta) -> bool {
-        let is_routable = |introduction: &Introduction| {
-            self.address_book.is_routable(&self.cluster, self.config.reach, delta.owner, introduction.address)
-        };
-        delta.introduction.as_ref().is_some_and(is_routable)
-            && delta.generation > self.cluster.digest_entry(delta.owner).generation
-            && delta.owner != self.cluster.local_id()
-            && !self.address_book.has_neighbours()
-    }
-
-    /// Probes the owners of the held deltas, and applies the deltas that need not wait any longer.
-    fn advance_held_deltas(&mut self, now: Time, probe_timeout: Duration) {
-        for address in self.streams.held_deltas.poll_probes(now.moment, probe_timeout) {
-            self.send_syn(now, address, None, None, self.config.datagram.min(512));
-        }
-        for HeldDelta { delta, fetch, peer, .. } in self.streams.held_deltas.take_released(now.moment) {
-            let digest_entry = delta.digest_entry();
-            let summary = self.apply_deltas(now, peer, ArrivalPath::Stream, &[delta]);
-            self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
-            let has_arrived = self.cluster.compare_digest_entry(&digest_entry).is_ge();
-            self.fetch_planner().on_fetch_complete(
-                now,
-                fetch,
-                &BTreeSet::from_iter(has_arrived.then_some(digest_entry.id)),
-            );
-            self.join_tracker().join_if_caught_up();
-        }
+    /// Sends `section` in a datagram, on an empty ACK2 that earlier releases ignore.
+    pub(super) fn send_transfer_section(&mut self, to: SocketAddr, section: TransferSection) {
+        let message = outbox::build_message(&self.cluster, 0, Body::Ack2(DeltaBatch::default()));
+        let envelope = Envelope { transfer: Some(Box::new(section)), ..message.into() };
+        self.outbox.transmits.push_back(NetworkAction::Datagram { to, envelope });
     }
 }
 
@@ -375,16 +339,16 @@ fn with_older_heartbeat(delta: &Delta, delay: Duration) -> Delta {
     delta
 }
 
-/// Opens and serves streams. Where no stream works, requests each delta in datagram-sized pieces.
+/// Opens streams. Where no stream works, requests each delta in datagram-sized pieces.
 pub(super) struct TransferHandler<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
     rtt_estimator: &'a RttEstimator,
     allows_compression: bool,
+    accepts_chunks: bool,
     streams: &'a mut Streams,
     needs: &'a Needs,
     join_progress: &'a JoinProgress,
-    flow_control: &'a mut FlowControl,
     rng: &'a mut Rng,
     outbox: &'a mut Outbox,
 }
@@ -397,7 +361,9 @@ impl TransferHandler<'_> {
         if transport == Transport::Pieces
             && let Some(owner) = owners.next()
         {
-            self.fetch_in_pieces(now, fetch.id, address, owner);
+            // A datagram has space for only one cursor.
+            let cursor = self.streams.shadows.cursors().find(|cursor| cursor.owner == owner).cloned();
+            self.fetch_in_pieces(now, fetch.id, address, owner, cursor);
             return;
         }
         let lines = owners.map(|owner| self.cluster.digest_entry(owner)).collect();
@@ -407,7 +373,14 @@ impl TransferHandler<'_> {
         let sync_peer = self.join_progress.sync_peer(peer).filter(|_| is_whole_state);
         let stream = self.streams.open(fetch.clone(), sync_peer, now.moment);
         self.outbox.transmits.push_back(NetworkAction::Open { stream, to: address });
-        self.send_frame(stream, Body::Fetch(Fetch { lines, window }));
+        let is_wanted = |cursor: &&ChunkCursor| {
+            window.is_some() || fetch.subjects.contains(&Subject::Owner(cursor.owner))
+        };
+        let cursors = self.streams.shadows.cursors().filter(is_wanted).cloned().collect();
+        let request = self.transfer_request(fetch.id, cursors);
+        let mut envelope = self.build_request(0, Body::Fetch(Fetch { lines, window }), request);
+        envelope.accepts_compression = self.allows_compression;
+        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
     }
 
     pub(super) fn close_fetch(&mut self, now: Time, fetch: FetchId) {
@@ -430,13 +403,14 @@ impl TransferHandler<'_> {
         Some(window)
     }
 
-    fn send_frame(&mut self, stream: StreamId, body: Body) {
-        let mut envelope = Envelope::from(outbox::build_message(self.cluster, 0, body));
-        match self.streams.inbound.get(&stream) {
-            Some(inbound) => envelope.is_compressed = inbound.is_compressed,
-            None => envelope.accepts_compression = self.allows_compression,
-        }
-        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
+    fn transfer_request(&self, fetch: FetchId, cursors: Vec<ChunkCursor>) -> TransferRequest {
+        let chunks = ChunkRequest { wants_whole_deltas: !self.join_progress.has_joined(), cursors };
+        TransferRequest { fetch, chunks }
+    }
+
+    fn build_request(&self, exchange_id: u32, body: Body, request: TransferRequest) -> Envelope {
+        let transfer = self.accepts_chunks.then(|| Box::new(TransferSection::Request(request)));
+        Envelope { transfer, ..outbox::build_message(self.cluster, exchange_id, body).into() }
     }
 
     /// Closes `stream`. If this node opened it, returns its state, so that the caller can end its fetch.
@@ -446,82 +420,39 @@ impl TransferHandler<'_> {
         self.streams.outbound.remove(&stream)
     }
 
-    /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
-    /// is no evidence that its sender is running.
-    fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, accepts_compression: bool) {
-        let peer_lacks =
-            digest::find_outdated_peer_entries(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
-        if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
-            inbound.unsent_peer_entries = Some(peer_lacks.into());
-            inbound.is_compressed = accepts_compression && self.allows_compression;
-        }
-        self.serve_next_frame(now, stream);
-    }
-
-    /// Sends the next frame of deltas on the inbound `stream`. An empty frame ends the response and closes
-    /// the stream.
-    pub(super) fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
-        let Some(peer_lacks) =
-            self.streams.inbound.get_mut(&stream).and_then(|inbound| inbound.unsent_peer_entries.as_mut())
-        else {
-            return;
-        };
-        let mut deltas = Vec::new();
-        let mut remaining_bytes = MAX_FRAME_BYTES;
-        while let Some(peer_entry) = peer_lacks.front_mut() {
-            let min_bytes = if deltas.is_empty() { self.cluster.next_delta_len(peer_entry) } else { 0 };
-            match self.cluster.next_delta(peer_entry, now.moment, remaining_bytes.max(min_bytes)) {
-                Some(delta) => {
-                    remaining_bytes = remaining_bytes.saturating_sub(size::delta_len(&delta));
-                    *peer_entry =
-                        DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
-                    deltas.push(delta);
-                    if self.cluster.compare_digest_entry(peer_entry).is_gt() {
-                        continue;
-                    }
-                }
-                None if !deltas.is_empty() && self.cluster.compare_digest_entry(peer_entry).is_gt() => break,
-                None => {}
-            }
-            peer_lacks.pop_front();
-        }
-        let is_last_frame = deltas.is_empty();
-        let frame_bytes = deltas.iter().map(size::delta_len).sum();
-        self.send_frame(stream, Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }));
-        if is_last_frame {
-            let first_response_at =
-                self.streams.inbound.get(&stream).and_then(|inbound| inbound.first_response_at);
-            if let Some(started_at) = first_response_at {
-                self.flow_control.on_stream_served(now.moment.since(started_at));
-            }
-            self.close_stream(stream);
-        } else if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
-            inbound.on_response_sent(frame_bytes, now.moment);
-        }
-    }
-
     /// Returns how long to wait for the next piece (datagram-sized fragment) of a large delta before
     /// requesting the piece again.
     fn piece_timeout(&self) -> Duration {
         self.rtt_estimator.response_timeout(None, self.config.interval)
     }
 
-    fn fetch_in_pieces(&mut self, now: Time, fetch: FetchId, to: SocketAddr, owner: NodeId) {
+    fn fetch_in_pieces(
+        &mut self,
+        now: Time,
+        fetch: FetchId,
+        to: SocketAddr,
+        owner: NodeId,
+        cursor: Option<ChunkCursor>,
+    ) {
+        let transfer = self.transfer_request(fetch, Vec::from_iter(cursor));
         let digest_entry = self.cluster.digest_entry(owner);
         #[allow(clippy::cast_possible_truncation)] // The low 32 bits are random too.
         let exchange_id = self.rng.next_u64() as u32;
-        let retry_at = now.moment + self.piece_timeout();
-        let request =
-            self.streams.reassembler.start_fetch(fetch, digest_entry, to, exchange_id, now.moment, retry_at);
+        let timeout = self.piece_timeout();
+        let request = self.streams.reassembler.start_fetch(
+            transfer,
+            digest_entry,
+            to,
+            exchange_id,
+            now.moment,
+            timeout,
+        );
         self.request_pieces(request);
     }
 
     fn request_pieces(&mut self, request: PieceRequest) {
-        self.outbox.send_datagram(
-            self.cluster,
-            request.peer_address,
-            request.exchange_id,
-            Body::FetchPieces(request.message_body),
-        );
+        let body = Body::FetchPieces(request.message_body);
+        let envelope = self.build_request(request.exchange_id, body, request.transfer);
+        self.outbox.transmits.push_back(NetworkAction::Datagram { to: request.peer_address, envelope });
     }
 }

@@ -64,7 +64,8 @@ pub(crate) struct Cluster {
     recent_changes: RecentChanges,
     in_sync_peers: Vec<NodeId>,
     value_expiry_schedule: BTreeSet<(Moment, NodeId)>,
-    retained_tails: BTreeMap<NodeId, RetainedTail>,
+    /// Each owner's tails, newest first and without a gap.
+    retained_tails: BTreeMap<NodeId, Vec<RetainedTail>>,
     round: u64,
     max_state_per_node: StateSize,
     max_nodes: usize,

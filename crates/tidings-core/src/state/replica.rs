@@ -284,15 +284,23 @@ impl Replica {
     }
 
     /// Returns the encoded size in bytes of the next version that a peer at `peer_revision` lacks. If the
-    /// peer's whole copy must be replaced, returns the size of all entries instead.
-    pub(crate) fn next_version_len(&self, peer_revision: Option<(Generation, Version)>) -> usize {
+    /// peer's whole copy must be replaced, returns the size of all entries instead. Counting stops once the
+    /// total exceeds `stop_after_bytes`.
+    pub(crate) fn next_version_len(
+        &self,
+        peer_revision: Option<(Generation, Version)>,
+        stop_after_bytes: usize,
+    ) -> usize {
         let Some((span, _)) = self.version_range_for_peer(peer_revision) else { return 0 };
         if span == DeltaSpan::Reset {
-            return encoded_entries_len(self.entries.iter());
+            return encoded_entries_len(self.entries.iter(), stop_after_bytes);
         }
         let mut missing_entries = self.entries.after_version(span.base_version()).peekable();
         let next_version = missing_entries.peek().map(|(_, entry)| entry.version);
-        encoded_entries_len(missing_entries.take_while(|(_, entry)| Some(entry.version) == next_version))
+        encoded_entries_len(
+            missing_entries.take_while(|(_, entry)| Some(entry.version) == next_version),
+            stop_after_bytes,
+        )
     }
 
     /// Estimates how many bytes a peer at `peer_revision` lacks. Counting stops soon after the total exceeds
@@ -515,6 +523,15 @@ impl Replica {
     }
 }
 
-fn encoded_entries_len<'a>(entries: impl Iterator<Item = (&'a Key, &'a Entry)>) -> usize {
-    entries.map(|(key, entry)| size::entry_len(Version(0), key, entry)).sum()
+fn encoded_entries_len<'a>(
+    mut entries: impl Iterator<Item = (&'a Key, &'a Entry)>,
+    stop_after_bytes: usize,
+) -> usize {
+    let mut total_bytes = 0;
+    while total_bytes <= stop_after_bytes
+        && let Some((key, entry)) = entries.next()
+    {
+        total_bytes += size::entry_len(Version(0), key, entry);
+    }
+    total_bytes
 }

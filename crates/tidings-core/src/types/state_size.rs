@@ -31,6 +31,10 @@ impl StateSize {
         self
     }
 
+    pub(crate) fn times(self, factor: usize) -> Self {
+        Self { keys: self.keys.saturating_mul(factor), bytes: self.bytes.saturating_mul(factor) }
+    }
+
     /// Returns whether both the number of keys and the number of bytes are within `limits`.
     pub(crate) fn is_within(self, limits: Self) -> bool {
         self.keys <= limits.keys && self.bytes <= limits.bytes

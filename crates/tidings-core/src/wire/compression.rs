@@ -5,14 +5,16 @@
 
 use super::{Reader, SectionReader, TAG_COMPRESSED_BATCH, WireError, Writer, size, unreachable_flags};
 use crate::wire::message::{Body, DeltaBatch};
+use crate::wire::transfer_section::TransferSection;
 
 /// The largest factor by which an LZ4 block can expand.
 const MAX_EXPANSION_FACTOR: usize = 255;
 
-/// Writes `batch` as one compressed section, or as ordinary sections if those are no longer.
-pub(super) fn write_batch(out: &mut Writer, batch: &DeltaBatch) {
+/// Writes `batch` and `transfer` as one compressed section, or as ordinary sections if those are no longer.
+pub(super) fn write_batch(out: &mut Writer, batch: &DeltaBatch, transfer: Option<&TransferSection>) {
     let mut plain = Writer::from_buffer(Vec::new());
     super::write_ack2(&mut plain, batch);
+    super::write_transfer_section(&mut plain, transfer);
     let plain = plain.into_bytes();
     let block = lz4_flex::block::compress(&plain);
     if block.len() + size::SECTION_OVERHEAD + size::MAX_VARINT_LEN >= plain.len() {
@@ -26,7 +28,10 @@ pub(super) fn write_batch(out: &mut Writer, batch: &DeltaBatch) {
 }
 
 /// Reads the content of a compressed section. The stated length is checked before anything is allocated.
-pub(super) fn read_batch(content: &mut Reader<'_>, max_expanded_len: usize) -> Result<Body, WireError> {
+pub(super) fn read_batch(
+    content: &mut Reader<'_>,
+    max_expanded_len: usize,
+) -> Result<(Body, Option<Box<TransferSection>>), WireError> {
     const INVALID: WireError = WireError::Malformed("invalid compressed data");
     let expanded_len = usize::try_from(content.read_varint()?).map_err(|_| WireError::TooLong)?;
     if expanded_len > max_expanded_len {
@@ -43,7 +48,8 @@ pub(super) fn read_batch(content: &mut Reader<'_>, max_expanded_len: usize) -> R
     let mut sections = SectionReader(Reader::new(&plain));
     let mut body = Body::Ack2(super::read_ack2(&mut sections)?);
     unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
-    if sections.0.is_empty() { Ok(body) } else { Err(INVALID) }
+    let transfer = super::read_transfer_section(&mut sections, &body)?;
+    if sections.0.is_empty() { Ok((body, transfer)) } else { Err(INVALID) }
 }
 
 #[cfg(test)]
@@ -67,7 +73,7 @@ mod tests {
         super::super::write_ack2(&mut plain, &batch);
         let plain = plain.into_bytes();
         let read = |stated_len, limit| read_batch(&mut Reader::new(&section(stated_len, &plain)), limit);
-        assert_eq!(read(plain.len(), plain.len()), Ok(Body::Ack2(batch)));
+        assert_eq!(read(plain.len(), plain.len()), Ok((Body::Ack2(batch), None)));
         assert_eq!(read(plain.len(), plain.len() - 1), Err(WireError::TooLong));
         for stated_len in [0, plain.len() - 1, plain.len() + 1, usize::MAX / 2] {
             assert!(matches!(read(stated_len, usize::MAX), Err(WireError::Malformed(_))), "{stated_len}");

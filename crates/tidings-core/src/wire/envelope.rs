@@ -5,8 +5,10 @@
 
 use std::net::SocketAddr;
 
+use crate::types::delta::Delta;
 use crate::wire::health_notice::HealthNotice;
-use crate::wire::message::Message;
+use crate::wire::message::{Body, Message};
+use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{StreamId, Transmit};
 
 /// A [`Message`] with its optional sections. `Envelope::from(message)` creates one that has none.
@@ -22,11 +24,37 @@ pub struct Envelope {
     pub is_compressed: bool,
     /// The health notice of an otherwise empty ACK2 in a datagram.
     pub health_notice: Option<HealthNotice>,
+    pub(crate) transfer: Option<Box<TransferSection>>,
+}
+
+impl Envelope {
+    /// Returns the deltas of an ACK2, or the partial delta of its chunk, for counting traffic.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transferred_deltas(&self) -> &[Delta] {
+        match (&self.message.body, self.transfer.as_deref()) {
+            (_, Some(TransferSection::Chunk(chunk))) => std::slice::from_ref(&chunk.partial_delta),
+            (Body::Ack2(batch), _) => &batch.deltas,
+            _ => &[],
+        }
+    }
+
+    /// Returns whether the message is an empty ACK2 that exists only to carry an optional section.
+    pub(crate) fn is_only_a_carrier(&self) -> bool {
+        matches!(self.message.body, Body::Ack2(_))
+            && (self.health_notice.is_some() || self.transfer.is_some())
+    }
 }
 
 impl From<Message> for Envelope {
     fn from(message: Message) -> Self {
-        Self { message, accepts_compression: false, is_compressed: false, health_notice: None }
+        Self {
+            message,
+            accepts_compression: false,
+            is_compressed: false,
+            health_notice: None,
+            transfer: None,
+        }
     }
 }
 

@@ -449,20 +449,6 @@ pub(super) fn read_deltas(reader: &mut Reader<'_>) -> Result<Vec<Delta>, WireErr
     Ok(deltas)
 }
 
-/// Encodes a single delta outside of any message, for example to split the delta over several datagrams.
-pub(crate) fn encode_delta(delta: &Delta) -> Vec<u8> {
-    let mut out = Writer::default();
-    write_delta(&mut out, delta);
-    out.into_bytes()
-}
-
-/// Decodes a delta that [`encode_delta`] produced. Trailing bytes are an error.
-pub(crate) fn decode_delta(bytes: &[u8]) -> Result<Delta, WireError> {
-    let mut reader = Reader::new(bytes);
-    let delta = read_delta(&mut reader, None)?;
-    if reader.is_empty() { Ok(delta) } else { Err(WireError::Malformed("trailing bytes after a delta")) }
-}
-
 /// Parses only the header of an encoded delta. Returns the sender's digest entry for the owner, and the
 /// owner's name if the delta includes it.
 pub(crate) fn peek_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<NodeName>), WireError> {
@@ -493,7 +479,7 @@ pub(super) fn read_join_status(reader: &mut Reader<'_>) -> Result<JoinStatus, Wi
     Ok(JoinStatus { informed_ago })
 }
 
-fn write_delta(out: &mut Writer, delta: &Delta) {
+pub(super) fn write_delta(out: &mut Writer, delta: &Delta) {
     out.write_u64(delta.owner.0);
     if let DeltaSpan::Forgotten(certificate) = &delta.span {
         write_death_certificate(out, certificate);
@@ -522,7 +508,10 @@ fn write_delta(out: &mut Writer, delta: &Delta) {
 
 /// Reads one delta. Most owners have the same keys, so a key that equals the key at the same position in
 /// `previous_delta` shares that key's allocation.
-fn read_delta(reader: &mut Reader<'_>, previous_delta: Option<&Delta>) -> Result<Delta, WireError> {
+pub(super) fn read_delta(
+    reader: &mut Reader<'_>,
+    previous_delta: Option<&Delta>,
+) -> Result<Delta, WireError> {
     let owner = NodeId(reader.read_u64()?);
     let flags = reader.read_u8()?;
     if flags == DELTA_FLAG_FORGOTTEN {

@@ -25,12 +25,11 @@ mod padding;
 mod reader_writer;
 pub(crate) mod size;
 mod stream_framing;
+pub(crate) mod transfer_section;
 pub(crate) mod transport;
 mod unreachable_flags;
 
-pub(crate) use field_codecs::{
-    decode_delta, encode_delta, peek_delta_owner, read_digest_entries, write_digest_entries,
-};
+pub(crate) use field_codecs::{peek_delta_owner, read_digest_entries, write_digest_entries};
 pub use field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
 pub use padding::padding_to;
 pub use reader_writer::{Reader, Writer};
@@ -45,6 +44,7 @@ use crate::wire::message::{
     Ack, Body, CheckResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder, ProcessId,
     Push, Rumor, Syn,
 };
+use crate::wire::transfer_section::TransferSection;
 
 /// The version of the wire protocol that this release implements.
 pub const PROTOCOL_VERSION: u8 = 1;
@@ -108,8 +108,9 @@ const TAG_CRASHED_NODE: u8 = 32;
 const TAG_ACCEPTS_COMPRESSION: u8 = 33;
 const TAG_COMPRESSED_BATCH: u8 = 34;
 const TAG_HEALTH_NOTICE: u8 = 35;
+const TAG_TRANSFER: u8 = 36;
 /// The highest section tag that this release knows. Later releases add their tags above this value.
-const MAX_KNOWN_TAG: u8 = TAG_HEALTH_NOTICE;
+const MAX_KNOWN_TAG: u8 = TAG_TRANSFER;
 
 /// The reason why received bytes could not be decoded as a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -354,16 +355,38 @@ fn write_envelope(out: &mut Writer, envelope: &Envelope) {
         && let Body::Ack2(batch) = &message.body
     {
         write_common_sections(out, message);
-        compression::write_batch(out, batch);
-    } else {
-        write_sections(out, message);
+        compression::write_batch(out, batch, envelope.transfer.as_deref());
+        return;
     }
+    write_sections(out, message);
     if matches!(message.body, Body::Fetch(_)) {
         write_flag_section(out, TAG_ACCEPTS_COMPRESSION, envelope.accepts_compression);
     }
     if let Some(notice) = &envelope.health_notice {
         out.write_section(TAG_HEALTH_NOTICE, |out| health_notice::write_notice(out, notice));
     }
+    write_transfer_section(out, envelope.transfer.as_deref());
+}
+
+fn write_transfer_section(out: &mut Writer, section: Option<&TransferSection>) {
+    if let Some(section) = section {
+        out.write_section(TAG_TRANSFER, |out| transfer_section::write_section(out, section));
+    }
+}
+
+/// Reads the transfer section, if there is one and a message with `body` can have it.
+fn read_transfer_section(
+    sections: &mut SectionReader<'_>,
+    body: &Body,
+) -> Result<Option<Box<TransferSection>>, WireError> {
+    let section = if matches!(body, Body::Fetch(_) | Body::FetchPieces(_)) {
+        sections.read_optional(TAG_TRANSFER, transfer_section::read_request)?
+    } else if *body == Body::Ack2(DeltaBatch::default()) {
+        sections.read_optional(TAG_TRANSFER, transfer_section::read_response)?
+    } else {
+        None
+    };
+    Ok(section.map(Box::new))
 }
 
 fn write_common_sections(out: &mut Writer, message: &Message) {
@@ -571,12 +594,16 @@ fn read_envelope(
     }
     if envelope.message.body == Body::Ack2(DeltaBatch::default()) {
         let read_batch = |content: &mut Reader<'_>| compression::read_batch(content, max_expanded_len);
-        if let Some(body) = sections.read_optional(TAG_COMPRESSED_BATCH, read_batch)? {
+        if let Some((body, transfer)) = sections.read_optional(TAG_COMPRESSED_BATCH, read_batch)? {
             envelope.message.body = body;
+            envelope.transfer = transfer;
             envelope.is_compressed = true;
         } else {
             envelope.health_notice = sections.read_optional(TAG_HEALTH_NOTICE, health_notice::read_notice)?;
         }
+    }
+    if !envelope.is_compressed {
+        envelope.transfer = read_transfer_section(&mut sections, &envelope.message.body)?;
     }
     sections.skip_unknown_sections()?;
     Ok(envelope)

@@ -3,6 +3,8 @@
 
 mod join_completion;
 mod oversized_state_rejection;
+mod resumption;
+mod slow_uplinks;
 mod uneven_links;
 
 use std::num::NonZeroU32;
@@ -17,6 +19,36 @@ const LARGE_VALUE_BYTES: usize = 64 << 10;
 
 fn large_value(seed: u64) -> String {
     ballast(seed, LARGE_VALUE_BYTES)
+}
+
+fn kbit_per_second(kbit: u32) -> NonZeroU32 {
+    NonZeroU32::new(kbit * 125).unwrap()
+}
+
+fn write_values(sim: &mut Simulation, owner: NodeIndex, count: usize, value_bytes: usize) {
+    for index in 0..count {
+        sim.set(owner, &format!("key-{index}"), &ballast(index as u64, value_bytes));
+    }
+}
+
+/// Restarts `owner` with its keys, and then writes the key "marker".
+fn restart_with_marker(sim: &mut Simulation, owner: NodeIndex) {
+    sim.crash(owner);
+    sim.restart(owner, DiskAfterCrash::Kept);
+    sim.run(SECOND / 10);
+    sim.set(owner, "marker", "x");
+}
+
+/// Asserts that `measure` stays within `limit` for five seeds.
+fn assert_runs_within(limit: Duration, measure: impl Fn(&mut Simulation) -> Option<Duration>) {
+    let measure_run = |seed| {
+        let mut sim = Simulation::new(seed);
+        sim.network.latency = (SECOND / 1_000, SECOND / 200);
+        measure(&mut sim).expect("the transfer finishes")
+    };
+    let times: Vec<_> = (0..5).map(measure_run).collect();
+    println!("{times:.1?}");
+    assert!(times.iter().all(|time| *time <= limit), "{times:.1?}");
 }
 
 /// A value of the maximum size arrives under every kind of stream fault, and so does a later write.
@@ -158,7 +190,7 @@ fn new_node_fetches_the_initial_state_over_one_stream() {
         assert_eq!(sim.member(bob, ann).unwrap().keys, 3_001);
         if fault == StreamFault::None {
             assert!(elapsed < 3 * SECOND, "{elapsed:?}");
-            assert_eq!(sim.counts().streams, 1);
+            assert!(sim.counts().stream_bytes < 420_000, "the state has 400 kB: {:?}", sim.counts());
         }
     }
 }
@@ -264,8 +296,8 @@ fn oversized_state_is_not_fetched_repeatedly() {
     }
 }
 
-/// Once an owner has garbage-collected a tombstone, a new node must receive the owner's whole state in one
-/// message. That takes 84 seconds at 200 kbit/s, and the message must be sent only once.
+/// Once an owner has garbage-collected a tombstone, a new node must receive the owner's whole state as a
+/// reset. That takes 84 seconds at 200 kbit/s, and the reset must be sent only once.
 #[test]
 fn full_state_crosses_a_slow_link_in_a_single_transfer() {
     for fault in [StreamFault::None, StreamFault::Refused] {
@@ -283,7 +315,8 @@ fn full_state_crosses_a_slow_link_in_a_single_transfer() {
             sim.run_until(2 * MINUTE, |sim| sim.member(edge, owner).is_some_and(|member| member.keys == 32));
         assert!(elapsed.is_some(), "{fault:?}: {:?}", sim.counts());
         if fault == StreamFault::None {
-            assert_eq!((sim.counts().streams, sim.counts().pieces), (1, 0));
+            assert!(sim.counts().stream_bytes < 33 * LARGE_VALUE_BYTES as u64, "{:?}", sim.counts());
+            assert_eq!(sim.counts().pieces, 0);
         } else {
             assert!(sim.counts().pieces < 2_400, "2,010 are needed: {:?}", sim.counts());
         }

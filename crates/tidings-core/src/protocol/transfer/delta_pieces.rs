@@ -4,40 +4,42 @@
 //! The receiver drives the transfer with a [`DeltaReassembler`], which requests pieces in bursts and retries
 //! lost ones. The sender serves them from an [`EncodedDeltaCache`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocol::transfer::scheduler::FetchId;
-use crate::types::delta::Delta;
+use super::lru_list::LruList;
+use super::piece_pacing::{MAX_WINDOW, PiecePacing};
+use crate::types::delta_chunk::ChunkRequest;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeName;
+use crate::types::state_size::StateSize;
 use crate::types::time::Moment;
 use crate::wire;
 use crate::wire::message::{FetchPieces, Piece};
+use crate::wire::transfer_section::{FetchId, TransferPart, TransferRequest};
 
-/// The number of pieces (datagram-sized fragments of a large delta) requested at a time.
-const PIECES_PER_REQUEST: u32 = 16;
 /// The minimum length in bytes of every piece (fragment) of a large delta but the last. Even the smallest
 /// allowed datagram has space for more.
 const MIN_PIECE_LEN: usize = 256;
 /// The time without progress after which a transfer is abandoned. The total time is unlimited, because links
 /// can be slow.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum delay before pieces are requested again, unless the round-trip timeout is longer.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The receiving side of transfers that split a large delta into datagram-sized pieces. It reassembles one
 /// delta, of at most `max_delta_len` bytes, for each of the scheduler's fetches.
 #[derive(Debug)]
 pub(crate) struct DeltaReassembler {
     partial_deltas: BTreeMap<FetchId, PartialDelta>,
+    /// The fetch that last completed a delta, and the pacing with which it goes on to the next.
+    last_completed: Option<(FetchId, PiecePacing)>,
     max_delta_len: usize,
 }
 
 /// A delta that is being fetched in pieces, and has not arrived completely.
 #[derive(Debug)]
 struct PartialDelta {
+    request: TransferRequest,
     digest_entry: DigestEntry,
     peer_address: SocketAddr,
     exchange_id: u32,
@@ -52,7 +54,10 @@ struct PartialDelta {
     /// The pieces that arrived after a gap, by offset.
     out_of_order_pieces: BTreeMap<u32, Vec<u8>>,
     /// The number of new pieces still expected in response to the last request.
-    pieces_outstanding: usize,
+    pieces_outstanding: u32,
+    /// The offset that was last requested again.
+    retried_offset: Option<u32>,
+    pacing: PiecePacing,
 }
 
 /// A request for pieces (datagram-sized fragments of a large delta), with the address and exchange id to send
@@ -61,6 +66,7 @@ pub(crate) struct PieceRequest {
     pub peer_address: SocketAddr,
     pub exchange_id: u32,
     pub message_body: FetchPieces,
+    pub transfer: TransferRequest,
 }
 
 /// The result of handling a received piece (a datagram-sized fragment of a large delta).
@@ -73,8 +79,8 @@ pub(crate) enum ReassemblyOutcome {
     Incomplete,
     /// All requested pieces have arrived, and the caller should send this request for the next ones.
     RequestMore(PieceRequest),
-    /// The piece completed this delta.
-    Complete(Box<Delta>),
+    /// The piece completed this delta or chunk.
+    Complete(Box<TransferPart>),
     /// The delta is longer than this node accepts. Holds the sender's digest entry for the owner, and the
     /// owner's name if the delta includes it.
     TooLong(DigestEntry, Option<NodeName>),
@@ -83,40 +89,50 @@ pub(crate) enum ReassemblyOutcome {
 }
 
 impl PartialDelta {
+    /// Requests the next burst. On a slow link it requests only the first gap, and after a timeout only one
+    /// piece, because the others may merely be waiting in a queue.
     fn next_request(&mut self, retry_at: Moment) -> PieceRequest {
         self.retry_at = retry_at;
-        self.pieces_outstanding =
-            (PIECES_PER_REQUEST as usize).saturating_sub(self.out_of_order_pieces.len()).max(1);
         let offset = u32::try_from(self.contiguous_bytes.len()).expect("a delta's total length is a u32");
+        let gap_pieces = self.out_of_order_pieces.first_key_value().map(|(&next_offset, bytes)| {
+            (next_offset - offset)
+                .div_ceil(u32::try_from(bytes.len().max(MIN_PIECE_LEN)).unwrap_or(u32::MAX))
+                .min(self.pacing.window())
+        });
+        let window = self.pacing.window();
+        let count = if self.pacing.can_repeat_bursts() {
+            let buffered_count = u32::try_from(self.out_of_order_pieces.len()).unwrap_or(window);
+            self.pieces_outstanding = window.saturating_sub(buffered_count).max(1);
+            window
+        } else if self.retry_count == 0 {
+            self.pieces_outstanding = gap_pieces.unwrap_or(window);
+            self.pieces_outstanding
+        } else {
+            // Without a gap, the rest of a burst that has not begun may still arrive.
+            if gap_pieces.is_some() || self.pacing.has_burst_begun() {
+                self.pieces_outstanding = 1;
+            }
+            1
+        };
+        self.pacing.on_request();
+        if self.retry_count > 0 {
+            self.retried_offset = Some(offset);
+        }
         PieceRequest {
             peer_address: self.peer_address,
             exchange_id: self.exchange_id,
-            message_body: FetchPieces { line: self.digest_entry, offset, count: PIECES_PER_REQUEST },
+            message_body: FetchPieces { line: self.digest_entry, offset, count },
+            transfer: self.request.clone(),
         }
-    }
-
-    /// Returns how long to wait after a repeated request. If some pieces have arrived and then no more, the
-    /// link is probably congested, so the delay doubles with each retry. For a peer that never responded the
-    /// delay stays at `timeout`, so that another peer can be tried soon.
-    fn retry_delay(&self, timeout: Duration) -> Duration {
-        let doublings = if self.total_len_and_checksum.is_some() { self.retry_count } else { 0 };
-        (timeout * (1 << doublings)).min(MAX_BACKOFF).max(timeout)
     }
 
     /// Stores `piece`, and returns whether it was new and could be buffered. Pieces may arrive in any order,
     /// and may overlap if the sender has changed their size.
     fn insert_piece(&mut self, piece: &Piece, now: Moment) -> bool {
-        let len_and_checksum = (piece.total, piece.checksum);
-        if self.total_len_and_checksum.replace(len_and_checksum) != Some(len_and_checksum) {
-            // The sender encoded a different delta, for example after another write, so the earlier pieces
-            // are useless.
-            self.contiguous_bytes.clear();
-            self.out_of_order_pieces.clear();
-        }
         let piece_start = piece.offset as usize;
         let assembled_len = self.contiguous_bytes.len();
         let has_capacity =
-            piece_start <= assembled_len || self.out_of_order_pieces.len() < PIECES_PER_REQUEST as usize;
+            piece_start <= assembled_len || self.out_of_order_pieces.len() < MAX_WINDOW as usize;
         if piece_start + piece.bytes.len() <= assembled_len
             || self.out_of_order_pieces.contains_key(&piece.offset)
             || !has_capacity
@@ -145,11 +161,7 @@ impl DeltaReassembler {
     const MAX_RETRIES: u32 = 8;
 
     pub(crate) fn new(max_delta_len: usize) -> Self {
-        Self { partial_deltas: BTreeMap::new(), max_delta_len }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.partial_deltas.is_empty()
+        Self { partial_deltas: BTreeMap::new(), last_completed: None, max_delta_len }
     }
 
     pub(crate) fn close(&mut self, fetch: FetchId) {
@@ -168,14 +180,18 @@ impl DeltaReassembler {
     /// request to send.
     pub(crate) fn start_fetch(
         &mut self,
-        fetch: FetchId,
+        request: TransferRequest,
         digest_entry: DigestEntry,
         peer_address: SocketAddr,
         exchange_id: u32,
         now: Moment,
-        retry_at: Moment,
+        timeout: Duration,
     ) -> PieceRequest {
+        let fetch = request.fetch;
+        let pacing = self.last_completed.take_if(|(id, _)| *id == fetch).unwrap_or_default().1;
+        let retry_at = now + pacing.retry_delay(timeout, 0);
         let mut partial = PartialDelta {
+            request,
             digest_entry,
             peer_address,
             exchange_id,
@@ -186,6 +202,8 @@ impl DeltaReassembler {
             contiguous_bytes: Vec::new(),
             out_of_order_pieces: BTreeMap::new(),
             pieces_outstanding: 0,
+            retried_offset: None,
+            pacing,
         };
         let request = partial.next_request(retry_at);
         self.partial_deltas.insert(fetch, partial);
@@ -220,15 +238,25 @@ impl DeltaReassembler {
             self.partial_deltas.remove(&fetch);
             return ReassemblyOutcome::Invalid("too_large");
         }
+        let len_and_checksum = (piece.total, piece.checksum);
+        if *partial.total_len_and_checksum.get_or_insert(len_and_checksum) != len_and_checksum {
+            // The sender has encoded the delta anew. Starting again with it could go on for ever.
+            self.partial_deltas.remove(&fetch);
+            return ReassemblyOutcome::Invalid("stale");
+        }
         if !partial.insert_piece(piece, now) {
+            if Some(piece.offset) <= partial.retried_offset {
+                partial.pacing.on_needless_retry(timeout);
+            }
             return ReassemblyOutcome::Ignored;
         }
+        partial.pacing.on_new_piece(now, timeout);
         if partial.contiguous_bytes.len() < piece.total as usize {
             // On a slow link, the rest of the burst is still in transit, and an early retry would only add
             // congestion.
-            partial.retry_at = now + timeout;
+            partial.retry_at = now + partial.pacing.retry_delay(timeout, partial.retry_count);
             return if partial.pieces_outstanding == 0 {
-                ReassemblyOutcome::RequestMore(partial.next_request(now + timeout))
+                ReassemblyOutcome::RequestMore(partial.next_request(partial.retry_at))
             } else {
                 ReassemblyOutcome::Incomplete
             };
@@ -236,15 +264,16 @@ impl DeltaReassembler {
         let Some(partial) = self.partial_deltas.remove(&fetch) else {
             return ReassemblyOutcome::Unsolicited;
         };
+        self.last_completed = Some((fetch, partial.pacing));
         if crc32fast::hash(&partial.contiguous_bytes) != piece.checksum {
             return ReassemblyOutcome::Invalid("checksum");
         }
-        match wire::decode_delta(&partial.contiguous_bytes) {
-            Ok(mut delta) if delta.owner == owner => {
-                for (_, entry) in &mut delta.entries {
+        match TransferPart::decode(&partial.contiguous_bytes) {
+            Ok(mut part) if part.delta().owner == owner => {
+                for (_, entry) in &mut part.delta_mut().entries {
                     *entry = entry.with_ttl_reduced_by(piece.age);
                 }
-                ReassemblyOutcome::Complete(Box::new(delta))
+                ReassemblyOutcome::Complete(Box::new(part))
             }
             Ok(_) | Err(_) => ReassemblyOutcome::Invalid("malformed"),
         }
@@ -268,7 +297,8 @@ impl DeltaReassembler {
         let mut requests = Vec::new();
         for partial in self.partial_deltas.values_mut().filter(|partial| partial.retry_at <= now) {
             partial.retry_count += 1;
-            requests.push(partial.next_request(now + partial.retry_delay(timeout)));
+            requests
+                .push(partial.next_request(now + partial.pacing.retry_delay(timeout, partial.retry_count)));
         }
         requests
     }
@@ -279,81 +309,89 @@ impl DeltaReassembler {
 }
 
 /// The sending side of transfers that split a large delta into datagram-sized pieces: a cache of encoded
-/// deltas, newest first. It ensures that all pieces of a transfer come from the same bytes, even if the owner
-/// writes in the meantime.
-#[derive(Debug, Default)]
-pub(crate) struct EncodedDeltaCache(VecDeque<EncodedDelta>);
+/// deltas. It ensures that all pieces of a transfer come from the same bytes, even if the owner writes in the
+/// meantime.
+#[derive(Debug)]
+pub(crate) struct EncodedDeltaCache(LruList<EncodedDelta>);
 
 #[derive(Debug)]
 struct EncodedDelta {
     digest_entry: DigestEntry,
+    chunks: Option<ChunkRequest>,
     encoded_at: Moment,
-    last_used_at: Moment,
     checksum: u32,
     encoded_bytes: Vec<u8>,
 }
 
+impl Default for EncodedDeltaCache {
+    fn default() -> Self {
+        Self(LruList::new(Self::MAX_CACHED_DELTAS, StateSize { keys: 0, bytes: Self::MAX_CACHED_BYTES }))
+    }
+}
+
 impl EncodedDeltaCache {
-    /// The maximum number of cached deltas.
-    const MAX_CACHED_DELTAS: usize = 16;
+    /// The maximum number of cached deltas. Fast peers ask for many between two requests of a slow one.
+    const MAX_CACHED_DELTAS: usize = 512;
     /// The maximum total size of the cached deltas in bytes. The newest delta is kept regardless of its size.
     const MAX_CACHED_BYTES: usize = 16 << 20;
     /// The time after which an unused delta is evicted.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// Returns the pieces that `request` asks for, each of at most `max_piece_len` bytes. Calls `build_delta`
-    /// if the delta is not cached.
+    /// Returns the pieces that `request` and `chunks` ask for, each of at most `max_piece_len` bytes. Calls
+    /// `build_part` if they are not cached.
     pub(crate) fn requested_pieces(
         &mut self,
         request: &FetchPieces,
+        chunks: Option<&ChunkRequest>,
         max_piece_len: usize,
         now: Moment,
-        build_delta: impl FnOnce() -> Option<Delta>,
+        build_part: impl FnOnce() -> Option<TransferPart>,
     ) -> Vec<Piece> {
-        self.0.retain(|cached| now.since(cached.last_used_at) < Self::IDLE_TIMEOUT);
-        if !self.0.iter().any(|cached| cached.digest_entry == request.line) {
-            let Some(delta) = build_delta() else { return Vec::new() };
-            let bytes = wire::encode_delta(&delta);
-            let checksum = crc32fast::hash(&bytes);
-            self.0.push_front(EncodedDelta {
-                digest_entry: request.line,
+        self.expire(now);
+        let digest_entry = request.line;
+        let cached =
+            self.0.take(|cached| cached.digest_entry == digest_entry && cached.chunks.as_ref() == chunks);
+        let encode = || {
+            let encoded_bytes = build_part()?.encode();
+            let checksum = crc32fast::hash(&encoded_bytes);
+            Some(EncodedDelta {
+                digest_entry,
+                chunks: chunks.cloned(),
                 encoded_at: now,
-                last_used_at: now,
                 checksum,
-                encoded_bytes: bytes,
-            });
-            self.evict_beyond_limits();
-        }
-        let Some(cached) = self.0.iter_mut().find(|cached| cached.digest_entry == request.line) else {
-            return Vec::new();
+                encoded_bytes,
+            })
         };
-        cached.last_used_at = now;
-        let Ok(total) = u32::try_from(cached.encoded_bytes.len()) else { return Vec::new() };
-        let requested_bytes = cached.encoded_bytes.get(request.offset as usize..).unwrap_or_default();
-        let chunks =
-            requested_bytes.chunks(max_piece_len).take(request.count.min(PIECES_PER_REQUEST) as usize);
-        let offsets =
-            (0..).map(|index| request.offset + index * u32::try_from(max_piece_len).unwrap_or(u32::MAX));
-        let build_piece = |(offset, bytes): (u32, &[u8])| {
-            let digest_entry = cached.digest_entry;
-            let checksum = cached.checksum;
-            let age = now.since(cached.encoded_at);
-            Piece { line: digest_entry, total, checksum, age, offset, bytes: bytes.to_vec() }
-        };
-        offsets.zip(chunks).map(build_piece).collect()
+        let Some(cached) = cached.or_else(encode) else { return Vec::new() };
+        let pieces = cached.pieces(request, max_piece_len, now);
+        let size = StateSize { keys: 0, bytes: cached.encoded_bytes.len() };
+        self.0.insert(cached, size, now);
+        pieces
     }
 
-    /// Evicts the oldest deltas until the cache is within its limits. The newest delta always stays.
-    fn evict_beyond_limits(&mut self) {
-        let mut total_bytes = 0;
-        let mut kept_count = 0;
-        for cached in self.0.iter().take(Self::MAX_CACHED_DELTAS) {
-            total_bytes += cached.encoded_bytes.len();
-            if kept_count > 0 && total_bytes > Self::MAX_CACHED_BYTES {
-                break;
-            }
-            kept_count += 1;
-        }
-        self.0.truncate(kept_count);
+    pub(crate) fn expire(&mut self, now: Moment) {
+        self.0.expire(now - Self::IDLE_TIMEOUT);
+    }
+}
+
+impl EncodedDelta {
+    fn pieces(&self, request: &FetchPieces, max_piece_len: usize, now: Moment) -> Vec<Piece> {
+        let Ok(total) = u32::try_from(self.encoded_bytes.len()) else { return Vec::new() };
+        let requested_bytes = self.encoded_bytes.get(request.offset as usize..).unwrap_or_default();
+        let age = now.since(self.encoded_at);
+        let build_piece = |(offset, bytes): (u32, &[u8])| Piece {
+            line: self.digest_entry,
+            total,
+            checksum: self.checksum,
+            age,
+            offset,
+            bytes: bytes.to_vec(),
+        };
+        (request.offset..total)
+            .step_by(max_piece_len)
+            .zip(requested_bytes.chunks(max_piece_len))
+            .take(request.count.min(MAX_WINDOW) as usize)
+            .map(build_piece)
+            .collect()
     }
 }

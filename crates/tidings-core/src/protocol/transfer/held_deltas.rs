@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocol::transfer::scheduler::FetchId;
 use crate::types::delta::Delta;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::Sender;
+use crate::wire::transfer_section::FetchId;
 
 /// The maximum number of deltas that are held at a time, which equals the number of concurrent fetches.
 const MAX_HELD_DELTAS: usize = 4;

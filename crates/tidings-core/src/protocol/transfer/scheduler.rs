@@ -17,8 +17,9 @@ use std::time::Duration;
 use self::race::{Contender, Race, STALL_TIME, Verdict};
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
+use crate::wire::transfer_section::{FetchId, Progress};
 
-/// The maximum number of concurrent fetches on each transport. One of them is reserved for a challenger.
+/// The maximum number of concurrent fetches on each transport. The last place is only for trials.
 const MAX_FETCHES: usize = 4;
 /// The maximum number of races that one route leads, so that one slow peer cannot take all the places.
 const MAX_LEADERS_PER_ROUTE: usize = 2;
@@ -28,6 +29,9 @@ const MAX_DEFEATS: usize = 64;
 /// others. Sources that fail at once would otherwise end every race before its first search. This is also
 /// the minimum time between two such searches.
 const RECENT_DEFEAT: Duration = Duration::from_secs(2);
+
+/// The time after which a subject that has lost its place to faster ones gets another trial.
+const RETRIAL_WAIT: Duration = Duration::from_secs(8);
 
 /// The state that a fetch requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,10 +87,6 @@ impl Demand {
     }
 }
 
-/// The identifier of a fetch within one node. Ids are never reused.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FetchId(u64);
-
 /// One transfer from one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlannedFetch {
@@ -101,6 +101,8 @@ pub(crate) enum Action {
     Close(FetchId),
     /// Ask a few more peers what they have, because no untried source of the subject is known.
     FindSources(Subject),
+    /// Tell the source at this address how a fetch is going.
+    Report(SocketAddr, Progress),
 }
 
 /// The way in which a fetch ended, if the scheduler did not close it.
@@ -122,6 +124,10 @@ pub(crate) struct Scheduler {
     defeated_at: BTreeMap<Route, Moment>,
     /// The peer that is preferred in the next plan, because its fetch was interrupted.
     interrupted_peer: Option<NodeId>,
+    /// Until when each peer has told this node not to ask for a subject.
+    postponed_until: BTreeMap<(NodeId, Subject), Moment>,
+    /// Until when each subject that has lost its place must not take the place for trials.
+    displaced_until: BTreeMap<Subject, Moment>,
     last_early_search_at: Option<Moment>,
     actions: Vec<Action>,
     next_plan_at: Option<Moment>,
@@ -141,15 +147,33 @@ impl Scheduler {
         self.fetches().any(|fetch| fetch.subjects.contains(&subject))
     }
 
+    /// Returns whether this node fetches from `peer`, or waits for its turn there.
     pub(crate) fn is_fetching_from(&self, peer: NodeId) -> bool {
         self.fetches().any(|fetch| fetch.route.peer == peer)
+            || self.postponed_until.keys().any(|(other, _)| *other == peer)
     }
 
     /// Records that `len` bytes have arrived for a fetch.
     pub(crate) fn on_bytes(&mut self, id: FetchId, len: usize, now: Moment) {
         if let Some(contender) = self.contender_mut(id) {
             contender.on_bytes(len, now);
-            self.wake_at(now + STALL_TIME);
+            let report = contender.poll_report(now);
+            self.wake_at(if report.is_some() { now } else { now + STALL_TIME });
+            self.actions.extend(report);
+        }
+    }
+
+    /// Closes a fetch whose source `peer` has told this node to wait `until` later. Another peer is receiving
+    /// the same state, and will become a source.
+    pub(crate) fn postpone(&mut self, id: FetchId, peer: NodeId, until: Moment, now: Moment) {
+        if self.fetches().any(|fetch| (fetch.id, fetch.route.peer) == (id, peer))
+            && let Some(fetch) = self.on_end(id, FetchEnd::Failed, now)
+        {
+            self.actions.push(Action::Close(id));
+            for subject in fetch.subjects {
+                self.postponed_until.insert((peer, subject), until);
+                self.search_early(subject, now);
+            }
         }
     }
 
@@ -166,6 +190,8 @@ impl Scheduler {
         let contender = self.contender_mut(id)?;
         let end = if end == FetchEnd::Complete && contender.is_fruitless() { FetchEnd::Failed } else { end };
         let fetch = contender.fetch.clone();
+        let report = contender.final_report().filter(|_| end == FetchEnd::Complete);
+        self.actions.extend(report);
         let index = self.races.iter().position(|race| race.fetches().any(|fetch| fetch.id == id))?;
         self.next_plan_at = Some(now);
         let race = &mut self.races[index];
@@ -195,9 +221,15 @@ impl Scheduler {
 
     /// Decides the races that are due, starts and challenges fetches, and returns what the node has to do.
     pub(crate) fn plan(&mut self, now: Moment, demand: &Demand) -> Vec<Action> {
-        self.next_plan_at = None;
+        self.postponed_until.retain(|_, until| *until > now);
+        self.displaced_until.retain(|_, until| *until > now);
+        self.next_plan_at = self.postponed_until.values().chain(self.displaced_until.values()).min().copied();
+        let demand = &self.without_postponed_routes(demand);
         for index in (0..self.races.len()).rev() {
             self.judge_race(index, now, demand);
+        }
+        for transport in [Transport::Stream, Transport::Pieces] {
+            self.free_place_for_trials(transport, now);
         }
         self.start_races(now, demand);
         // The race that has waited longest gets the place that is reserved for a challenger.
@@ -209,10 +241,38 @@ impl Scheduler {
         std::mem::take(&mut self.actions)
     }
 
+    fn without_postponed_routes(&self, demand: &Demand) -> Demand {
+        let mut demand = demand.clone();
+        for (&subject, routes) in &mut demand.routes {
+            routes.retain(|route| !self.postponed_until.contains_key(&(route.peer, subject)));
+        }
+        demand
+    }
+
+    /// Ends the trial of a race that has taken the last place on `transport`. Most such races are over by then.
+    /// Otherwise the race is closed, unless it is fast enough to displace another.
+    fn free_place_for_trials(&mut self, transport: Transport, now: Moment) {
+        let mut races: Vec<_> = self.races.iter().enumerate().collect();
+        races.retain(|(_, race)| race.leader.fetch.route.transport == transport);
+        races.sort_by_key(|(_, race)| race.leader.fetch.id);
+        let Some((newest_index, newest)) = races.pop().filter(|_| races.len() + 1 >= MAX_FETCHES) else {
+            return;
+        };
+        let slower = races.iter().rfind(|(_, race)| newest.leader.can_displace(&race.leader, now));
+        let loser_index = slower.map_or(newest_index, |(index, _)| *index);
+        if self.is_due(newest.first_trial_ends_at(), now) {
+            let loser = self.races[loser_index].leader.fetch.clone();
+            self.displaced_until.extend(loser.subjects.iter().map(|&subject| (subject, now + RETRIAL_WAIT)));
+            self.wake_at(now + RETRIAL_WAIT);
+            self.record_defeat(loser.route, now);
+            self.close_race(loser_index, None);
+        }
+    }
+
     fn judge_race(&mut self, index: usize, now: Moment, demand: &Demand) {
-        let leader = &self.races[index].leader;
+        let leader = &mut self.races[index].leader;
         let is_needed = leader.fetch.subjects.iter().any(|subject| demand.routes.contains_key(subject));
-        if !is_needed && self.is_due(leader.unneeded_close_at(), now) {
+        if leader.close_at(is_needed, now).is_some_and(|at| self.is_due(at, now)) {
             self.close_race(index, None);
             return;
         }
@@ -233,20 +293,49 @@ impl Scheduler {
             demand.routes.keys().copied().filter(|&subject| !self.is_fetching(subject)).collect();
         while let Some(&subject) = waiting.first() {
             let is_usable = |route: &Route| {
-                self.can_lead(*route) && !self.is_covered_by_full_fetch(subject, *route, demand)
+                self.can_lead(subject, *route) && !self.is_covered_by_full_fetch(subject, *route, demand)
             };
             if let Some(route) = self.best_route(demand.routes_to(subject).filter(is_usable)) {
-                let subjects = demand.available_over(route, &waiting);
+                let mut subjects = demand.available_over(route, &waiting);
+                // A subject that has a better source must not queue behind this one.
+                subjects.retain(|&other| {
+                    other == subject
+                        || demand.routes_to(other).all(|rival| self.rank(route) <= self.rank(rival))
+                });
                 waiting.retain(|subject| !subjects.contains(subject));
-                let leader = self.start_fetch(route, subjects, now);
-                self.races.push(Race::new(leader, demand.round_trip_time, now));
-                let is_recent = |at: Option<Moment>| at.is_some_and(|at| now.since(at) < RECENT_DEFEAT);
-                if is_recent(self.last_defeat(route)) && !is_recent(self.last_early_search_at) {
-                    self.last_early_search_at = Some(now);
-                    self.actions.push(Action::FindSources(subject));
+                if subject == Subject::Everything {
+                    self.close_races_covered_by(route, demand);
+                }
+                let leader = self.start_fetch(route, subjects, demand, now);
+                let race = Race::new(leader, demand.round_trip_time, now);
+                if self.races.len() + 1 >= MAX_FETCHES {
+                    self.wake_at(race.first_trial_ends_at());
+                }
+                self.races.push(race);
+                if self.last_defeat(route).is_some_and(|at| now.since(at) < RECENT_DEFEAT) {
+                    self.search_early(subject, now);
                 }
             }
             waiting.remove(&subject);
+        }
+    }
+
+    /// Closes the streams that a new fetch of everything over `route` would duplicate, if they can be resumed.
+    fn close_races_covered_by(&mut self, route: Route, demand: &Demand) {
+        for index in (0..self.races.len()).rev() {
+            let leader = &self.races[index].leader;
+            let is_covered = demand.is_joining && leader.fetch.route.transport == Transport::Stream
+                || leader.fetch.route == route;
+            if is_covered && leader.is_cheap_to_close() {
+                self.close_race(index, None);
+            }
+        }
+    }
+
+    fn search_early(&mut self, subject: Subject, now: Moment) {
+        if self.last_early_search_at.is_none_or(|at| now.since(at) >= RECENT_DEFEAT) {
+            self.last_early_search_at = Some(now);
+            self.actions.push(Action::FindSources(subject));
         }
     }
 
@@ -286,14 +375,23 @@ impl Scheduler {
             && self.has_capacity(route.transport)
             && !planted!(NeverChallengesSlowFetch)
         {
-            let challenger = self.start_fetch(route, demand.available_over(route, &subjects), now);
+            let challenger = self.start_fetch(route, demand.available_over(route, &subjects), demand, now);
             self.races[index].start_trial(challenger, now);
             self.wake_at(self.races[index].trial_ends_at);
         }
     }
 
     fn best_route(&self, routes: impl Iterator<Item = Route>) -> Option<Route> {
-        routes.min_by_key(|&route| (Some(route.peer) != self.interrupted_peer, self.last_defeat(route)))
+        routes.min_by_key(|&route| self.rank(route))
+    }
+
+    /// Returns a key that is lowest for the most promising route.
+    fn rank(&self, route: Route) -> impl Ord {
+        (
+            Some(route.peer) != self.interrupted_peer,
+            self.is_fetching_from(route.peer),
+            self.last_defeat(route),
+        )
     }
 
     fn last_defeat(&self, route: Route) -> Option<Moment> {
@@ -313,19 +411,25 @@ impl Scheduler {
         self.fetches().filter(|fetch| fetch.route.transport == transport).count() < MAX_FETCHES
     }
 
-    fn can_lead(&self, route: Route) -> bool {
+    fn can_lead(&self, subject: Subject, route: Route) -> bool {
+        let max_leaders = MAX_FETCHES - usize::from(self.displaced_until.contains_key(&subject));
         let leading_routes = self.races.iter().map(|race| race.leader.fetch.route);
         self.has_capacity(route.transport)
-            && leading_routes.clone().filter(|other| other.transport == route.transport).count()
-                < MAX_FETCHES - 1
+            && leading_routes.clone().filter(|other| other.transport == route.transport).count() < max_leaders
             && leading_routes.filter(|other| *other == route).count() < MAX_LEADERS_PER_ROUTE
     }
 
-    fn start_fetch(&mut self, route: Route, subjects: BTreeSet<Subject>, now: Moment) -> Contender {
+    fn start_fetch(
+        &mut self,
+        route: Route,
+        subjects: BTreeSet<Subject>,
+        demand: &Demand,
+        now: Moment,
+    ) -> Contender {
         self.last_fetch_id.0 += 1;
         let fetch = PlannedFetch { id: self.last_fetch_id, route, subjects };
         self.actions.push(Action::Start(fetch.clone()));
-        Contender::new(fetch, now)
+        Contender::new(fetch, demand.round_trip_time, now)
     }
 
     /// Removes a race, and closes its fetches apart from one that has already `ended`.

@@ -12,11 +12,17 @@ use crate::protocol::peers::join_progress::InitialSyncPeer;
 use crate::protocol::transfer::delta_pieces::{DeltaReassembler, EncodedDeltaCache};
 use crate::protocol::transfer::held_deltas::HeldDeltas;
 use crate::protocol::transfer::over_limit_deltas::OverLimitDeltas;
+use crate::protocol::transfer::pinned_replicas::PinnedReplicas;
 use crate::protocol::transfer::scheduler::{PlannedFetch, Subject};
+use crate::protocol::transfer::shadows::Shadows;
+use crate::protocol::transfer::uploads::Uploads;
+use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
+use crate::types::state_size::StateSize;
 use crate::types::time::Moment;
+use crate::wire::transfer_section::{TransferPart, TransferRequest, TransferSection};
 use crate::wire::transport::{StreamEnd, StreamId};
 
 /// The open streams of a node, their failure history, and the UDP transfers (deltas split into datagram-sized
@@ -38,6 +44,9 @@ pub(crate) struct Streams {
     pub(crate) reassembler: DeltaReassembler,
     pub(crate) encoded_deltas: EncodedDeltaCache,
     pub(crate) held_deltas: HeldDeltas,
+    pub(crate) shadows: Shadows,
+    pub(crate) pinned_replicas: PinnedReplicas,
+    pub(crate) uploads: Uploads,
     address_block_duration: Duration,
 }
 
@@ -56,6 +65,8 @@ pub(crate) struct OutboundStream {
     /// The merged deltas of an owner that exceed the limits if applied one by one. `None` if no delta is held
     /// back.
     pub over_limit_deltas: Option<OverLimitDeltas>,
+    /// Whether the last frame added a chunk to a shadow replica, so that the peer has pinned the rest.
+    pub is_filling_shadow: bool,
     pub opened_at: Moment,
     /// The time at which the last complete message arrived or, before the first one, at which the stream was
     /// opened.
@@ -76,16 +87,46 @@ pub(crate) enum FetchScope {
 /// A stream that a peer opened to fetch state from this node.
 #[derive(Debug)]
 pub(crate) struct InboundStream {
-    /// The peer's digest entries for the owners that still have to be sent. `None` until the peer's request
-    /// arrives.
-    pub unsent_peer_entries: Option<VecDeque<DigestEntry>>,
-    /// Whether both nodes allow the responses to be compressed.
-    pub is_compressed: bool,
+    /// `None` until the peer's request arrives.
+    pub response: Option<PendingResponse>,
     /// The time at which the first response was sent. `None` before that.
     pub first_response_at: Option<Moment>,
     /// The time at which the stream is closed. Each response extends this by its transfer time at
     /// [`MIN_BYTES_PER_SECOND`].
     close_deadline: Moment,
+}
+
+/// What remains to be sent in response to a FETCH.
+#[derive(Debug)]
+pub(crate) struct PendingResponse {
+    pub peer: NodeId,
+    /// The peer's digest entries for the owners that still have to be sent.
+    pub peer_lacks: VecDeque<DigestEntry>,
+    /// `None` if the peer accepts no chunks.
+    pub request: Option<TransferRequest>,
+    /// Whether both nodes allow the frames to be compressed.
+    pub is_compressed: bool,
+    /// The section for the last frame, if an owner was left out because the peer has to wait for it.
+    pub wait: Option<TransferSection>,
+}
+
+impl PendingResponse {
+    /// Records that `part` is being sent after `peer_entry`, and queues what the peer will still lack.
+    pub(crate) fn advance(&mut self, cluster: &Cluster, peer_entry: DigestEntry, part: &TransferPart) {
+        if let Some(request) = &mut self.request {
+            request.chunks.cursors.retain(|cursor| cursor.owner != peer_entry.id);
+            request.chunks.cursors.extend(part.end());
+        }
+        let delta = part.delta();
+        if part.end().is_some() {
+            self.peer_lacks.push_front(peer_entry);
+        } else if delta.through < delta.max {
+            self.peer_lacks.push_front(delta.digest_entry());
+        } else if cluster.compare_digest_entry(&delta.digest_entry()).is_gt() {
+            // The owner has written since its replica was pinned, and must not keep the others waiting.
+            self.peer_lacks.push_back(delta.digest_entry());
+        }
+    }
 }
 
 /// The recent failures of streams to one address.
@@ -174,6 +215,7 @@ impl Streams {
     const FAILURE_SCORE_TO_BLOCK: u32 = 3;
 
     pub(crate) fn new(config: &Config) -> Self {
+        let replica_limits = StateSize { keys: config.max_keys, bytes: config.max_bytes }.times(2);
         Self {
             last_stream_id: 0,
             outbound: BTreeMap::new(),
@@ -184,8 +226,19 @@ impl Streams {
             reassembler: DeltaReassembler::new(config.max_stream_message_len()),
             encoded_deltas: EncodedDeltaCache::default(),
             held_deltas: HeldDeltas::default(),
+            shadows: Shadows::new(replica_limits),
+            pinned_replicas: PinnedReplicas::new(replica_limits),
+            uploads: Uploads::default(),
             address_block_duration: 30 * config.interval,
         }
+    }
+
+    /// Frees what unfinished transfers have left behind. Call it once in each round.
+    pub(crate) fn expire(&mut self, cluster: &Cluster, now: Moment) {
+        self.shadows.expire(cluster, now);
+        self.pinned_replicas.expire(now);
+        self.encoded_deltas.expire(now);
+        self.uploads.expire(now);
     }
 
     /// Registers a new outbound stream for `fetch`, and returns its id.
@@ -203,6 +256,7 @@ impl Streams {
             message_bytes: 0,
             received_bytes: 0,
             over_limit_deltas: None,
+            is_filling_shadow: false,
             opened_at: now,
             last_message_at: now,
             stall_deadline: now + STALL_TIMEOUT,
@@ -220,12 +274,7 @@ impl Streams {
         let id = self.allocate_stream_id();
         self.inbound.insert(
             id,
-            InboundStream {
-                unsent_peer_entries: None,
-                is_compressed: false,
-                first_response_at: None,
-                close_deadline: now + STALL_TIMEOUT,
-            },
+            InboundStream { response: None, first_response_at: None, close_deadline: now + STALL_TIMEOUT },
         );
         Some(id)
     }
@@ -328,16 +377,17 @@ impl Streams {
     }
 
     /// Records that `stream` was closed because it lost a race. A trial is too short for a stall timeout. If the
-    /// stream was silent while another peer already needs pieces, its address gets pieces next.
+    /// stream was silent, its address gets pieces as soon as streams to some address are known to fail.
     pub(crate) fn record_defeat(&mut self, stream: &OutboundStream, now: Moment) {
         self.silent_addresses.retain(|_, until| *until > now);
-        if stream.received_bytes < MIN_PROGRESS_BYTES && !self.reassembler.is_empty() {
+        if stream.received_bytes < MIN_PROGRESS_BYTES {
             self.silent_addresses.insert(stream.fetch.route.address, now + self.address_block_duration);
         }
     }
 
     pub(crate) fn prefers_pieces(&self, address: SocketAddr, now: Moment) -> bool {
         self.silent_addresses.get(&address).is_some_and(|until| *until > now)
+            && self.blocked_addresses(now).next().is_some()
     }
 
     /// Records that a stream to `address` has succeeded, which clears the failures of that address.

@@ -60,31 +60,36 @@ impl Cluster {
     /// bytes, even on its own.
     pub(crate) fn needs_stream(&self, peer_entry: &DigestEntry, datagram_size: usize) -> bool {
         let max_bytes = size::max_bytes_per_version(datagram_size);
-        self.next_version_len(peer_entry) > max_bytes
+        self.next_version_len(peer_entry, max_bytes) > max_bytes
     }
 
     /// Returns an upper bound on the size in bytes of a delta that carries only the next version that the
     /// peer lacks.
     pub(crate) fn next_delta_len(&self, peer_entry: &DigestEntry) -> usize {
-        self.next_version_len(peer_entry) + size::MAX_DELTA_HEADER_LEN
+        self.next_version_len(peer_entry, usize::MAX) + size::MAX_DELTA_HEADER_LEN
     }
 
-    fn next_version_len(&self, peer_entry: &DigestEntry) -> usize {
+    pub(crate) fn next_version_len(&self, peer_entry: &DigestEntry, stop_after_bytes: usize) -> usize {
         self.delta_source(peer_entry)
-            .map_or(0, |source| source.next_version_len(peer_entry.replica_revision()))
+            .map_or(0, |source| source.next_version_len(peer_entry.replica_revision(), stop_after_bytes))
     }
 
     /// Estimates how many bytes of the owner's state the peer lacks. Counting stops soon after the total
     /// exceeds `stop_after_bytes`.
     pub(crate) fn estimate_missing_bytes(&self, peer_entry: &DigestEntry, stop_after_bytes: usize) -> usize {
-        let Some(source) = self.delta_source(peer_entry) else { return 0 };
-        let source_bytes = source.estimate_missing_bytes(peer_entry.replica_revision(), stop_after_bytes);
-        let source_revision = (source.generation(), source.max_version());
-        // After a retained tail, the peer still lacks the versions since the collection.
-        let later_bytes = self.endpoint(peer_entry.id).map_or(0, |endpoint| {
-            endpoint.replica().estimate_missing_bytes(Some(source_revision), stop_after_bytes)
-        });
-        source_bytes + later_bytes
+        let mut peer_entry = *peer_entry;
+        let mut total_bytes = 0;
+        // After a retained tail, the peer still lacks the versions since that collection.
+        while let Some(source) = self.delta_source(&peer_entry) {
+            let bytes = source.estimate_missing_bytes(peer_entry.replica_revision(), stop_after_bytes);
+            total_bytes += bytes;
+            if bytes == 0 || total_bytes > stop_after_bytes || self.retained_tails.is_empty() {
+                break;
+            }
+            peer_entry.generation = source.generation();
+            peer_entry.max = source.max_version();
+        }
+        total_bytes
     }
 
     /// Returns an upper bound on the number of the owner's versions that the peer lacks.

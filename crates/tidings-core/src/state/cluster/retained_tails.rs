@@ -1,13 +1,20 @@
-//! Keeps the [`ReplicaTail`] of each owner that has recently collected its tombstones.
+//! Keeps a [`ReplicaTail`] for each recent collection of an owner's tombstones.
+//!
+//! A slow peer can miss several collections while it receives one reset, and would then need the next. If its
+//! link can keep up with the owner at all, it misses fewer bytes than the reset has. Tails of the replica's
+//! own size therefore let it catch up.
 
 use super::Cluster;
 use crate::state::replica::Replica;
 use crate::state::replica::tail::ReplicaTail;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
+use crate::types::state_size::StateSize;
 
 /// For how many rounds a tail is kept. It may hold values that have since been overwritten or deleted.
-const TAIL_RETENTION_ROUNDS: u64 = 30;
+const TAIL_RETENTION_ROUNDS: u64 = 900;
+/// The maximum number of tails of one owner. Collections are at least ten rounds apart by default.
+const MAX_TAILS: usize = 90;
 
 #[derive(Debug)]
 pub(super) struct RetainedTail {
@@ -16,29 +23,47 @@ pub(super) struct RetainedTail {
 }
 
 impl Cluster {
-    /// Keeps the tail of the replica of node `id`, whose tombstones are about to be collected. This replaces
-    /// the tail from an earlier collection.
+    /// Keeps the tail of the replica of node `id`, whose tombstones are about to be collected. Earlier tails
+    /// stay if they lead to this one, as far as the limits allow.
     pub(crate) fn retain_tail(&mut self, id: NodeId) {
-        let last_round = self.round + TAIL_RETENTION_ROUNDS;
-        match self.endpoint(id).and_then(|endpoint| ReplicaTail::new(endpoint.replica())) {
-            Some(tail) => self.retained_tails.insert(id, RetainedTail { tail, last_round }),
-            None => self.retained_tails.remove(&id),
-        };
+        let mut tails = self.retained_tails.remove(&id).unwrap_or_default();
+        let Some(replica) = self.endpoint(id).map(|endpoint| endpoint.replica()) else { return };
+        let Some(tail) = ReplicaTail::new(replica) else { return };
+        if tails.first().is_some_and(|previous| !previous.tail.is_followed_by(&tail)) {
+            tails.clear();
+        }
+        tails.insert(0, RetainedTail { tail, last_round: self.round + TAIL_RETENTION_ROUNDS });
+        tails.truncate(MAX_TAILS);
+        let limits = StateSize { bytes: replica.bytes(), ..self.max_state_per_node };
+        let mut total = StateSize { keys: 0, bytes: 0 };
+        tails.retain(|retained| {
+            total.keys += retained.tail.size().keys;
+            total.bytes += retained.tail.size().bytes;
+            total.is_within(limits)
+        });
+        self.retained_tails.insert(id, tails);
     }
 
     /// Drops the tails that are too old, and those of forgotten nodes.
     pub(super) fn expire_tails(&mut self) {
-        self.retained_tails
-            .retain(|&id, retained| self.round <= retained.last_round && self.endpoints.get(id).is_some());
+        self.retained_tails.retain(|&id, tails| {
+            tails.retain(|retained| self.round <= retained.last_round);
+            !tails.is_empty() && self.endpoints.get(id).is_some()
+        });
     }
 
-    /// Returns the replica from which to build the next delta for a peer that sent `peer_entry`. This is the
+    /// Returns the replica from which to build the next delta for a peer that sent `peer_entry`. This is a
     /// retained tail if that spares the peer a reset. Returns `None` if the owner is unknown.
-    pub(super) fn delta_source(&self, peer_entry: &DigestEntry) -> Option<&Replica> {
+    pub(crate) fn delta_source(&self, peer_entry: &DigestEntry) -> Option<&Replica> {
         let current = self.endpoint(peer_entry.id)?.replica();
-        let retained = self.retained_tails.get(&peer_entry.id);
-        let tail = retained
-            .and_then(|retained| retained.tail.replica_for_peer(current, peer_entry.replica_revision()?));
+        let tails = self.retained_tails.get(&peer_entry.id).filter(|tails| {
+            peer_entry.max < current.gc_version()
+                && tails.first().is_some_and(|newest| newest.tail.leads_to(current))
+        });
+        let tail = tails
+            .into_iter()
+            .flatten()
+            .find_map(|retained| retained.tail.replica_for_peer(peer_entry.replica_revision()?));
         Some(tail.unwrap_or(current))
     }
 }

@@ -39,12 +39,14 @@ impl Replica {
             (cursor.owner, cursor.generation, cursor.base) == (owner, self.generation, base)
                 && (base..=through).contains(&cursor.through)
                 && (self.gc_version <= cursor.through || planted!(ContinuesShadowAcrossCollection))
-                && encoded_entries_len(self.writes_behind(cursor, through)) <= MAX_CATCH_UP_BYTES
+                && encoded_entries_len(self.writes_behind(cursor, through), MAX_CATCH_UP_BYTES)
+                    <= MAX_CATCH_UP_BYTES
         };
         let cursor = request.cursors.iter().filter(can_continue).max_by_key(|cursor| &cursor.last_key);
 
         let mut unsent = self
-            .entries()
+            .entries
+            .starting_at_key(cursor.map_or("", |cursor| cursor.last_key.as_str()))
             .skip_while(|(key, _)| cursor.is_some_and(|cursor| **key <= cursor.last_key))
             .filter(|(_, entry)| base < entry.version && entry.version <= through)
             .peekable();

@@ -79,15 +79,24 @@ impl EntryStore {
 
     /// Iterates over the entries whose keys start with `prefix`, in key order.
     pub(super) fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
+        self.starting_at_key(prefix).take_while(move |(key, _)| key.as_str().starts_with(prefix))
+    }
+
+    /// Iterates over the entries from `first_key` on, in key order.
+    pub(super) fn starting_at_key<'a>(
+        &'a self,
+        first_key: &'a str,
+    ) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
         let (list_entries, indexed_by_key) = match self {
-            Self::SortedList(list) => (&list[search_key(list, prefix).unwrap_or_else(|index| index)..], None),
+            Self::SortedList(list) => {
+                (&list[search_key(list, first_key).unwrap_or_else(|index| index)..], None)
+            }
             Self::Indexed(indexed) => (&[][..], Some(&indexed.by_key)),
         };
-        let key_range = (Bound::Included(prefix), Bound::Unbounded);
+        let key_range = (Bound::Included(first_key), Bound::Unbounded);
         let indexed_entries =
             indexed_by_key.into_iter().flat_map(move |by_key| by_key.range::<str, _>(key_range));
-        let entries_from_prefix = list_entries.iter().map(|(key, entry)| (key, entry)).chain(indexed_entries);
-        entries_from_prefix.take_while(move |(key, _)| key.as_str().starts_with(prefix))
+        list_entries.iter().map(|(key, entry)| (key, entry)).chain(indexed_entries)
     }
 
     /// Stores `entry` under `key`, and returns the entry that it replaces, if any.

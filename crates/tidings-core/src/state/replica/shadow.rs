@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::types::delta::Delta;
 use crate::types::delta_chunk::{ChunkCursor, DeltaChunk};
 use crate::types::key_value::{Entry, Key};
-use crate::types::state_size::StateSize;
+use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::Moment;
 use crate::types::version::Version;
 
@@ -58,19 +58,22 @@ impl ShadowReplica {
         let end = chunk.end().filter(|_| !planted!(SwapsInIncompleteShadow));
         let mut delta = chunk.partial_delta;
         let mut entries = BTreeMap::new();
+        let mut bytes = 0;
         if let Some(shadow) = shadow
             && let Some((_, after_key)) = &chunk.after
         {
             delta.max = delta.max.max(shadow.max);
             entries = shadow.entries;
+            bytes = shadow.size.bytes;
             if *after_key < shadow.cursor.last_key {
                 entries.retain(|key, _| key <= after_key);
+                bytes = entries.iter().map(|(key, entry)| key_value_bytes(key, entry.value.as_ref())).sum();
             }
         }
+        let writes = delta.entries.iter().map(|(key, entry)| (key, entry.value.as_ref()));
+        let size = StateSize { keys: entries.len(), bytes }.after_writes(writes, |key| entries.get(key));
         entries.extend(delta.entries.drain(..).map(|(key, entry)| (key, entry.to_local_time(now))));
         if let Some(cursor) = end {
-            let values = entries.iter().map(|(key, entry)| (key, entry.value.as_ref()));
-            let size = StateSize { keys: 0, bytes: 0 }.after_writes(values, |_| None);
             return Assembly::Partial(Self { cursor, max: delta.max, entries, size });
         }
         delta.entries.extend(entries.into_iter().map(|(key, entry)| (key, entry.to_relative_time(now))));

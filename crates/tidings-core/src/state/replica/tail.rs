@@ -6,7 +6,7 @@
 
 use super::Replica;
 use crate::types::key_value::Key;
-use crate::types::state_size::key_value_bytes;
+use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::version::{Generation, Version};
 
 /// A replica of at most this many bytes has no tail, because its reset is cheap.
@@ -20,8 +20,8 @@ pub(crate) struct ReplicaTail {
 }
 
 impl ReplicaTail {
-    /// Copies the newest whole versions of `replica`, up to a quarter of its bytes. For a peer that lacks
-    /// more, a reset is less than four times as large as the missing versions.
+    /// Copies the newest whole versions of `replica`, up to half of its bytes. For a peer that lacks
+    /// more, a reset is less than twice as large as the missing versions.
     ///
     /// Returns `None` if the replica is so small that it needs no tail.
     pub(crate) fn new(replica: &Replica) -> Option<Self> {
@@ -32,7 +32,7 @@ impl ReplicaTail {
         let mut newest_first = replica.entries_from((Version(0), Key::lower_bound())).rev();
         let (_, first_omitted) = newest_first.find(|(key, entry)| {
             tail_bytes += key_value_bytes(key, entry.value.as_ref());
-            tail_bytes > replica.bytes() / 4
+            tail_bytes > replica.bytes() / 2
         })?;
         let base_version = first_omitted.version.max(replica.gc_version);
         let entries = replica.entries_after(base_version).map(|(key, entry)| (key.clone(), entry.clone()));
@@ -40,19 +40,26 @@ impl ReplicaTail {
         Some(Self { base_version, replica })
     }
 
-    /// Returns the tail's entries if a peer at `peer_revision` would need a reset from the `current` replica,
-    /// and no longer would after receiving them.
-    pub(crate) fn replica_for_peer(
-        &self,
-        current: &Replica,
-        peer_revision: (Generation, Version),
-    ) -> Option<&Replica> {
+    pub(crate) fn size(&self) -> StateSize {
+        self.replica.size()
+    }
+
+    /// Returns whether a peer that has received this tail can go on with `later`.
+    pub(crate) fn is_followed_by(&self, later: &Self) -> bool {
+        self.leads_to(&later.replica) && self.replica.max_version >= later.base_version
+    }
+
+    /// Returns whether a peer that has received this tail needs no reset from `later`.
+    pub(crate) fn leads_to(&self, later: &Replica) -> bool {
+        self.replica.generation == later.generation
+            && (later.gc_version..later.max_version).contains(&self.replica.max_version)
+    }
+
+    /// Returns the tail's entries if they continue `peer_revision`.
+    pub(crate) fn replica_for_peer(&self, peer_revision: (Generation, Version)) -> Option<&Replica> {
         let (peer_generation, peer_version) = peer_revision;
-        let is_same_incarnation =
-            peer_generation == current.generation && self.replica.generation == current.generation;
-        let covers_peer = (self.base_version..current.gc_version).contains(&peer_version);
-        let reaches_collection =
-            (current.gc_version..current.max_version).contains(&self.replica.max_version);
-        (is_same_incarnation && covers_peer && reaches_collection).then_some(&self.replica)
+        let covers_peer = peer_generation == self.replica.generation
+            && (self.base_version..self.replica.max_version).contains(&peer_version);
+        covers_peer.then_some(&self.replica)
     }
 }

@@ -181,6 +181,8 @@ fn unrelated_fetch_does_not_prolong_the_wait_for_a_crashed_owner() {
     for index in 0..100 {
         sim.set(crashing, &format!("key-{index}"), &ballast(index, 300));
     }
+    // Only a node that accepts no chunks applies a part of a state while it joins.
+    sim.set_legacy_driver(true);
     let new_node = sim.start("new", config(), &[crashing]);
     sim.run_until(MINUTE, |sim| sim.value(new_node, crashing, "key-0").is_some()).expect("a part arrives");
     sim.run(SECOND / 2);
@@ -191,4 +193,19 @@ fn unrelated_fetch_does_not_prolong_the_wait_for_a_crashed_owner() {
     let value = ballast(0, 60_000);
     sim.set_many(slow, &["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| (key, value.as_str())));
     assert!(sim.run_until(10 * SECOND, |sim| sim.core(new_node).has_joined()).is_some());
+}
+
+/// In between the sizes that fit one response and those that are referred to a stream, a join must not wait for
+/// further rounds.
+#[test]
+fn join_takes_under_a_second_at_every_cluster_size() {
+    let mut sim = Simulation::new(0);
+    let seed = sim.start("seed", config(), &[]);
+    for index in 0..120 {
+        let node = sim.start(&format!("node-{index}"), config(), &[seed]);
+        sim.set(node, "description", &ballast(index, 100));
+        let elapsed = sim.run_until(MINUTE, |sim| sim.core(node).has_joined()).expect("the node joins");
+        assert!(elapsed < SECOND, "node {index}: {elapsed:?}");
+        sim.run(SECOND / 4);
+    }
 }

@@ -1,18 +1,14 @@
 //! One bad link must not delay a transfer that another peer could serve.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::Config;
 use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, ballast};
 
+use super::kbit_per_second;
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 const VALUE_BYTES: usize = 60_000;
-
-fn kbit_per_second(kbit: u32) -> NonZeroU32 {
-    NonZeroU32::new(kbit * 125).unwrap()
-}
 
 /// Asserts that `measure` stays within `limit` for ten random seeds. In half of the runs, the nodes that it
 /// starts first have legacy drivers.

@@ -43,9 +43,9 @@ impl Sources {
 /// The reason why datagrams do not suffice for an owner's updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Bulk {
-    /// There are many small updates. Only a stream helps, because pieces carry one version at a time.
+    /// There are many publications. Only a stream helps, because their pulls go on meanwhile.
     Backlog,
-    /// The next update does not fit into a datagram.
+    /// The next update does not fit into a datagram, or is the first of a long backlog of keys.
     Oversized,
 }
 

@@ -6,12 +6,14 @@
 
 use super::{Need, Needs, raise_target};
 use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 
 /// How often the target for one owner moves on to the writes that were made meanwhile.
 const MAX_EXTRA_PASSES: u8 = 2;
 
-/// An owner of which a joining node has applied a truncated delta.
+/// An owner of which a joining node has applied a truncated delta, usually because its source runs a release
+/// that sends no chunks.
 ///
 /// Such a delta omits the keys that its sender has seen overwritten (promise P1), and a peer that is less up
 /// to date will not send them either. The node therefore has to catch up with that sender. The deltas that
@@ -55,6 +57,10 @@ impl Needs {
         self.update_all(|_, need| {
             need.partial_state.take_if(|partial| partial.progress_at < cutoff && need.fetch.is_none());
         });
+    }
+
+    pub(crate) fn has_partial_state(&self, owner: NodeId) -> bool {
+        self.get(owner).is_some_and(|need| need.partial_state.is_some())
     }
 
     pub(crate) fn clear_partial_states(&mut self) {

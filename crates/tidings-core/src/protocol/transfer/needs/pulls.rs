@@ -31,10 +31,10 @@ impl Pull {
     /// Records that a part of the update has arrived, so that the rest is requested at once.
     pub(super) fn on_progress(&mut self, now: Moment) {
         self.next_request_at = now;
-        if self.class == RumorClass::Topics {
-            // Publications may expire before the next round, so only fruitless requests count.
-            self.request_count = 0;
-        }
+        // Only fruitless requests count. Publications may expire before the next round, so their pulls also
+        // forget earlier failures.
+        self.request_count =
+            if self.class == RumorClass::Topics { 0 } else { self.request_count.saturating_sub(1) };
     }
 }
 
@@ -97,7 +97,7 @@ impl Needs {
     /// rotate among the peers that announced it and whose addresses are validated.
     ///
     /// Each request is rescheduled after `retry_delay`, plus a quarter of that for every earlier request. An
-    /// update is abandoned after `max_requests` requests, or if there is no such peer to ask.
+    /// update is abandoned after `max_requests` fruitless requests, or if there is no such peer to ask.
     pub(crate) fn poll_due_update_requests(
         &mut self,
         now: Moment,

@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
-use super::{PlannedFetch, Transport};
+use super::{Action, PlannedFetch, Transport};
+use crate::protocol::transfer::uploads::MAX_SMALL_UPLOAD_BYTES;
 use crate::types::time::Moment;
+use crate::wire::size::MAX_FRAME_BYTES;
+use crate::wire::transfer_section::Progress;
 
 /// The time for which a leader runs before its first challenge, in addition to [`STARTUP_ROUND_TRIPS`].
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -15,6 +18,8 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
 pub(super) const STALL_TIME: Duration = Duration::from_secs(2);
 /// The number of times that the wait between challenges can double.
 const MAX_DOUBLINGS: u32 = 3;
+/// The leader's bytes beside which a trial costs so little that the last doubling is skipped.
+const BYTES_PER_CHALLENGE: usize = 96 << 10;
 /// The number of challenges after which the wait doubles even if untried sources remain.
 const QUICK_CHALLENGES: u32 = 5;
 /// The shortest trial, in addition to [`STARTUP_ROUND_TRIPS`].
@@ -33,6 +38,11 @@ const PIECE_SIZING_TIME: Duration = Duration::from_secs(3);
 const CHALLENGES_BEFORE_PIECE_SIZING: u32 = 2;
 /// The number of bytes that a stream can receive although its path drops all full-sized packets.
 const MAX_SILENT_BYTES: usize = 1_200;
+/// The time between two reports of a fetch's progress. The first report waits twice as long, and for
+/// [`SLOW_START_ROUND_TRIPS`].
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// The round trips during which the speed of a new stream says little about its link.
+const SLOW_START_ROUND_TRIPS: u32 = 8;
 
 /// A fetch and its progress.
 #[derive(Debug, Clone)]
@@ -43,20 +53,26 @@ pub(super) struct Contender {
     measured_bytes: usize,
     /// The received bytes that would be lost if the fetch were closed now.
     unapplied_bytes: usize,
+    total_bytes: usize,
     last_bytes_at: Moment,
+    next_report_at: Moment,
     /// When the fetch last brought something new.
     useful_at: Option<Moment>,
+    unneeded_since: Option<Moment>,
 }
 
 impl Contender {
-    pub(super) fn new(fetch: PlannedFetch, now: Moment) -> Self {
+    pub(super) fn new(fetch: PlannedFetch, round_trip_time: Duration, now: Moment) -> Self {
         Self {
             fetch,
             started_at: now,
             measured_bytes: 0,
             unapplied_bytes: 0,
+            total_bytes: 0,
             last_bytes_at: now,
+            next_report_at: now + 2 * REPORT_INTERVAL + SLOW_START_ROUND_TRIPS * round_trip_time,
             useful_at: None,
+            unneeded_since: None,
         }
     }
 
@@ -64,6 +80,31 @@ impl Contender {
         self.last_bytes_at = now;
         self.measured_bytes = self.measured_bytes.saturating_add(len);
         self.unapplied_bytes = self.unapplied_bytes.saturating_add(len);
+        self.total_bytes = self.total_bytes.saturating_add(len);
+    }
+
+    pub(super) fn poll_report(&mut self, now: Moment) -> Option<Action> {
+        (now >= self.next_report_at).then(|| {
+            self.next_report_at = now + REPORT_INTERVAL;
+            self.report(false)
+        })
+    }
+
+    /// Returns the report that frees this fetch's place at its source, unless it was too small to need one.
+    pub(super) fn final_report(&self) -> Option<Action> {
+        (self.total_bytes > MAX_SMALL_UPLOAD_BYTES).then(|| self.report(true))
+    }
+
+    fn report(&self, is_complete: bool) -> Action {
+        let progress = Progress { fetch: self.fetch.id, bytes: self.total_bytes, is_complete };
+        Action::Report(self.fetch.route.address, progress)
+    }
+
+    /// Returns whether this fetch is much faster than `other`, and has received more than closing that would lose.
+    pub(super) fn can_displace(&self, other: &Self, now: Moment) -> bool {
+        let age = |contender: &Self| now.since(contender.started_at).as_micros();
+        self.total_bytes > other.unapplied_bytes.max(MAX_SILENT_BYTES)
+            && self.total_bytes as u128 * age(other) > WINNING_SPEEDUP * other.total_bytes as u128 * age(self)
     }
 
     pub(super) fn on_applied(&mut self, has_updates: bool, now: Moment) {
@@ -75,8 +116,19 @@ impl Contender {
 
     /// Returns when to close this fetch if its subjects have arrived. The delay lets a fetch end by itself,
     /// or go on with newer updates.
-    pub(super) fn unneeded_close_at(&self) -> Moment {
-        self.useful_at.unwrap_or(self.started_at) + FIRST_WAIT
+    ///
+    /// A large value that keeps being overwritten is unneeded for a moment whenever a datagram skips it. A silent
+    /// stream has to outlast such moments, or it would never time out.
+    pub(super) fn close_at(&mut self, is_needed: bool, now: Moment) -> Option<Moment> {
+        self.unneeded_since = (!is_needed).then(|| self.unneeded_since.unwrap_or(now));
+        let unneeded_since = self.unneeded_since?;
+        let idle_since =
+            if self.is_silent() { unneeded_since } else { self.useful_at.unwrap_or(self.started_at) };
+        Some(idle_since + FIRST_WAIT)
+    }
+
+    pub(super) fn is_cheap_to_close(&self) -> bool {
+        self.unapplied_bytes <= MAX_FRAME_BYTES
     }
 
     pub(super) fn is_fruitless(&self) -> bool {
@@ -134,6 +186,11 @@ impl Race {
         [&self.leader].into_iter().chain(&self.challenger).map(|contender| &contender.fetch)
     }
 
+    /// Returns until when this race may keep the place that is reserved for trials.
+    pub(super) fn first_trial_ends_at(&self) -> Moment {
+        self.started_at + 2 * MIN_TRIAL + self.startup_time
+    }
+
     pub(super) fn is_leader_silent(&self) -> bool {
         self.leader.is_silent()
     }
@@ -144,7 +201,9 @@ impl Race {
             return self.measured_since;
         }
         let doublings = self.challenge_count.saturating_sub(if is_untried { QUICK_CHALLENGES } else { 0 });
-        let mut due_at = self.measured_since + doubled_wait(doublings);
+        // A stream can keep its low speed after its link has recovered, which only a challenge reveals.
+        let max_doublings = MAX_DOUBLINGS - u32::from(self.leader.measured_bytes >= BYTES_PER_CHALLENGE);
+        let mut due_at = self.measured_since + doubled_wait(doublings.min(max_doublings));
         // TCP backs off for many seconds after losses behind a long queue, even if the link is fast again.
         if self.leader.last_bytes_at > self.measured_since {
             due_at = due_at.min(self.leader.last_bytes_at + STALL_TIME);

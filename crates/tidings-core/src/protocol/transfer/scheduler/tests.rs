@@ -82,6 +82,7 @@ impl World {
                 }
                 Action::Close(id) => self.transfers.retain(|transfer| transfer.fetch.id != id),
                 Action::FindSources(_) => self.routes.append(&mut self.hidden_routes),
+                Action::Report(..) => {}
             }
         }
         self.planned_routes = demand.routes;
@@ -243,4 +244,25 @@ fn a_slow_peer_cannot_take_all_streams() {
     demand.routes.insert(OWNERS[0], vec![route(0, Transport::Stream)]);
     scheduler.plan(Moment::default(), &demand);
     assert!(scheduler.is_fetching(OWNERS[0]));
+}
+
+/// A stream can keep its low speed after its link has recovered.
+#[test]
+fn a_leader_at_200_kbit_per_second_is_challenged_every_five_seconds() {
+    for start_tick in (20..29).map(|seconds| seconds * TICKS_PER_SECOND) {
+        let mut world = World {
+            missing: [(Subject::Everything, 0)].into(),
+            routes: (0..3).map(|peer| route(peer, Transport::Stream)).collect(),
+            own_link: Some(1_300),
+            ..World::default()
+        };
+        world.plan();
+        while world.tick < start_tick || world.transfers.len() > 1 {
+            world.advance();
+        }
+        while world.transfers.len() == 1 {
+            assert!(world.tick < start_tick + 5 * TICKS_PER_SECOND, "{world:#?}");
+            world.advance();
+        }
+    }
 }

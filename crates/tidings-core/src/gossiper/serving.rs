@@ -1,0 +1,224 @@
+//! Responds to fetches, on streams and in pieces. `state_transfer.rs` has the receiving side.
+
+use std::time::Duration;
+
+use super::Gossiper;
+use crate::protocol::digest;
+use crate::protocol::transfer::tcp_streams::PendingResponse;
+use crate::state::outbox;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeId;
+use crate::types::time::Time;
+use crate::wire::envelope::{Envelope, NetworkAction};
+use crate::wire::message::{Body, DeltaBatch, Fetch, FetchPieces};
+use crate::wire::size::{self, MAX_FRAME_BYTES};
+use crate::wire::transfer_section::{Progress, TransferPart, TransferRequest, TransferSection};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamId};
+
+/// The bytes of small versions that travel as one delta in pieces.
+const PIECEWISE_BATCH_BYTES: usize = 32 << 10;
+/// The number of entries at the start of a backlog that are searched for a publication.
+const PUBLICATION_LOOKAHEAD: usize = 4;
+/// The minimum age reported for the heartbeat in a delta that is sent in datagram-sized pieces. It keeps a
+/// slow transfer from making a crashed node look alive. The age is capped at half the time after which nodes
+/// are forgotten.
+const PIECEWISE_MIN_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
+
+impl Gossiper {
+    /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
+    /// is no evidence that its sender is running.
+    pub(super) fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, envelope: &Envelope) {
+        let peer_lacks = digest::find_outdated_peer_entries(
+            &self.cluster,
+            &fetch.lines,
+            fetch.window.as_ref(),
+            &mut self.rng,
+        );
+        if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
+            inbound.response = Some(PendingResponse {
+                peer: envelope.message.sender.id,
+                peer_lacks: peer_lacks.into(),
+                request: envelope.transfer.as_deref().and_then(TransferSection::as_request).cloned(),
+                is_compressed: envelope.accepts_compression && self.extended_config.compression,
+                wait: None,
+            });
+        }
+        self.serve_next_frame(now, stream);
+    }
+
+    /// Sends the next frame on the inbound `stream`. A frame without data ends the response and closes the
+    /// stream.
+    pub(super) fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
+        let Some(mut inbound) = self.streams.inbound.remove(&stream) else { return };
+        if let Some(response) = &mut inbound.response {
+            let envelope = self.build_frame(now, response);
+            let frame_bytes = envelope.transferred_deltas().iter().map(size::delta_len).sum();
+            self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
+            if frame_bytes == 0 {
+                if let Some(started_at) = inbound.first_response_at.filter(|_| response.wait.is_none()) {
+                    self.flow_control.on_stream_served(now.moment.since(started_at));
+                }
+                self.outbox.transmits.push_back(NetworkAction::Close { stream });
+                return;
+            }
+            inbound.on_response_sent(frame_bytes, now.moment);
+        }
+        self.streams.inbound.insert(stream, inbound);
+    }
+
+    /// Builds a frame with either some deltas or one chunk.
+    fn build_frame(&mut self, now: Time, response: &mut PendingResponse) -> Envelope {
+        let mut deltas = Vec::new();
+        let mut section = None;
+        let mut remaining_bytes = MAX_FRAME_BYTES;
+        while section.is_none()
+            && let Some(&peer_entry) = response.peer_lacks.front()
+        {
+            let request = response.request.as_ref();
+            if !deltas.is_empty() && self.indivisible_len(&peer_entry, request) > remaining_bytes {
+                break;
+            }
+            response.peer_lacks.pop_front();
+            if let Some(wait) = self.admit_upload(now, response.peer, &peer_entry, request) {
+                response.wait = Some(wait);
+                continue;
+            }
+            let Some(part) = self.next_part(now, &peer_entry, request, remaining_bytes) else { continue };
+            response.advance(&self.cluster, peer_entry, &part);
+            remaining_bytes = remaining_bytes.saturating_sub(size::delta_len(part.delta()));
+            match part {
+                TransferPart::Delta(delta) => deltas.push(delta),
+                TransferPart::Chunk(chunk) => section = Some(TransferSection::Chunk(Box::new(chunk))),
+            }
+        }
+        if deltas.is_empty() && section.is_none() {
+            section.clone_from(&response.wait);
+        }
+        let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
+        let envelope = Envelope::from(outbox::build_message(&self.cluster, 0, body));
+        Envelope { is_compressed: response.is_compressed, transfer: section.map(Box::new), ..envelope }
+    }
+
+    /// Returns an upper bound on the size of the next delta that the peer can apply. For a peer that accepts
+    /// chunks, counting may stop beyond one frame.
+    fn indivisible_len(&self, peer_entry: &DigestEntry, request: Option<&TransferRequest>) -> usize {
+        let Some(request) = request else { return self.cluster.next_delta_len(peer_entry) };
+        let entry_bytes = if request.chunks.wants_whole_deltas {
+            self.cluster.estimate_missing_bytes(peer_entry, MAX_FRAME_BYTES)
+        } else {
+            self.cluster.next_version_len(peer_entry, MAX_FRAME_BYTES)
+        };
+        entry_bytes + size::MAX_DELTA_HEADER_LEN
+    }
+
+    /// Builds what follows `peer_entry`, in `max_bytes` unless even the smallest step is larger.
+    fn next_part(
+        &mut self,
+        now: Time,
+        peer_entry: &DigestEntry,
+        request: Option<&TransferRequest>,
+        max_bytes: usize,
+    ) -> Option<TransferPart> {
+        let min_bytes = self.indivisible_len(peer_entry, request);
+        let Some(request) = request.filter(|_| min_bytes > MAX_FRAME_BYTES) else {
+            let delta = self.cluster.next_delta(peer_entry, now.moment, max_bytes.max(min_bytes));
+            return delta.map(TransferPart::Delta);
+        };
+        self.streams
+            .pinned_replicas
+            .next_chunk(&self.cluster, peer_entry, &request.chunks, now.moment, MAX_FRAME_BYTES)
+            .map(TransferPart::Chunk)
+    }
+
+    /// Returns the section that tells `peer` to wait, unless it may have what follows `peer_entry` now. A peer
+    /// without a `request` runs an earlier release, and cannot be told.
+    fn admit_upload(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        peer_entry: &DigestEntry,
+        request: Option<&TransferRequest>,
+    ) -> Option<TransferSection> {
+        let fetch = request?.fetch;
+        let replica = self.cluster.endpoint(peer_entry.id)?.replica();
+        // Publications could expire during the wait.
+        if peer_entry.generation == replica.generation()
+            && replica
+                .entries_after(peer_entry.max)
+                .take(PUBLICATION_LOOKAHEAD)
+                .any(|(key, _)| key.is_publication())
+        {
+            return None;
+        }
+        // Counting a long backlog for every frame would take quadratic time.
+        let mut missing_bytes = self.cluster.estimate_missing_bytes(peer_entry, MAX_FRAME_BYTES);
+        if missing_bytes > MAX_FRAME_BYTES {
+            missing_bytes = missing_bytes.max(replica.bytes());
+        }
+        let delay = self.streams.uploads.admit(peer_entry.id, peer, fetch, missing_bytes, now.moment)?;
+        Some(TransferSection::Wait { fetch, delay })
+    }
+
+    pub(super) fn receive_progress(&mut self, received: &DatagramMetadata, progress: Progress) {
+        let &DatagramMetadata { now, source_address: from, sender, .. } = received;
+        if let Some(delay) = self.streams.uploads.on_progress(sender.id, progress, now.moment)
+            && self.address_validator.try_charge_rate_limit(from, 1, now.moment)
+        {
+            self.send_transfer_section(from, TransferSection::Wait { fetch: progress.fetch, delay });
+        }
+    }
+
+    /// Sends the requested pieces (datagram-sized fragments) of a large delta. The response is much larger
+    /// than the request, so only a validated address gets it.
+    pub(super) fn receive_fetch_pieces(
+        &mut self,
+        received: &DatagramMetadata,
+        fetch: &FetchPieces,
+        request: Option<&TransferRequest>,
+    ) -> Result<(), RejectedMessageError> {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
+        if !self.address_validator.is_validated(from, now.moment) {
+            return Err(RejectedMessageError::Unproved);
+        }
+        if fetch.offset == 0
+            && let Some(wait) = self.admit_upload(now, sender.id, &fetch.line, request)
+        {
+            self.send_transfer_section(from, wait);
+            return Ok(());
+        }
+        let datagram_size = self.routes().max_datagram_bytes(Some(sender.id)).min(1_200);
+        self.path_mtus.on_piece_request(sender.id, fetch, datagram_size, now.moment);
+        let max_piece_bytes = datagram_size.min(self.path_mtus.max_datagram_size(sender.id, now.moment))
+            - size::MESSAGE_OVERHEAD
+            - size::PIECE_OVERHEAD;
+        let mut cache = std::mem::take(&mut self.streams.encoded_deltas);
+        let chunks = request.map(|request| &request.chunks);
+        let pieces = cache.requested_pieces(fetch, chunks, max_piece_bytes, now.moment, || {
+            self.next_piecewise_part(now, &fetch.line, request)
+        });
+        self.streams.encoded_deltas = cache;
+        for piece in pieces {
+            self.send_datagram(from, exchange_id, Body::Piece(piece));
+        }
+        Ok(())
+    }
+
+    fn next_piecewise_part(
+        &mut self,
+        now: Time,
+        peer_entry: &DigestEntry,
+        request: Option<&TransferRequest>,
+    ) -> Option<TransferPart> {
+        let mut part = self.next_part(now, peer_entry, request, PIECEWISE_BATCH_BYTES)?;
+        let delta = part.delta_mut();
+        let shows_departure = delta.through == delta.max
+            && self.cluster.endpoint(delta.owner).is_some_and(|owner| owner.has_departed());
+        if let Some(introduction) = delta.introduction.as_mut().filter(|_| !shows_departure) {
+            // Ageing the heartbeat ensures that the pieces cannot make a node look alive, however long
+            // they are in transit. A departed node would only be forgotten too early.
+            let min_age = PIECEWISE_MIN_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2);
+            introduction.age = introduction.age.max(min_age);
+        }
+        Some(part)
+    }
+}

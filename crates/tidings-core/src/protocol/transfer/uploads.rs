@@ -1,0 +1,106 @@
+//! Decides how many peers a node serves at a time (PROTOCOL.md, "Sharing an uplink").
+//!
+//! If twenty peers share a slow uplink, none has the data until all do. It is faster to serve one, from which
+//! the others can fetch. Only fetches that last long enough to report their progress compete for [`Places`],
+//! so nothing is limited on a fast network.
+
+mod places;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use self::places::Places;
+use crate::types::node_name::NodeId;
+use crate::types::time::Moment;
+use crate::wire::transfer_section::{FetchId, Progress};
+
+/// A peer that lacks at most this many bytes of an owner is always served.
+pub(crate) const MAX_SMALL_UPLOAD_BYTES: usize = 8 << 10;
+/// The shortest time for which a peer can be told to wait.
+pub(crate) const MIN_WAIT: Duration = Duration::from_millis(500);
+/// The longest time for which a peer can be told to wait.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(10);
+/// The maximum number of owners whose uploads are limited at a time.
+const MAX_OWNERS: usize = 64;
+/// The maximum number of peers whose speed is remembered.
+const MAX_PEERS: usize = 1_024;
+
+/// How a peer's last large fetch went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Speed {
+    Unknown,
+    /// The fetch ended before its first report. Such a peer does not share the bottleneck of slow ones.
+    Fast,
+    Slow,
+}
+
+/// The large fetches that this node is serving, by the owner whose state they carry.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads {
+    by_owner: BTreeMap<NodeId, Places>,
+    speeds: BTreeMap<NodeId, Speed>,
+}
+
+impl Uploads {
+    /// Decides whether to send more of `owner` to `peer`, which lacks `missing_bytes` of it. Returns how long the
+    /// peer has to wait, if at all.
+    pub(crate) fn admit(
+        &mut self,
+        owner: NodeId,
+        peer: NodeId,
+        fetch: FetchId,
+        missing_bytes: usize,
+        now: Moment,
+    ) -> Option<Duration> {
+        let is_full = self.by_owner.len() >= MAX_OWNERS && !self.by_owner.contains_key(&owner);
+        if missing_bytes <= MAX_SMALL_UPLOAD_BYTES || is_full {
+            return None;
+        }
+        let speed = self.speeds.get(&peer).copied().unwrap_or(Speed::Unknown);
+        let wait = self.by_owner.entry(owner).or_default().admit(peer, fetch, speed, missing_bytes, now);
+        if wait.is_none() {
+            // A fetch carries one owner after another.
+            self.by_owner.retain(|&other, places| {
+                if other != owner && places.serves(peer, fetch) {
+                    places.remove(peer);
+                }
+                !places.is_empty()
+            });
+        }
+        wait
+    }
+
+    /// Handles a report from `peer`. Returns how long the peer has to wait, if it has no place.
+    pub(crate) fn on_progress(&mut self, peer: NodeId, progress: Progress, now: Moment) -> Option<Duration> {
+        let places = self.by_owner.values_mut().find(|places| places.serves(peer, progress.fetch))?;
+        if self.speeds.len() >= MAX_PEERS {
+            self.speeds.pop_first();
+        }
+        let is_fast = progress.is_complete && places.is_starting(peer);
+        self.speeds.insert(peer, if is_fast { Speed::Fast } else { Speed::Slow });
+        if progress.is_complete {
+            places.remove(peer);
+            return None;
+        }
+        places.on_progress(peer, progress.bytes, now)
+    }
+
+    /// Returns whether `peer` is being served, or is waiting for its turn.
+    pub(crate) fn knows(&self, peer: NodeId) -> bool {
+        self.by_owner.values().any(|places| places.knows(peer))
+    }
+
+    /// Returns whether some peer has to wait for its turn.
+    pub(crate) fn has_waiting_peers(&self) -> bool {
+        self.by_owner.values().any(|places| places.waiting_count() > 0)
+    }
+
+    pub(crate) fn expire(&mut self, now: Moment) {
+        self.by_owner.retain(|_, places| {
+            places.expire(now);
+            !places.is_empty()
+        });
+    }
+}

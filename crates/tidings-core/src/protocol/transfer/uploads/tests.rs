@@ -1,0 +1,69 @@
+//! Who is served when peers of various speeds share an uplink.
+
+use super::*;
+
+const OWNER: NodeId = NodeId(99);
+const TICK: Duration = Duration::from_millis(250);
+
+/// Lets peers that always lack 100 kB fetch for `ticks`. The `uplink` and the peers' `downlinks` at each tick are in
+/// bytes per tick. Returns the peers that are being served at each tick.
+fn serve(uplink: usize, downlinks: impl Fn(u32) -> Vec<usize>, ticks: u32) -> Vec<Vec<u64>> {
+    let mut uploads = Uploads::default();
+    let mut fetches = BTreeMap::<u64, Progress>::new();
+    let mut waits = BTreeMap::new();
+    let run_tick = |tick| {
+        let now = Moment::default() + TICK * tick;
+        let share = uplink / fetches.len().max(1);
+        for (peer, downlink) in (0..).zip(downlinks(tick)) {
+            let wait = if downlink == 0 || waits.get(&peer).is_some_and(|until| *until > now) {
+                None
+            } else if let Some(progress) = fetches.get_mut(&peer) {
+                progress.bytes += share.min(downlink);
+                uploads.on_progress(NodeId(peer), *progress, now)
+            } else {
+                let fetch = FetchId(tick.into());
+                fetches.insert(peer, Progress { fetch, bytes: 0, is_complete: false });
+                uploads.admit(OWNER, NodeId(peer), fetch, 100_000, now)
+            };
+            if wait.is_some() || downlink == 0 {
+                fetches.remove(&peer);
+                waits.insert(peer, now + wait.unwrap_or_default());
+            }
+        }
+        fetches.keys().copied().collect()
+    };
+    (0..ticks).map(run_tick).collect()
+}
+
+#[test]
+fn slow_uplink_serves_one_or_two_peers_and_each_gets_a_turn() {
+    let served = serve(8_000, |_| vec![1_000_000; 4], 2_000);
+    assert!(served[2..].iter().all(|peers| (1..=2).contains(&peers.len())), "{served:?}");
+    assert!((0..4).all(|peer| served.contains(&vec![peer])), "{served:?}");
+}
+
+#[test]
+fn fast_uplink_serves_all_slow_peers() {
+    assert_eq!(serve(1_000_000, |_| vec![1_000; 20], 60)[59].len(), 20);
+}
+
+#[test]
+fn stalled_peer_loses_its_place() {
+    let served = serve(8_000, |tick| vec![if tick < 20 { 8_000 } else { 0 }, 8_000], 44);
+    assert_eq!([&served[19], &served[43]], [&[0], &[1]]);
+}
+
+#[test]
+fn small_fetches_and_fast_peers_never_wait() {
+    let mut uploads = Uploads::default();
+    let now = Moment::default();
+    for peer in 0..3 {
+        uploads.admit(OWNER, NodeId(peer), FetchId(1), 100_000, now);
+    }
+    for peer in 0..3 {
+        let progress = Progress { fetch: FetchId(1), bytes: 10_000, is_complete: peer == 0 };
+        assert_eq!(uploads.on_progress(NodeId(peer), progress, now).is_some(), peer == 2);
+    }
+    let mut must_wait = |peer, bytes| uploads.admit(OWNER, NodeId(peer), FetchId(2), bytes, now).is_some();
+    assert_eq!([must_wait(0, 100_000), must_wait(2, 2_000), must_wait(2, 100_000)], [false, false, true]);
+}

@@ -1,0 +1,108 @@
+//! The golden bytes of transfer sections, and the sections that the decoder must reject.
+
+use expect_test::expect_file;
+
+use super::*;
+use crate::{
+    Body, DeltaBatch, DigestEntry, Entry, Envelope, Fetch, FetchPieces, Generation, Heartbeat,
+    HeartbeatState, Introduction, Message, MessageCodec, Moment, NodeName, Replica, Sender, Value,
+};
+
+const GENERATION: Generation = Generation(1_799_999_000_000);
+const FETCH: FetchId = FetchId(1);
+
+/// Returns the two chunks of a reset whose keys each have `value`.
+fn chunks(value: &str) -> [DeltaChunk; 2] {
+    let name = NodeName::new("eve").unwrap();
+    let owner = name.id();
+    let address = ([10, 0, 0, 9], 8_434).into();
+    let introduction =
+        Introduction { name, address, heartbeat: Heartbeat(100), age: Duration::ZERO, is_unreachable: true };
+    let entries =
+        ["a", "b"].map(|key| (Key::new(key).unwrap(), Entry::new(Some(Value::from(value)), Version(2))));
+    let replica = Replica::restored(GENERATION, Version(3), Version(2), entries);
+    let mut request = ChunkRequest::default();
+    std::array::from_fn(|_| {
+        let chunk = replica.build_chunk(owner, &introduction, None, &request, Moment::default(), 0).unwrap();
+        request.cursors.extend(chunk.end());
+        chunk
+    })
+}
+
+fn envelope(body: Body, section: TransferSection) -> Envelope {
+    let head = HeartbeatState { generation: GENERATION, heartbeat: Heartbeat(1_000) };
+    let sender = Sender { id: NodeName::new("carl").unwrap().id(), head, max: Version(9) };
+    Envelope { transfer: Some(Box::new(section)), ..Message { sender, exchange: 0, body }.into() }
+}
+
+fn response(section: TransferSection) -> Envelope {
+    envelope(Body::Ack2(DeltaBatch::default()), section)
+}
+
+fn chunk_frame(chunk: DeltaChunk) -> Envelope {
+    response(TransferSection::Chunk(Box::new(chunk)))
+}
+
+/// Returns a FETCH and a FETCH_PIECES, each with `cursor_count` cursors.
+fn requests(cursor_count: usize) -> [Envelope; 2] {
+    let line = DigestEntry::unknown(NodeName::new("me").unwrap().id());
+    let cursor = ChunkCursor { owner: line.id, ..chunks("v")[0].end().unwrap() };
+    let chunks = ChunkRequest { wants_whole_deltas: true, cursors: vec![cursor; cursor_count] };
+    let section = TransferSection::Request(TransferRequest { fetch: FETCH, chunks });
+    [
+        Body::Fetch(Fetch { lines: vec![line], window: None }),
+        Body::FetchPieces(FetchPieces { line, offset: 0, count: 2 }),
+    ]
+    .map(|body| envelope(body, section.clone()))
+}
+
+#[test]
+fn sections_encode_to_and_decode_from_the_golden_bytes() {
+    let codec = MessageCodec::new("golden");
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ");
+    let [first_chunk, last_chunk] = chunks("v").map(chunk_frame);
+    let [fetch, fetch_pieces] = requests(1);
+    let progress = Progress { fetch: FETCH, bytes: 70_000, is_complete: false };
+    for (name, envelope) in [
+        ("fetch", fetch),
+        ("fetch_pieces", fetch_pieces),
+        ("first_chunk", first_chunk),
+        ("last_chunk", last_chunk),
+        ("progress", response(TransferSection::Progress(progress))),
+        ("wait", response(TransferSection::Wait { fetch: FETCH, delay: Duration::from_secs(2) })),
+    ] {
+        let bytes = codec.encode_envelope(&envelope);
+        let (message, section) = bytes.split_at(codec.encode(&envelope.message).len());
+        let dump =
+            format!("# transfer_{name}\n{} # the message\n{} # transfer\n", hex(message), hex(section));
+        expect_file![format!("../../../tests/golden/transfer_{name}.hex")].assert_eq(&dump);
+        assert_eq!(codec.decode_envelope(&bytes, 0), Ok(envelope));
+    }
+}
+
+#[test]
+fn chunks_are_compressed() {
+    let codec = MessageCodec::new("golden");
+    let [chunk, _] = chunks(&"v".repeat(5_000));
+    let envelope = Envelope { is_compressed: true, ..chunk_frame(chunk) };
+    let bytes = codec.encode_envelope(&envelope);
+    assert!(bytes.len() < 500, "{}", bytes.len());
+    assert_eq!(codec.decode_envelope(&bytes, 6_000), Ok(envelope));
+}
+
+#[test]
+fn sections_out_of_bounds_are_malformed() {
+    let codec = MessageCodec::new("golden");
+    let [first, last] = chunks("v");
+    let after = |version, key| Some((Version(version), Key::new(key).unwrap()));
+    let chunks = [
+        DeltaChunk { last_key: first.last_key.clone(), ..last.clone() },
+        DeltaChunk { after: after(1, "a"), ..last.clone() },
+        DeltaChunk { after: after(4, "a"), ..last },
+        DeltaChunk { after: after(3, "b"), ..first },
+    ];
+    for envelope in chunks.map(chunk_frame).into_iter().chain(requests(MAX_CURSORS + 1)) {
+        let decoded = codec.decode_envelope(&codec.encode_envelope(&envelope), 0);
+        assert!(matches!(decoded, Err(WireError::Malformed(_))), "{decoded:?}");
+    }
+}

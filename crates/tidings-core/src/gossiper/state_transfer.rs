@@ -248,8 +248,11 @@ impl Gossiper {
         let fetch = &outbound.fetch;
         let Route { peer, address, .. } = fetch.route;
         self.count_drop("stream_failed");
-        if end == StreamEnd::Broken && outbound.is_filling_shadow {
-            // Another source might have to start again.
+        if end == StreamEnd::Broken
+            && outbound.is_filling_shadow
+            && !self.streams.shadows.span_a_restart_of(peer)
+        {
+            // Another source might have to start again, but so does an owner that keeps restarting.
             self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
         } else if self.streams.record_failure(address, end, now.moment) {
             self.emit_event(now, peer, EventKind::StreamFailed { address, end });

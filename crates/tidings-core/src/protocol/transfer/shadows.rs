@@ -14,6 +14,7 @@ use crate::state::replica::shadow::{Assembly, ShadowReplica};
 use crate::types::delta::Delta;
 use crate::types::delta_chunk::{ChunkCursor, DeltaChunk};
 use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
 use crate::types::time::Moment;
 use crate::wire::transfer_section::MAX_CURSORS;
@@ -50,6 +51,13 @@ impl Shadows {
     /// Iterates over the cursors, beginning with the one that advanced last.
     pub(crate) fn cursors(&self) -> impl Iterator<Item = &ChunkCursor> {
         self.shadows.iter().map(ShadowReplica::cursor)
+    }
+
+    /// Returns whether a transfer of `owner` has had to start again with a later incarnation.
+    pub(crate) fn span_a_restart_of(&self, owner: NodeId) -> bool {
+        let generations =
+            || self.cursors().filter(|cursor| cursor.owner == owner).map(|cursor| cursor.generation);
+        generations().min() != generations().max()
     }
 
     pub(crate) fn add_chunk(&mut self, chunk: DeltaChunk, now: Moment) -> ChunkOutcome {

@@ -226,3 +226,15 @@ fn backlog_of_a_busy_owner_does_not_wait_for_a_stalled_stream() {
         tick.map(|tick| tick * SECOND / 10)
     });
 }
+
+#[test]
+fn slow_peer_turns_to_a_relay_if_the_owner_keeps_restarting() {
+    assert_runs_within(2 * MINUTE, |sim| {
+        let nodes = start_with_slow_viewer(sim);
+        time_until_marker(sim, nodes, |sim, second| {
+            if second % 12 == 1 {
+                restart_with_marker(sim, nodes[0]);
+            }
+        })
+    });
+}

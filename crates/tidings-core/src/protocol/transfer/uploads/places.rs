@@ -257,14 +257,15 @@ impl Places {
             }
             return;
         }
-        // Keep as many of the most promising peers as the uplink can serve at full speed.
+        // Keep the most promising peers, one fewer than the uplink seems to serve at full speed. The peak may
+        // itself have been measured on a shared link, which only serving fewer can reveal.
         placed.sort_by(|first, second| first.seconds_left().total_cmp(&second.seconds_left()));
         self.place_count = 0;
         self.shrunk_at = Some(now);
         self.shrink_count = self.shrink_count.saturating_add(1);
         for upload in placed {
             total_rate -= best_peak_rate;
-            if self.place_count == 0 || total_rate >= 0.0 {
+            if self.place_count == 0 || total_rate >= best_peak_rate {
                 self.place_count += 1;
             } else {
                 upload.state = UploadState::Dismissed;

@@ -49,8 +49,8 @@ fn fast_uplink_serves_all_slow_peers() {
 
 #[test]
 fn stalled_peer_loses_its_place() {
-    let served = serve(8_000, |tick| vec![if tick < 20 { 8_000 } else { 0 }, 8_000], 44);
-    assert_eq!([&served[19], &served[43]], [&[0], &[1]]);
+    let served = serve(8_000, |tick| vec![if tick < 16 { 8_000 } else { 0 }, 8_000], 40);
+    assert_eq!([&served[15], &served[39]], [&[0], &[1]]);
 }
 
 #[test]
@@ -66,4 +66,11 @@ fn small_fetches_and_fast_peers_never_wait() {
     }
     let mut must_wait = |peer, bytes| uploads.admit(OWNER, NodeId(peer), FetchId(2), bytes, now).is_some();
     assert_eq!([must_wait(0, 100_000), must_wait(2, 2_000), must_wait(2, 100_000)], [false, false, true]);
+}
+
+/// The first peer is slow while it is alone, as a stream is after losses.
+#[test]
+fn bad_first_measurement_is_corrected() {
+    let served = serve(8_000, |tick| vec![if tick < 12 { 1_000 } else { 8_000 }; 8], 120);
+    assert!(served[40..].iter().any(|peers| peers.len() == 1), "{served:?}");
 }

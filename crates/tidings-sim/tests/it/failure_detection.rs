@@ -340,17 +340,15 @@ fn replication_lag_grows_only_during_a_partition() {
     assert!(lag(&sim, nodes[1]) < 12 * SECOND);
 }
 
-/// The two nodes that cannot send still hear their peers, so they take their failed probes for packet loss.
+/// A node that cannot send still hears its peers, so it takes its failed probes for packet loss.
 #[test]
 fn node_that_cannot_send_drops_a_crashed_peer_from_lookups() {
     for seed in 0..5 {
         let mut sim = Simulation::new(seed);
         let nodes = start_cluster(&mut sim, 5, &config());
         sim.run(46 * SECOND);
-        for &mute in &nodes[..2] {
-            for &peer in &nodes[2..] {
-                sim.network.cut(mute, peer);
-            }
+        for &peer in &nodes[1..] {
+            sim.network.cut(nodes[0], peer);
         }
         sim.run(18 * SECOND);
         sim.crash(nodes[4]);

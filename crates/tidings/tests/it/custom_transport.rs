@@ -345,8 +345,8 @@ async fn join_over_throttled_streams(pause: Duration) -> tidings::diagnostics::S
 #[tokio::test(start_paused = true)]
 async fn a_slow_but_progressing_stream_does_not_time_out() {
     let status = join_over_throttled_streams(Duration::from_secs(1)).await;
-    assert!(status.received.stream_bytes > 64 << 10, "{status:?}");
-    assert_eq!((status.sent.streams, status.blocked_streams), (1, vec![]));
+    assert!((64 << 10..68 << 10).contains(&status.received.stream_bytes), "one copy: {status:?}");
+    assert_eq!(status.blocked_streams, []);
 }
 
 #[tokio::test(start_paused = true)]

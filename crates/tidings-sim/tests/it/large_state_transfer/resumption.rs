@@ -147,11 +147,15 @@ fn node_without_tcp_joins_a_busy_owner() {
 #[test]
 fn backlog_of_small_writes_needs_no_tcp() {
     for count in [30, 100] {
-        assert_runs_within(SECOND, |sim| {
+        assert_runs_within(SECOND / 4, |sim| {
             sim.network.streams = StreamFault::Refused;
-            let nodes = start_cluster(sim, 3, &config());
+            let nodes = start_cluster(sim, 2, &config());
             sim.run(10 * SECOND);
+            sim.network.cut(nodes[0], nodes[1]);
             write_values(sim, nodes[0], count, 1_000);
+            sim.run(SECOND / 4);
+            sim.network.heal();
+            sim.set(nodes[0], "marker", "x");
             sim.run_until(MINUTE, Simulation::has_converged)
         });
     }

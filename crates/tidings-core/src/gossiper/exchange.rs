@@ -103,8 +103,13 @@ impl Gossiper {
         }
         match transfer {
             Some(&TransferSection::Progress(progress)) => self.receive_progress(received, progress),
-            Some(&TransferSection::Wait { fetch, delay }) => self.receive_wait(now, sender.id, fetch, delay),
-            Some(TransferSection::Request(_) | TransferSection::Chunk(_)) | None => {}
+            // A wait starts a search for other sources, which a stranger must not be able to cause.
+            Some(&TransferSection::Wait { fetch, delay })
+                if self.address_validator.is_validated(from, now.moment) =>
+            {
+                self.receive_wait(now, sender.id, fetch, delay);
+            }
+            Some(_) | None => {}
         }
         self.compare_replica_with_owner(now, sender_digest_entry(sender));
         Ok(())

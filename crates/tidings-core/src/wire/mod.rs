@@ -602,7 +602,7 @@ fn read_envelope(
             envelope.health_notice = sections.read_optional(TAG_HEALTH_NOTICE, health_notice::read_notice)?;
         }
     }
-    if !envelope.is_compressed {
+    if !envelope.is_compressed && envelope.health_notice.is_none() {
         envelope.transfer = read_transfer_section(&mut sections, &envelope.message.body)?;
     }
     sections.skip_unknown_sections()?;

@@ -67,6 +67,8 @@ enum Situation {
     UplinkWrites20,
     /// The same among 40 nodes
     UplinkWrites40,
+    /// A fast owner of 500 kB makes a planned restart, and each of its twelve peers has 256 kbit/s
+    SlowReceivers,
     /// Two fast nodes exchange 2 kB while three owners of 1 MB restart behind uplinks of 512 kbit/s
     SlowOwners,
     /// A peer on 128 kbit/s is cut off for 85 s from an owner of 16,000 keys that deletes ten more per second
@@ -109,6 +111,7 @@ fn measure(args: &TransferArgs, trial: &Trial) -> Result<Vec<Sample>> {
         Situation::UplinkCrash40 => slow_owners::one_uplink(cluster, 40, Trigger::Crash),
         Situation::UplinkWrites20 => slow_owners::one_uplink(cluster, 20, Trigger::Writes),
         Situation::UplinkWrites40 => slow_owners::one_uplink(cluster, 40, Trigger::Writes),
+        Situation::SlowReceivers => receiver_links::slow_receivers(cluster),
         Situation::SlowOwners => slow_owners::three_restarts(cluster),
         Situation::Collections => receiver_links::collections(cluster),
         Situation::BacklogNoTcp => receiver_links::backlog_without_tcp(cluster),

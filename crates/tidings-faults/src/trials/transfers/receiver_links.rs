@@ -43,6 +43,20 @@ pub(super) fn broken_connections(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     Ok(vec![Sample::new("arrived", secs, "s", Goal::Worst(100.0)), traffic_since(&peers[0], bytes_before)?])
 }
 
+pub(super) fn slow_receivers(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
+    let ([mut owner], peers) = cluster.start(12)?;
+    owner.write_ballast(10, 50_000)?;
+    cluster.settle(&owner, &peers)?;
+    for peer in &peers {
+        peer.machine().limit_bandwidth(Some(256))?;
+    }
+    owner.stop(Signal::INT)?;
+    owner.start()?;
+    let marker = write_marker(&owner, 0)?;
+    let secs = cluster.secs_until_all(owner.started_at, &peers, |peer| peer.has_key(&owner, &marker));
+    Ok(vec![Sample::new("arrived", secs, "s", Goal::None)])
+}
+
 pub(super) fn join_without_tcp(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     let ([mut owner], peers) = cluster.start(1)?;
     refuse_all_tcp()?;

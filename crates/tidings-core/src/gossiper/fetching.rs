@@ -158,6 +158,11 @@ impl FetchPlanner<'_> {
                 .subjects_to_fetch()
                 .map(|subject| (subject, self.fetch_routes(now, subject)))
                 .collect(),
+            oversized: self
+                .needs
+                .subjects_to_fetch()
+                .filter(|subject| subject.owner().is_some_and(|owner| self.needs.is_oversized(owner)))
+                .collect(),
             is_joining: !self.has_joined,
             round_trip_time: self.rtt_estimator.smoothed_rtt().unwrap_or_default(),
         };

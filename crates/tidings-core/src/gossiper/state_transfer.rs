@@ -37,8 +37,9 @@ use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
+use crate::types::version::Version;
 use crate::wire::envelope::{Envelope, NetworkAction};
-use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, Sender};
+use crate::wire::message::{Body, DeltaBatch, Fetch, Sender};
 use crate::wire::transfer_section::{FetchId, TransferRequest, TransferSection};
 use crate::wire::transport::{RejectedMessageError, StreamEnd, StreamId};
 
@@ -134,8 +135,12 @@ impl Gossiper {
         let peer = outbound.fetch.route.peer;
         let delay = outbound.on_message(now.moment);
         self.scheduler.on_bytes(fetch, outbound.count_message(len), now.moment);
+        let mut last_owner = batch.deltas.last().map(|delta| delta.owner);
         let outcome = match section {
-            Some(TransferSection::Chunk(chunk)) => Some(self.stage_chunk(now, *chunk)),
+            Some(TransferSection::Chunk(chunk)) => {
+                last_owner = Some(chunk.partial_delta.owner);
+                Some(self.stage_chunk(now, *chunk))
+            }
             Some(TransferSection::Wait { delay, .. }) => {
                 self.transfer_handler().close_stream(stream);
                 return self.receive_wait(now, peer, fetch, delay);
@@ -166,12 +171,16 @@ impl Gossiper {
         let subjects = &outbound.fetch.subjects;
         let is_only_owner_too_large =
             is_owner_too_large && subjects.len() == 1 && !subjects.contains(&Subject::Everything);
+        // The rest of a rejected owner could take minutes. The next stream leaves it out.
+        let has_met_oversized_owner = (is_owner_too_large || outbound.over_limit_deltas.is_some())
+            && !outbound.is_refetch
+            && last_owner.is_some_and(|owner| self.needs.is_oversized(owner));
         if deltas.is_empty() && outcome.is_none() || is_only_owner_too_large {
             let Some(outbound) = self.transfer_handler().close_stream(stream) else { return };
             self.streams.record_success(outbound.fetch.route.address);
             self.fetch_planner().on_fetch_complete(now, fetch, &outbound.updated_owners);
             self.join_tracker().on_stream_complete(&outbound, sender);
-        } else if outbound.is_over_byte_or_time_limit(now.moment) {
+        } else if has_met_oversized_owner || outbound.is_over_byte_or_time_limit(now.moment) {
             self.transfer_handler().close_stream(stream);
             self.scheduler.on_end(fetch, FetchEnd::Interrupted, now.moment);
         }
@@ -369,18 +378,25 @@ impl TransferHandler<'_> {
             self.fetch_in_pieces(now, fetch.id, address, owner, cursor);
             return;
         }
-        let lines = owners.map(|owner| self.cluster.digest_entry(owner)).collect();
-        let window =
-            if fetch.subjects.contains(&Subject::Everything) { self.digest_for_full_fetch() } else { None };
+        let mut lines: Vec<_> = owners.map(|owner| self.cluster.digest_entry(owner)).collect();
+        let is_refetch =
+            fetch.subjects.len() == 1 && lines.iter().any(|line| self.needs.is_oversized(line.id));
+        let mut window = None;
+        if fetch.subjects.contains(&Subject::Everything) {
+            window = digest::build_window(self.cluster, NodeId(0), MAX_FETCH_REQUEST_BYTES);
+            // Claiming every version makes the peer leave these owners out.
+            let oversized = self.needs.oversized_entries();
+            lines.extend(oversized.map(|entry| DigestEntry { max: Version(u64::MAX), ..entry }));
+        }
         let is_whole_state = window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX));
         let sync_peer = self.join_progress.sync_peer(peer).filter(|_| is_whole_state);
-        let stream = self.streams.open(fetch.clone(), sync_peer, now.moment);
+        let stream = self.streams.open(fetch.clone(), sync_peer, is_refetch, now.moment);
         self.outbox.transmits.push_back(NetworkAction::Open { stream, to: address });
         let is_wanted = |cursor: &&ChunkCursor| {
             window.is_some() || fetch.subjects.contains(&Subject::Owner(cursor.owner))
         };
         let cursors = self.streams.shadows.cursors().filter(is_wanted).cloned().collect();
-        let request = self.transfer_request(fetch.id, cursors);
+        let request = self.transfer_request(fetch.id, cursors, is_refetch);
         let mut envelope = self.build_request(0, Body::Fetch(Fetch { lines, window }), request);
         envelope.accepts_compression = self.allows_compression;
         self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
@@ -396,18 +412,15 @@ impl TransferHandler<'_> {
         }
     }
 
-    /// Returns the digest that this node sends to fetch a peer's whole state. Updates that exceed this node's
-    /// limits are listed as if this node held them, because otherwise they could fill the stream.
-    fn digest_for_full_fetch(&self) -> Option<DigestWindow> {
-        let mut window = digest::build_window(self.cluster, NodeId(0), MAX_FETCH_REQUEST_BYTES)?;
-        for digest_entry in &mut window.lines {
-            *digest_entry = self.needs.rejected_entry(digest_entry.id).unwrap_or(*digest_entry);
-        }
-        Some(window)
-    }
-
-    fn transfer_request(&self, fetch: FetchId, cursors: Vec<ChunkCursor>) -> TransferRequest {
-        let chunks = ChunkRequest { wants_whole_deltas: !self.join_progress.has_joined(), cursors };
+    fn transfer_request(
+        &self,
+        fetch: FetchId,
+        cursors: Vec<ChunkCursor>,
+        is_refetch: bool,
+    ) -> TransferRequest {
+        // The first chunk of a whole delta shows whether a rejected owner has become small enough.
+        let chunks =
+            ChunkRequest { wants_whole_deltas: is_refetch || !self.join_progress.has_joined(), cursors };
         TransferRequest { fetch, chunks }
     }
 
@@ -437,7 +450,7 @@ impl TransferHandler<'_> {
         owner: NodeId,
         cursor: Option<ChunkCursor>,
     ) {
-        let transfer = self.transfer_request(fetch, Vec::from_iter(cursor));
+        let transfer = self.transfer_request(fetch, Vec::from_iter(cursor), self.needs.is_oversized(owner));
         let digest_entry = self.cluster.digest_entry(owner);
         #[allow(clippy::cast_possible_truncation)] // The low 32 bits are random too.
         let exchange_id = self.rng.next_u64() as u32;

@@ -70,6 +70,8 @@ pub(crate) struct Route {
 pub(crate) struct Demand {
     /// The routes to the known sources of each subject. Earlier ones are preferred.
     pub routes: BTreeMap<Subject, Vec<Route>>,
+    /// The subjects that were too large for this node. Each gets a fetch of its own, so that it delays no other.
+    pub oversized: BTreeSet<Subject>,
     pub is_joining: bool,
     pub round_trip_time: Duration,
 }
@@ -299,8 +301,11 @@ impl Scheduler {
                 let mut subjects = demand.available_over(route, &waiting);
                 // A subject that has a better source must not queue behind this one.
                 subjects.retain(|&other| {
+                    let may_share =
+                        !demand.oversized.contains(&subject) && !demand.oversized.contains(&other);
                     other == subject
-                        || demand.routes_to(other).all(|rival| self.rank(route) <= self.rank(rival))
+                        || may_share
+                            && demand.routes_to(other).all(|rival| self.rank(route) <= self.rank(rival))
                 });
                 waiting.retain(|subject| !subjects.contains(subject));
                 if subject == Subject::Everything {
@@ -326,7 +331,10 @@ impl Scheduler {
             let leader = &self.races[index].leader;
             let is_covered = demand.is_joining && leader.fetch.route.transport == Transport::Stream
                 || leader.fetch.route == route;
-            if is_covered && leader.is_cheap_to_close() {
+            if is_covered
+                && leader.is_cheap_to_close()
+                && leader.fetch.subjects.is_disjoint(&demand.oversized)
+            {
                 self.close_race(index, None);
             }
         }
@@ -342,6 +350,9 @@ impl Scheduler {
     /// Returns whether a running fetch of everything is going to bring `subject`. A second copy would halve
     /// the speed of a slow link.
     fn is_covered_by_full_fetch(&self, subject: Subject, route: Route, demand: &Demand) -> bool {
+        if demand.oversized.contains(&subject) {
+            return false;
+        }
         self.races.iter().any(|race| {
             let leader = &race.leader.fetch;
             let has_subject =

@@ -56,6 +56,8 @@ pub(crate) struct OutboundStream {
     pub fetch: PlannedFetch,
     /// The incarnation of the peer, if its complete response is enough for this node to join.
     pub sync_peer: Option<InitialSyncPeer>,
+    /// Whether the stream was opened for one owner that had already been rejected as too large.
+    pub is_refetch: bool,
     /// The owners for which updates have arrived since the stream was opened.
     pub updated_owners: BTreeSet<NodeId>,
     /// The total length of the complete messages that have arrived.
@@ -246,12 +248,14 @@ impl Streams {
         &mut self,
         fetch: PlannedFetch,
         sync_peer: Option<InitialSyncPeer>,
+        is_refetch: bool,
         now: Moment,
     ) -> StreamId {
         let id = self.allocate_stream_id();
         let outbound_stream = OutboundStream {
             fetch,
             sync_peer,
+            is_refetch,
             updated_owners: BTreeSet::new(),
             message_bytes: 0,
             received_bytes: 0,

@@ -2,10 +2,12 @@
 //! why.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use tidings_core::{Config, Mode, RejectionCause};
-use tidings_sim::{Links, NodeIndex, Simulation, StreamFault, ballast};
+use tidings_sim::{Links, NodeIndex, PausedDelivery, Simulation, StreamFault, ballast};
 
+use super::{assert_runs_within, kbit_per_second};
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 fn low_size_limits_config() -> Config {
@@ -164,4 +166,34 @@ fn oversized_peer_state_does_not_block_joining() {
 fn rejected_owner_that_has_left_is_dropped_from_lookups() {
     let outcome = tidings_sim::swarm::generate_scenario_file(8_804_968).run_unmeasured();
     assert_eq!(outcome.broken, None);
+}
+
+/// The strict node could receive for a minute before the owner's backlog alone exceeds its limits.
+#[test]
+fn rejected_owner_does_not_delay_others_on_a_slow_link() {
+    assert_runs_within(8 * SECOND, |sim| {
+        let nodes = start_cluster(sim, 3, &config());
+        let strict_node = sim.start("strict", Config { max_bytes: 500_000, ..config() }, &nodes[..1]);
+        sim.run(10 * SECOND);
+        write_keys(sim, nodes[0], 60, 50_000);
+        sim.run(5 * SECOND);
+        sim.network.limit_bandwidth(Links::ToAny([strict_node].into()), kbit_per_second(128));
+        let mut worst = Duration::ZERO;
+        for turn in 0..4 {
+            // After a pause, the strict node learns about both owners at once.
+            sim.pause(strict_node, PausedDelivery::AreLost);
+            let key = format!("turn-{turn}");
+            sim.set(nodes[0], &key, &ballast(turn, 2_000));
+            sim.set(nodes[1], &key, &ballast(turn, 2_000));
+            sim.run(35 * SECOND);
+            sim.resume(strict_node);
+            sim.run(3 * SECOND);
+            sim.set(nodes[1], &key, &ballast(turn, 3_000));
+            let has_arrived =
+                |sim: &Simulation| value_text(sim, strict_node, nodes[1], &key) == Some(ballast(turn, 3_000));
+            worst = worst.max(sim.run_until(2 * MINUTE, has_arrived)?);
+        }
+        assert_eq!(rejection_cause(sim, strict_node, nodes[0]), Some(RejectionCause::Bytes));
+        Some(worst)
+    });
 }

@@ -66,6 +66,10 @@ pub(super) struct OwnerRejection {
 }
 
 impl OwnerRejection {
+    fn is_oversized(&self) -> bool {
+        matches!(self.owner.cause, RejectionCause::Bytes | RejectionCause::Keys)
+    }
+
     /// Returns whether the rejection is recent enough to be kept for an unknown owner or incarnation.
     pub(super) fn is_recent(&self, now: Moment) -> bool {
         now.since(self.reportable_since) < UNKNOWN_OWNER_RETENTION
@@ -93,15 +97,18 @@ impl Needs {
     /// Returns whether this node itself has rejected an update of the owner `id`, and has not caught up
     /// since.
     pub(crate) fn is_rejected_locally(&self, id: NodeId) -> bool {
-        self.rejected_entry(id).is_some()
+        self.rejection(id).is_some_and(|rejection| rejection.owner.cause != RejectionCause::Peers)
     }
 
-    /// Returns the digest entry of the update of the node `id` that this node rejected for exceeding its
-    /// limits, if there is one.
-    pub(crate) fn rejected_entry(&self, id: NodeId) -> Option<DigestEntry> {
-        let local_rejection =
-            self.rejection(id).filter(|rejection| rejection.owner.cause != RejectionCause::Peers);
-        local_rejection.map(|rejection| rejection.missing_entry)
+    /// Returns the digest entries of the updates that this node rejected because their owners are too large.
+    pub(crate) fn oversized_entries(&self) -> impl Iterator<Item = DigestEntry> {
+        self.rejections()
+            .filter(|rejection| rejection.is_oversized())
+            .map(|rejection| rejection.missing_entry)
+    }
+
+    pub(crate) fn is_oversized(&self, owner: NodeId) -> bool {
+        self.rejection(owner).is_some_and(OwnerRejection::is_oversized)
     }
 
     /// Records that this node rejected an update of `owner`, and therefore cannot reach the version in

@@ -4,6 +4,7 @@
 //! the others can fetch. Only fetches that last long enough to report their progress compete for [`Places`],
 //! so nothing is limited on a fast network.
 
+mod capacity;
 mod places;
 #[cfg(test)]
 mod tests;

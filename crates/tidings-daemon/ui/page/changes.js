@@ -1,5 +1,6 @@
 /** Describes state changes of nodes and instances in words. */
 
+import { outOfServiceLabel } from "./cluster.js";
 import { formatInstance, shortName } from "./format.js";
 
 /** @import { TimelineChange } from "./endpoints.js" */
@@ -22,7 +23,7 @@ const NODE_STATE_PHRASES = {
  * Maps an instance's previous health to the phrase that says that its health check now passes.
  * @type {Record<string, string>}
  */
-const PASSING_PHRASES = { failing: "is passing again", maintenance: "is out of maintenance" };
+const PASSING_PHRASES = { failing: "is passing again", maintenance: "is back in service" };
 
 /**
  * Returns a phrase such as "api-1 restarted" or "“pay” on api-6 is passing again".
@@ -33,7 +34,7 @@ function describeChange({ node, state = "", service, health = "", was = "", reas
     return `${shortName(node)} ${state === "live" && was === "suspected" ? "is no longer suspected" : (NODE_STATE_PHRASES[state] ?? state)}`;
   const subject = formatInstance(service, node);
   if (health === "passing") return `${subject} ${PASSING_PHRASES[was] ?? "was registered"}`;
-  if (health === "maintenance") return `${subject} is in maintenance`;
+  if (health === "maintenance") return `${subject} is ${outOfServiceLabel([{ reason }])}`;
   return health === "failing" ? `${subject} is failing${reason ? `: ${reason}` : ""}` : `${subject} was ${health}`;
 }
 

@@ -78,6 +78,10 @@ export function captionLines(app, orderedNodes) {
   const hoveredWrite = state.writeBatches.find((write) => write.id === circleState(app).hoveredId);
   const write = hoveredWrite ?? state.writeBatches[0];
   if (!write) return [];
+  // Without write times, only the writes of a single node can be ordered.
+  const isOrderUnknown =
+    write.writtenAt === null && state.writeBatches.some(({ owner, writtenAt }) => writtenAt === null && owner !== write.owner);
+  if (!hoveredWrite && isOrderUnknown) return ["Earlier writes", "order unknown"];
   const liveNodes = orderedNodes.filter((node) => node.state !== "unreachable");
   const isAnySuspected = liveNodes.some((node) => node.state === "suspected");
   const liveCountText = `${formatNumber(liveNodes.length)}${liveNodes.length === orderedNodes.length || isAnySuspected ? "" : " live"}`;

@@ -10,7 +10,7 @@ import { h } from "./dom.js";
 import { shortName } from "./format.js";
 import { arcPath, findIndexRanges, pointOnCircle, rumorHops } from "./geometry.js";
 import { SILENT_SEED_ATTEMPTS } from "./single-node.js";
-import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
+import { PROPAGATION_GRACE_MS, isReceiptUnknown, nodeHasWrite } from "./views.js";
 
 /** @import { ClusterNode } from "./cluster.js" */
 /** @import { Content } from "./dom.js" */
@@ -151,6 +151,11 @@ function renderWriteRings(app, orderedNodes, radius) {
         style,
       }),
     );
+    const isUnknown = orderedNodes.map((node) => isReceiptUnknown(app, write, node));
+    if (isUnknown.includes(true)) {
+      const d = ringPath(orderedNodes.length, (index) => isUnknown[index], ringRadius);
+      paths.push(h("path", { key: `unknown ${write.id}`, class: "ring unknown", d, "stroke-width": thickness, style }));
+    }
     outerRadius -= thickness + RING_GAP_PX * scale;
   }
   return paths;

@@ -1,5 +1,6 @@
 /** Builds the model that all screens share: nodes, zones and services, each with the severity of its problems. */
 
+import { formatNumber, shortName } from "./format.js";
 import { versionsBehindByNode } from "./views.js";
 
 /** @import { Instance } from "./endpoints.js" */
@@ -16,6 +17,7 @@ import { versionsBehindByNode } from "./views.js";
  * @property {number | null} since when the node entered its state; `null` if unknown
  * @property {number} missingWrites how many writes the node lacks that should have reached it
  * @property {boolean} isCatchingUp whether the node lacks writes because it has only just become live, which is not a problem
+ * @property {string} [maintenanceReason] present, but possibly empty, while the node is in maintenance
  * @property {Severity} severity
  *
  * @typedef Zone A zone with its nodes.
@@ -34,6 +36,12 @@ import { versionsBehindByNode } from "./views.js";
 
 /** A node that has just become live may lack writes for this long without counting as behind. */
 export const CATCH_UP_GRACE_MS = 30_000;
+/** A node has this key while it is in maintenance. The value is the reason, which may be empty. */
+const NODE_MAINTENANCE_KEY = "service/_maintenance";
+/** Nodes gossip this text as the `reason` of a drained instance, whose health is `maintenance`. */
+const DRAINED_REASON = "it was drained";
+/** Stands in for the `reason` of a period that may have been either a drain or maintenance. */
+export const UNRECORDED_REASON = "the reason was not recorded";
 const SEVERITY_ORDER = ["alarm", "warn", ""];
 const { compare } = new Intl.Collator("en", { numeric: true });
 
@@ -136,6 +144,7 @@ function buildNodes(knowledge) {
       since,
       missingWrites: isCatchingUp ? 0 : missingWrites,
       isCatchingUp,
+      maintenanceReason: state.snapshot.keys.get(node.name)?.get(NODE_MAINTENANCE_KEY)?.text,
       severity,
     };
   });
@@ -180,4 +189,37 @@ export function groupByService(instances) {
       };
     })
     .sort((a, b) => compareBySeverity(a, b) || compareByName(a, b));
+}
+
+/**
+ * Returns whether an instance is draining, or whether a change starts a drain.
+ * @param {{health?: string, reason?: string}} instance
+ */
+export const isDraining = ({ health, reason }) => health === "maintenance" && reason === DRAINED_REASON;
+
+/**
+ * Returns the most specific label that fits all of `instances`, whose health must be `maintenance`.
+ * @param {{reason?: string}[]} instances
+ * @returns {"draining" | "in maintenance" | "out of service"}
+ */
+export function outOfServiceLabel(instances) {
+  if (instances.every(({ reason }) => reason !== DRAINED_REASON && reason !== UNRECORDED_REASON)) return "in maintenance";
+  return instances.every(({ reason }) => reason === DRAINED_REASON) ? "draining" : "out of service";
+}
+
+/**
+ * Returns whether a node is live and in maintenance. For any other node, the page cannot know whether that still holds.
+ * @param {ClusterNode} node
+ */
+export const isLiveInMaintenance = (node) => node.state === "live" && node.maintenanceReason !== undefined;
+
+/**
+ * Returns one sentence about the nodes that are in maintenance, or no sentence if there are none.
+ * @param {ClusterNode[]} nodes
+ * @returns {string[]}
+ */
+export function describeNodesInMaintenance(nodes) {
+  const names = nodes.filter(isLiveInMaintenance).map((node) => shortName(node.name));
+  if (!names.length) return [];
+  return [`${names.length === 1 ? `${names[0]} is` : `${formatNumber(names.length)} nodes are`} in maintenance.`];
 }

@@ -4,6 +4,7 @@
  */
 
 import { presentChanges, presentInstance } from "./responses.js";
+import { applyWriteTimes } from "./store.js";
 import { parseViews, recordConfirmedWrites } from "./views.js";
 
 /** @import { Evidence } from "./facts.js" */
@@ -176,6 +177,18 @@ export function defineFeeds(app) {
       },
       onUnsupported: () => {
         app.views = null;
+      },
+    },
+    writeTimes: {
+      path: () => "v1/kv",
+      // The first response ends the polling, so this is only the delay before a retry.
+      intervalMs: () => 5_000,
+      onResponse(/** @type {{entries: Parameters<typeof applyWriteTimes>[1]}[]} */ owners) {
+        applyWriteTimes(
+          app.state,
+          owners.flatMap((owner) => owner.entries),
+        );
+        if (app.views) recordConfirmedWrites(app.confirmedWrites, app.views, app.state);
       },
     },
     history: {

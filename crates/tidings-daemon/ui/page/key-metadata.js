@@ -23,6 +23,13 @@ const MAX_CONCURRENT_FETCHES = 4;
 const MAX_BULK_FETCH_BYTES = 1 << 20;
 
 /**
+ * Returns whether the keys are small enough in total to be fetched in one request.
+ * @param {App} app
+ */
+export const canFetchAllKeys = (app) =>
+  allEntries(app.state.snapshot).reduce((sum, entry) => sum + entry.sizeBytes, 0) <= MAX_BULK_FETCH_BYTES;
+
+/**
  * Returns a unique id for a key, built from the key's name and the name of the node that owns it.
  * @param {{owner: string, key: string}} entry
  */
@@ -63,7 +70,7 @@ function fetchAllMetadata(app, cache) {
     cache.isLoaded = true;
     app.redraw();
   };
-  if (allEntries(app.state.snapshot).reduce((sum, entry) => sum + entry.sizeBytes, 0) > MAX_BULK_FETCH_BYTES) return markLoaded();
+  if (!canFetchAllKeys(app)) return markLoaded();
   const cacheAllMetadata = (/** @type {{body: {entries: any[]}[]}} */ { body }) => {
     for (const entry of body.flatMap((node) => node.entries)) cache.byEntryId.set(entryId(entry), parseMetadata(app, entry));
   };

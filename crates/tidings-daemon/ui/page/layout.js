@@ -111,7 +111,7 @@ export function renderHeader(app) {
       h(
         "p",
         { class: "seen-by" },
-        connection.isOpen ? "seen by" : "no response from",
+        connection.isOpen ? "seen by" : connection.failedAttempts && !app.tokenPrompt ? "no response from" : "connecting to",
         h(
           "button",
           { type: "button", class: "plain", popovertarget: "agents" },

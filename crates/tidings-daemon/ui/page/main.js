@@ -10,6 +10,7 @@ import { DEMO_CLUSTER_NAME } from "./demo.js";
 import { h, patchChildren } from "./dom.js";
 import { defineFeeds } from "./endpoints.js";
 import { detectCommonDomain, shortName } from "./format.js";
+import { canFetchAllKeys } from "./key-metadata.js";
 import { renderHeader, renderLoading, renderStaleBanner, renderTokenDialog } from "./layout.js";
 import { createPoller } from "./poller.js";
 import { parseRoute, routeUrl } from "./routes.js";
@@ -174,6 +175,8 @@ const tabGroup = createTabGroup(`tidings ${import.meta.url}`, {
   exportState: () => ({ state: app.state, connection: app.connection }),
   importState({ state, connection }) {
     app.state = state;
+    // Batch ids can differ between tabs.
+    app.confirmedWrites.clear();
     Object.assign(app.connection, connection);
     redraw();
   },
@@ -294,10 +297,11 @@ function renderPage() {
   if (iconLink.href !== iconUrl) iconLink.href = iconUrl;
   // The views are polled once on every screen, because the menu depends on whether this agent can query the other nodes.
   const viewsFeed = app.views === undefined ? ["views"] : [];
+  const writeTimesFeed = app.state.undatedWrites && canFetchAllKeys(app) ? ["writeTimes"] : [];
   const demoFeed = app.status?.cluster === DEMO_CLUSTER_NAME ? ["demo"] : [];
   poller.setActiveFeeds(
     isSynced && app.connection.isOpen
-      ? ["status", "members", "services", "timeline", ...viewsFeed, ...demoFeed, ...screen.requiredFeeds(app)]
+      ? ["status", "members", "services", "timeline", ...viewsFeed, ...writeTimesFeed, ...demoFeed, ...screen.requiredFeeds(app)]
       : [],
   );
 }

@@ -1,5 +1,6 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
+import { isDraining } from "./cluster.js";
 import { formatAgo, formatDuration, formatInstance, formatRoughDuration, pluralise, shortName } from "./format.js";
 import { FIRST_CHECK_GRACE_MS, NOT_CHECKED_REASON, SAME_EVENT_WINDOW_MS } from "./timeline.js";
 
@@ -28,6 +29,7 @@ const REMOVAL_PHRASES = {
   forgotten: "was forgotten",
   deregistered: "was deregistered",
   maintenance: "went into maintenance",
+  draining: "was drained",
 };
 /** A starting agent takes about this long to meet its peers. */
 const STARTUP_MS = 5_000;
@@ -83,10 +85,11 @@ function findFaults({ changes, began }, now) {
     // An earlier run of the agent saved this change, and nobody watched the cluster between the two runs.
     if (changedAt < startedAt) continue;
     const state = change.state ?? change.health ?? "";
+    const outcome = isDraining(change) ? "draining" : state;
     const previousState = change.was ?? "";
     // Right after its start, the agent only learns that a fault from its earlier run ended at some unknown time.
     if (!openFaults.has(faultSubjectKey(change)) && FAULT_STATES.includes(previousState) && changedAt - startedAt > STARTUP_MS) {
-      faults.push({ change, state: previousState, from: null, to: changedAt, outcome: state });
+      faults.push({ change, state: previousState, from: null, to: changedAt, outcome });
     }
     // The instances of a node disappear with it, without changes of their own.
     const isNodeGone = change.service === undefined && state in REMOVAL_PHRASES;
@@ -95,7 +98,7 @@ function findFaults({ changes, began }, now) {
       : [openFaults.get(faultSubjectKey(change))];
     for (const fault of endedFaults) {
       if (!fault) continue;
-      Object.assign(fault, { to: changedAt, outcome: state });
+      Object.assign(fault, { to: changedAt, outcome });
       openFaults.delete(faultSubjectKey(fault.change));
     }
     if (FAULT_STATES.includes(state)) {

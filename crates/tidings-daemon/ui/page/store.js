@@ -49,6 +49,9 @@
  * @property {ClusterSnapshot} snapshot
  * @property {ClusterSnapshot | null} pendingSnapshot a snapshot that is still arriving; it replaces `snapshot` once complete
  * @property {WriteBatch[]} writeBatches newest first
+ * @property {number} lastBatchId
+ * @property {{entries: KeyEntry[], batchIds: number[]} | null} undatedWrites the writes that the last snapshot revealed, until
+ *   `applyWriteTimes` has put them in order
  * @property {NodeChange[]} changes newest first
  * @property {Map<string, [version: number, at: number][]>} recentWrites the versions and times of each node's writes in the last
  *   few seconds
@@ -88,6 +91,8 @@ export function createStore() {
     snapshot,
     pendingSnapshot,
     writeBatches: [],
+    lastBatchId: 0,
+    undatedWrites: null,
     changes: [],
     recentWrites: new Map(),
   };
@@ -129,10 +134,36 @@ function commitSnapshot(state) {
   const newEntries = allEntries(newSnapshot).filter((entry) => !carryOverIfUnchanged(entry));
   const newerKeyCounts = countNewerKeysOfSameOwner(newEntries);
   newEntries.sort((a, b) => (newerKeyCounts.get(b) ?? 0) - (newerKeyCounts.get(a) ?? 0));
+  const previousBatchId = state.lastBatchId;
   for (const entry of newEntries.slice(-MAX_WRITE_BATCHES)) recordWrite(state, entry, null);
+  const batchIds = state.writeBatches.map(({ id }) => id).filter((id) => id > previousBatchId);
+  if (batchIds.length) state.undatedWrites = { entries: newEntries, batchIds };
   state.snapshot = newSnapshot;
   state.pendingSnapshot = null;
   state.isSynced = true;
+}
+
+/**
+ * Rebuilds the batches of the last snapshot in the order of their write times, which the event stream omits. Writes for which the
+ * agent has no time count as the oldest.
+ * @param {StoreState} state
+ * @param {{owner: string, key: string, generation: number, version: number, at?: string}[]} datedEntries from `/v1/kv`
+ */
+export function applyWriteTimes(state, datedEntries) {
+  if (!state.undatedWrites) return;
+  const { entries, batchIds } = state.undatedWrites;
+  state.undatedWrites = null;
+  const batches = state.writeBatches;
+  const firstIndex = batches.findIndex(({ id }) => batchIds.includes(id));
+  if (firstIndex < 0) return;
+  const writeId = (/** @type {typeof datedEntries[number]} */ entry) => `${entry.owner} ${entry.generation} ${entry.version}`;
+  const timeByWrite = new Map(datedEntries.map((entry) => [writeId(entry), Date.parse(entry.at ?? "")]));
+  const writes = entries.map((entry) => ({ entry, at: timeByWrite.get(writeId(entry)) || null }));
+  writes.sort((a, b) => (a.at ?? 0) - (b.at ?? 0));
+  state.writeBatches = [];
+  for (const { entry, at } of writes) recordWrite(state, entry, at);
+  batches.splice(firstIndex, batchIds.length, ...state.writeBatches);
+  state.writeBatches = batches.slice(0, MAX_WRITE_BATCHES);
 }
 
 /**
@@ -259,7 +290,7 @@ function recordWrite(state, entry, timestamp, isRemoval = false) {
   }
   const versionByOwner = new Map([[owner, version]]);
   state.writeBatches.unshift({
-    id: (latestBatch?.id ?? 0) + 1,
+    id: ++state.lastBatchId,
     owner,
     key,
     isRemoval,

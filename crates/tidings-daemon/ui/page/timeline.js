@@ -4,7 +4,7 @@
  */
 
 import { recentChanges } from "./changes.js";
-import { groupBy } from "./cluster.js";
+import { UNRECORDED_REASON, groupBy, outOfServiceLabel } from "./cluster.js";
 import { formatNumber, shortName } from "./format.js";
 
 /** @import { Severity } from "./cluster.js" */
@@ -170,10 +170,13 @@ export function instanceHistory(timeWindow, instance, node) {
   );
   const currentCondition = CONDITION_BY_HEALTH[instance.health];
   const since = Date.parse(("healthSince" in instance ? instance.healthSince : instance.since) ?? "") || null;
+  const firstCondition = initialCondition(instanceChanges[0], currentCondition, since, timeWindow.knownSince);
+  const firstReason = instanceChanges.length ? UNRECORDED_REASON : instance.reason;
   const checkSteps = [
     {
       at: timeWindow.knownSince,
-      condition: initialCondition(instanceChanges[0], currentCondition, since, timeWindow.knownSince),
+      condition: firstCondition,
+      reason: firstCondition === "maintenance" ? firstReason : undefined,
     },
     ...instanceChanges.map(({ at, health = "", reason }) => ({
       at,
@@ -188,6 +191,9 @@ export function instanceHistory(timeWindow, instance, node) {
       condition: currentCondition,
       reason: instance.reason,
     });
+  // The agent records no change when maintenance replaces a drain, or the reverse.
+  else if (currentCondition === "maintenance" && outOfServiceLabel([previous]) !== outOfServiceLabel([instance]))
+    previous.reason = UNRECORDED_REASON;
   // An agent starts with its own instances unchecked, before its timeline begins.
   const startsUnchecked = instance.node === timeWindow.startedNode;
   const steps = hideWaitsForFirstCheck(checkSteps, startsUnchecked);
@@ -356,8 +362,12 @@ export function summariseNodes({ counts, subjectsIn }) {
 export function summariseInstances({ counts, presentCount, subjectsIn }) {
   const liveCount = counts.live + counts.suspected;
   const faultyCount = counts.unreachable + counts.failing;
+  if (!faultyCount && !counts.maintenance) return { severity: "", labels: [] };
   if (!faultyCount)
-    return { severity: counts.maintenance ? "maintenance" : "", labels: [`${formatNumber(counts.maintenance)} in maintenance`] };
+    return {
+      severity: "maintenance",
+      labels: [`${formatNumber(counts.maintenance)} ${outOfServiceLabel(subjectsIn("maintenance"))}`],
+    };
   const labels = [`${formatNumber(liveCount)} of ${formatNumber(presentCount)} live`];
   const [sideLabel] = labels;
   const [firstFailing] = subjectsIn("failing");

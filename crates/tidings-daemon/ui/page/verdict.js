@@ -3,7 +3,7 @@
  * problem, followed by details. The verdict states only what the agent's observations prove.
  */
 
-import { CATCH_UP_GRACE_MS } from "./cluster.js";
+import { CATCH_UP_GRACE_MS, describeNodesInMaintenance, groupBy, isDraining } from "./cluster.js";
 import { inSyncOrLivePhrase, collectFacts, describeContactAndFailedProbes } from "./facts.js";
 import { findFailingInstances, findServicesDown } from "./failing-services.js";
 import {
@@ -86,7 +86,10 @@ export function computeVerdict(knowledge) {
   const otherDetails =
     primary.tabTitle === "no response"
       ? []
-      : otherFindings.flatMap((finding) => (finding === secondAlarm ? (finding.details ?? []) : [finding.text]));
+      : [
+          ...otherFindings.flatMap((finding) => (finding === secondAlarm ? (finding.details ?? []) : [finding.text])),
+          ...describeNodesInMaintenance(facts.presentNodes),
+        ];
   return {
     headline,
     details: [...(primary.details ?? []), ...otherDetails],
@@ -294,9 +297,9 @@ function describeHealthyCluster(facts) {
     secondHeadline: activeCount ? `${subject} ${verb}.` : undefined,
     details: [
       describeRecovery(knowledge),
-      inMaintenance.length
-        ? `In maintenance: ${formatList(inMaintenance.map((instance) => formatInstance(instance.service, instance.node)))}.`
-        : "",
+      ...groupBy(inMaintenance, (instance) => (isDraining(instance) ? "Draining" : "In maintenance")).map(
+        ([label, group]) => `${label}: ${formatList(group.map((instance) => formatInstance(instance.service, instance.node)))}.`,
+      ),
       catchingUpNames.length ? `Still catching up on missed writes: ${formatList(catchingUpNames)}.` : "",
       olderReleaseCount
         ? `${pluralise(olderReleaseCount, "node runs", "nodes run")} an older release that cannot report replication lag.`

@@ -131,5 +131,18 @@ export function recordConfirmedWrites(confirmedWrites, views, state) {
  */
 export function nodeHasWrite({ state, self, views, confirmedWrites }, batch, name) {
   if (name === self || name === batch.owner || confirmedWrites.get(batch.id)?.has(incarnationOf(state, name))) return true;
-  return state.snapshot.nodes.get(name)?.state === "live" && (!views || views.nodes.get(name)?.state === "older");
+  return state.snapshot.nodes.get(name)?.state === "live" && (views === null || views?.nodes.get(name)?.state === "older");
+}
+
+/**
+ * Returns whether the page cannot tell if a node has a batch of writes. A node that does not answer may have received any write
+ * made before it stopped being live.
+ * @param {Parameters<typeof nodeHasWrite>[0]} app
+ * @param {WriteBatch} batch
+ * @param {import("./cluster.js").ClusterNode} node
+ */
+export function isReceiptUnknown(app, batch, { name, state, since }) {
+  if (nodeHasWrite(app, batch, name)) return false;
+  if (state === "unreachable") return batch.writtenAt === null || since === null || batch.writtenAt <= since;
+  return app.views?.nodes.get(name)?.state !== "answered";
 }

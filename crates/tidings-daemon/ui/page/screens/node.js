@@ -3,7 +3,7 @@
  * keys, and its timeline.
  */
 
-import { listNodes } from "../cluster.js";
+import { isLiveInMaintenance, listNodes } from "../cluster.js";
 import { copyButton, definitionList, renderHeadline } from "../components.js";
 import { describeOwnedData, renderDestructiveButton } from "../confirmation.js";
 import { renderNodeDemoControls } from "../demo.js";
@@ -45,7 +45,7 @@ export function render(app) {
   if (!node) {
     const explanation = app.history?.length
       ? "The cluster has forgotten this node, either automatically or because someone removed it."
-      : `${shortName(app.self)} has never seen a node with this name.`;
+      : `${shortName(app.self)} does not know a node with this name.`;
     return [
       breadcrumbs,
       renderHeadline([`There is no node named ${quoteName(name)}.`], "name"),
@@ -83,11 +83,15 @@ export function render(app) {
  * Returns the headline of a node's screen, which gives the node's state or the number of writes that it lacks.
  * @param {ClusterNode} node
  */
-function nodeHeadline({ name, state, missingWrites, severity }) {
+function nodeHeadline(node) {
+  const { name, state, missingWrites, severity } = node;
   if (state === "departed") return `${shortName(name)} has departed.`;
   if (state === "live" && missingWrites)
     return { text: `${shortName(name)} is ${pluralise(missingWrites, "write")} behind.`, severity };
-  return { text: `${shortName(name)} is ${STATE_LABELS[state]}.`, severity };
+  return {
+    text: `${shortName(name)} is ${STATE_LABELS[state]}${isLiveInMaintenance(node) ? ", but in maintenance" : ""}.`,
+    severity,
+  };
 }
 
 /**
@@ -100,8 +104,10 @@ function describeState(app, node, nodes) {
   const sinceText =
     node.since === null
       ? ""
-      : `In this state since ${formatTime(node.since, app.now)} (${formatDuration(app.now - node.since)}).`;
+      : `${isLiveInMaintenance(node) ? "Live" : "In this state"} since ${formatTime(node.since, app.now)} (${formatDuration(app.now - node.since)}).`;
+  const reasonText = node.maintenanceReason ? ` (${node.maintenanceReason})` : "";
   return [
+    isLiveInMaintenance(node) ? `Maintenance${reasonText} keeps this node's instances out of service.` : "",
     sinceText,
     describeStateAgreement(app, node, nodes),
     node.name === app.self ? "This node serves the page that you are viewing." : "",

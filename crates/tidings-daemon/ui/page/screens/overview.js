@@ -132,7 +132,7 @@ function footerText(app) {
       : describeChanges(recentChanges(app)).filter((change) => Math.abs(change.at - hoveredTime) <= SAME_EVENT_WINDOW_MS);
   if (nearbyChanges.length)
     return nearbyChanges.slice(0, 4).map((change) => [h("strong", null, formatTime(change.at, now)), ` ${change.text}. `]);
-  return "Each ring is one write, and closes when every node has confirmed that write. Newer writes are further out, and larger writes are thicker. In the timeline, coloured blocks mark problems.";
+  return "Each ring is one write, and closes when every node has confirmed that write. Dots mean that a node may or may not have it. Newer writes are further out, and larger writes are thicker. In the timeline, coloured blocks mark problems.";
 }
 
 /**
@@ -164,7 +164,7 @@ function renderChangeList(app) {
   return h(
     "section",
     { key: "list", class: "change-list" },
-    h("h2", null, changes.length ? "All changes" : "Nothing has changed"),
+    h("h2", null, changes.length ? "All changes" : app.timeline === undefined ? "Loading changes…" : "Nothing has changed"),
     definitionList(changes.slice(0, MAX_LISTED_CHANGES).map(({ at, text }) => [formatTime(at, now), text])),
   );
 }

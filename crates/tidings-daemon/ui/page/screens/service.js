@@ -1,6 +1,6 @@
 /** Implements the screen of one service: its instances with their latest checks, and actions for the instances of this agent. */
 
-import { listNodes } from "../cluster.js";
+import { isDraining, listNodes, outOfServiceLabel } from "../cluster.js";
 import { copyButton, nodeUrl, renderHeadline, statusIcon } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
@@ -172,11 +172,11 @@ function renderInstanceActions(app, row, instanceCount) {
   const isInMaintenance = health === "maintenance";
   const maintenance = isInNodeMaintenance(row)
     ? { subject: "This instance's node", endLabel: "End node maintenance", path: "v1/maintenance" }
-    : { subject: "This instance", endLabel: "End maintenance", path: `${path}/maintenance` };
+    : { subject: "This instance", endLabel: isDraining(row) ? "End the drain" : "End maintenance", path: `${path}/maintenance` };
   return renderDestructiveButton(app, `deregister ${path}`, {
     openLabel: "Deregister…",
     hint: isInMaintenance
-      ? `${maintenance.subject} is in maintenance, so lookups of live instances skip it.`
+      ? `${maintenance.subject} is ${outOfServiceLabel([row])}, so lookups of live instances skip it.`
       : "Maintenance takes this instance out of service without deregistering it.",
     title: `Deregister ${quoteName(service)} on ${row.name}?`,
     consequences: [
@@ -226,7 +226,7 @@ function renderRemoteInstanceHelp(app, row) {
       null,
       "Only the agent on ",
       nodeLink,
-      ` can change this instance. To ${row.health === "maintenance" ? "end" : "start"} maintenance, run this command`,
+      ` can change this instance. To ${row.health === "maintenance" ? "end" : "start"} ${isDraining(row) ? "the drain" : "maintenance"}, run this command`,
       needsApiFlag ? [", adding ", h("code", null, "--api"), " with that agent's API address:"] : ":",
     ),
     h("pre", { tabindex: 0, role: "group", "aria-label": "Maintenance command" }, command),

@@ -1,6 +1,6 @@
 /** Defines the rows, columns and headline of the table of nodes. */
 
-import { groupBy, listNodes } from "../cluster.js";
+import { describeNodesInMaintenance, groupBy, isLiveInMaintenance, listNodes } from "../cluster.js";
 import { formatList, formatNumber, formatRoughDuration, formatTime, pluralise, shortName } from "../format.js";
 
 /** @import { ClusterNode, Severity } from "../cluster.js" */
@@ -77,6 +77,7 @@ export const nodeColumns = (now) => [
     id: "state",
     title: "State",
     text: (row) => `    ${STATE_LABELS[row.state]}`,
+    searchText: (row) => `${STATE_LABELS[row.state]}${isLiveInMaintenance(row) ? " in maintenance" : ""}`,
     sortValue: (row) => ["unreachable", "suspected", "live", "departed"].indexOf(row.state),
     widthChars: 16,
     isNoWrap: true,
@@ -121,8 +122,11 @@ export function nodesHeadline(nodes) {
     ? [unreachableNodes, "unreachable", "alarm"]
     : [suspectedNodes, "suspected", "warn"];
   if (!affectedNodes.length) {
-    if (presentNodes.length === 1) return ["This cluster has only one node."];
-    return [presentNodes.length === 2 ? "Both nodes are live." : `All ${formatNumber(presentNodes.length)} nodes are live.`];
+    if (presentNodes.length === 1) return ["This cluster has only one node.", ...describeNodesInMaintenance(nodes)];
+    return [
+      presentNodes.length === 2 ? "Both nodes are live." : `All ${formatNumber(presentNodes.length)} nodes are live.`,
+      ...describeNodesInMaintenance(nodes),
+    ];
   }
   const text =
     affectedNodes.length === 1

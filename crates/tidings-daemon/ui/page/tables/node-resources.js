@@ -10,7 +10,7 @@ import { formatDuration, formatNumber, pluralise, shortName, truncate } from "..
 import { formatExpiry, metadataLookup, refreshMetadata, writtenAt } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { compareNaturally } from "./columns.js";
-import { HEALTH_LABELS, displayHealth } from "./service-columns.js";
+import { displayHealth } from "./service-columns.js";
 import { isNarrowScreen, renderTable } from "./table.js";
 import { formatTimestamp, timeContext } from "./timestamps.js";
 
@@ -42,8 +42,7 @@ export function renderNodeServices(app, node) {
   const rows = instances.slice(0, MAX_ROWS).map((instance) => {
     const { state, label, severity } = displayHealth(instance, nodeStates);
     const service = serviceByName.get(instance.service);
-    const lastKnownHealth =
-      instance.health === "passing" && instance.checked === false ? HEALTH_LABELS.unchecked : HEALTH_LABELS[instance.health];
+    const lastKnownHealth = displayHealth({ ...instance, doubtful: false }, new Map()).label;
     const since = formatTimestamp(instance.since, referenceTimes);
     const liveBadge =
       service &&

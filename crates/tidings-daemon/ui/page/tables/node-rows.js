@@ -1,5 +1,6 @@
 /** Renders nodes as table rows. Adjacent nodes that failed at about the same time can be merged into one row. */
 
+import { isLiveInMaintenance } from "../cluster.js";
 import { nodeUrl, statusIcon } from "../components.js";
 import { h } from "../dom.js";
 import { formatList, formatTime, shortName } from "../format.js";
@@ -19,7 +20,7 @@ const FAILED_TOGETHER_WINDOW_MS = 5_000;
 const MAX_NAME_CHARS = 24;
 
 /**
- * Returns a node's state, or "behind" for a live node that lacks writes.
+ * Returns a node's state. A live node may instead be "behind" (it lacks writes) or "in maintenance".
  * @param {NodeRow} row
  */
 export const rowState = (row) => (row.state === "live" && row.missingWrites ? "behind" : row.state);
@@ -38,7 +39,8 @@ const CELL_RENDERERS = {
  * Returns the word shown for a node's state, or "behind" for a live node that lacks writes.
  * @param {NodeRow} row
  */
-const rowStateLabel = (row) => (row.state === "live" && row.missingWrites ? "behind" : STATE_LABELS[row.state]);
+const rowStateLabel = (row) =>
+  row.state === "live" && row.missingWrites ? "behind" : isLiveInMaintenance(row) ? "in maintenance" : STATE_LABELS[row.state];
 
 /**
  * Returns the columns shown on a phone: the name, the zone (if the full table shows it), and the column that the table is sorted

@@ -1,6 +1,6 @@
 /** Defines the rows, columns, filters and headlines of the service screens. */
 
-import { groupByService } from "../cluster.js";
+import { groupBy, groupByService, outOfServiceLabel } from "../cluster.js";
 import { formatList, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
 import { compareNaturally } from "./columns.js";
 import { formatTimestamp } from "./timestamps.js";
@@ -14,8 +14,8 @@ import { formatTimestamp } from "./timestamps.js";
 
 /** The table shows at most this many characters of failure reasons. */
 const MAX_REASON_CHARS = 80;
-/** Maps each health state of an instance to its label. An instance without a health check is never labelled as passing. */
-export const HEALTH_LABELS = { passing: "passing", failing: "failing", maintenance: "in maintenance", unchecked: "no check" };
+/** Maps the result of a health check to its label. An instance without a health check is never labelled as passing. */
+const HEALTH_LABELS = { passing: "passing", failing: "failing", unchecked: "no check" };
 
 /**
  * Returns the health to display for an instance. If the instance's node is not live, the node's state overrides the last health
@@ -31,7 +31,11 @@ export function displayHealth(instance, nodeStates) {
   if (nodeState === "departed") return { state: "departed", label: "node departed", severity: "" };
   if (instance.doubtful) return { state: "unknown", label: "doubtful (health uncertain)", severity: "warn" };
   const state = instance.health === "passing" && instance.checked === false ? "unchecked" : instance.health;
-  return { state, label: HEALTH_LABELS[state], severity: state === "failing" ? "warn" : "" };
+  return {
+    state,
+    label: state === "maintenance" ? outOfServiceLabel([instance]) : HEALTH_LABELS[state],
+    severity: state === "failing" ? "warn" : "",
+  };
 }
 
 /**
@@ -108,7 +112,9 @@ export function describeProblems(instances, nodeStates) {
         `${formatNumber(unknownHealthInstances.length)} doubtful (health uncertain): ${truncate(unknownHealthInstances[0].reason ?? "", MAX_REASON_CHARS)}`,
       ]
     : [];
-  const maintenancePhrases = inMaintenance.length ? [`${formatNumber(inMaintenance.length)} in maintenance`] : [];
+  const maintenancePhrases = groupBy(inMaintenance, (instance) => outOfServiceLabel([instance])).map(
+    ([label, group]) => `${formatNumber(group.length)} ${label}`,
+  );
   const uncheckedPhrases = unchecked.length
     ? [unchecked.length === instances.length ? "no check" : `${formatNumber(unchecked.length)} without a check`]
     : [];
@@ -179,7 +185,7 @@ export const serviceColumns = (timeContext) => [
 export const SERVICE_FILTERS = [
   ["partly", "Not all live", (row) => row.liveCount < row.instances.length],
   ["failing", "Failing", (row) => row.instances.some((instance) => instance.health === "failing")],
-  ["maintenance", "Maintenance", (row) => row.instances.some((instance) => instance.health === "maintenance")],
+  ["maintenance", "Maintenance or drain", (row) => row.instances.some((instance) => instance.health === "maintenance")],
   ["unchecked", "No check", (row) => row.instances.some((instance) => instance.checked === false)],
 ];
 
@@ -221,7 +227,7 @@ export function servicesHeadline(rows) {
   if (liveCount < instances.length)
     return [
       `${formatNumber(liveCount)} of ${pluralise(instances.length, "instance")} ${liveCount === 1 ? "is" : "are"} live.`,
-      `${formatNumber(instances.length - liveCount)} ${instances.length - liveCount === 1 ? "is" : "are"} in maintenance.`,
+      `${formatNumber(instances.length - liveCount)} ${instances.length - liveCount === 1 ? "is" : "are"} ${outOfServiceLabel(instances.filter((instance) => !instance.live))}.`,
     ];
   return [
     instances.length === 1
@@ -259,7 +265,7 @@ export function serviceHeadline(name, instances, nodeStates) {
     return { text: `Service ${quoteName(name)} has ${pluralise(instances.length, "instance")} and no health check.`, severity };
   if (liveCount < instances.length)
     return {
-      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${quoteName(name)} ${liveCount === 1 ? "is" : "are"} live. The rest are in maintenance.`,
+      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${quoteName(name)} ${liveCount === 1 ? "is" : "are"} live. The rest are ${outOfServiceLabel(instances.filter((instance) => !instance.live))}.`,
       severity,
     };
   if (instances.length === 1) return { text: `Service ${quoteName(name)} is live on ${shortName(instances[0].node)}.`, severity };

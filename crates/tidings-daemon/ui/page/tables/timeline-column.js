@@ -1,5 +1,6 @@
 /** Defines the table column that shows a miniature timeline of each row's problems. */
 
+import { outOfServiceLabel } from "../cluster.js";
 import { renderTrack } from "../timeline-chart.js";
 import { describeTimeWindow, summariseInstances } from "../timeline.js";
 
@@ -39,5 +40,5 @@ export function summariseSingleInstance(tally) {
   if (failingInstance)
     return { severity: /** @type {const} */ ("warn"), labels: [failingInstance.reason ?? "failing", "failing"] };
   if (tally.counts.unreachable) return { severity: /** @type {const} */ ("alarm"), labels: ["node unreachable", "unreachable"] };
-  return { ...summariseInstances(tally), labels: ["in maintenance"] };
+  return { ...summariseInstances(tally), labels: [outOfServiceLabel(tally.subjectsIn("maintenance"))] };
 }

@@ -7,6 +7,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use tidings_core::Moment;
 use tidings_services::{
@@ -17,6 +18,9 @@ use tokio::time::Instant;
 use crate::directory_reader::DirectoryReader;
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard};
+
+/// How long a filter's verdicts are reused. It may depend on more than the instance, as a circuit breaker does.
+const FILTER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A client-side load balancer, which picks an instance of one service for each request. Created by
 /// [`Node::balancer`].
@@ -85,6 +89,7 @@ struct BalancerState {
     /// The directory from which the balancer last took its candidates. The pointer is weak, so that an idle
     /// balancer keeps no outdated directory in memory. An empty one forces an update at the next pick.
     last_service_directory: Weak<Directory>,
+    filtered_at: Moment,
     /// The reason why the last lookup of the service returned no instances, or `None` if it returned some.
     lookup_error: Option<LookupError>,
 }
@@ -109,11 +114,12 @@ impl Balancer {
     ) -> Result<Self, Error> {
         let reader = DirectoryReader::new(node).await?;
         // Balancers with the same seed would all pick the same instances.
-        let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
+        let rng_seed = node.next_rng_seed();
         let state = Mutex::new(BalancerState {
             zone_preference: ZonePreference::default(),
             picker: ZoneAwarePicker::new(strategy, rng_seed),
             last_service_directory: Weak::new(),
+            filtered_at: Moment::default(),
             lookup_error: None,
         });
         let filter = InstanceFilter(AssertUnwindSafe(filter));
@@ -190,7 +196,9 @@ impl Balancer {
     fn lock_updated_state(&self, directory: &Arc<Directory>, now: Moment) -> MutexGuard<'_, BalancerState> {
         let SharedBalancer { service, filter, .. } = &*self.inner;
         let state = self.lock_state();
-        if state.last_service_directory.as_ptr() == Arc::as_ptr(directory) {
+        if state.last_service_directory.as_ptr() == Arc::as_ptr(directory)
+            && now.since(state.filtered_at) < FILTER_INTERVAL
+        {
             return state;
         }
         let zone_preference = state.zone_preference.clone();
@@ -199,6 +207,7 @@ impl Balancer {
         let shares =
             directory.traffic_shares_named(service, &zone_preference, |instance| (filter.0)(instance));
         let mut state = self.lock_state();
+        state.filtered_at = now;
         state.lookup_error = shares.as_ref().err().copied();
         state.picker.update(&shares.unwrap_or_default(), now);
         state.last_service_directory =

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use tidings_core::{Member, NodeName, NodeState, UnresponsiveNodes, Value};
 use tidings_services::{Directory, Isolation, Label, Membership, NodeDescription};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use crate::driver::Command;
 use crate::error::Error;
 use crate::node::{Node, WeakNode};
 use crate::shared_directory::{Scope, SharedDirectory};
@@ -39,10 +40,19 @@ impl DirectoryReader {
 
     /// Returns the current directory, unless the node has stopped.
     pub async fn directory(&self) -> Result<Arc<Directory>, Error> {
-        if let Some(directory) = self.shared.current().filter(|_| !self.node.runtime().has_stopped()) {
+        if let Some(directory) = self.cached() {
             return Ok(directory);
         }
-        self.node.upgrade().ok_or(Error::Stopped)?.inspect_state(|view| view.current_directory()).await
+        // The refresh happens even if this call is cancelled, so that the next call finds its result.
+        let refresh = |reply: oneshot::Sender<_>| {
+            Command::Inspect(Box::new(|view| _ = reply.send(view.current_directory())))
+        };
+        self.node.upgrade().ok_or(Error::Stopped)?.call_driver(refresh).await
+    }
+
+    /// Returns the directory if it needs no refresh.
+    pub(crate) fn cached(&self) -> Option<Arc<Directory>> {
+        self.shared.current().filter(|_| !self.node.runtime().has_stopped())
     }
 
     /// Subscribes to the changes of `service`, or of all services if it is `None`. Read the directory after
@@ -82,7 +92,7 @@ impl Drop for DirectorySubscription {
 }
 
 impl DriverStateView<'_> {
-    fn current_directory(&self) -> Arc<Directory> {
+    pub(crate) fn current_directory(&self) -> Arc<Directory> {
         let build_partial = |nodes: &[NodeState], had_joined: bool| {
             let members = nodes.iter().map(|state| &state.member);
             let mut inputs = MembershipInputs::read(self, members.clone());

@@ -19,6 +19,7 @@ use tidings_core::{Config, Generation, NodeName};
 use tokio::sync::watch;
 
 use crate::builder::choose_advertised_address;
+use crate::clock::wall_clock_now;
 use crate::disk;
 use crate::encryption;
 use crate::error::Error;
@@ -69,8 +70,9 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
             startup_errors.push(error);
             probe_socket.listen_address
         });
-    let encryptor =
-        encryption::load_encryptor(settings.key_source.as_ref(), &mut config).await.unwrap_or_else(|error| {
+    let encryptor = encryption::load_encryptor(settings.key_source.as_ref(), &mut config, wall_clock_now())
+        .await
+        .unwrap_or_else(|error| {
             startup_errors.push(error);
             None
         });

@@ -252,6 +252,9 @@ pub enum Error {
         /// The node that the request was meant for.
         owner: NodeName,
     },
+    /// The node's encryption keys came from memory, so it could not save rotated ones.
+    #[error("this node has no key file in which to save new encryption keys")]
+    KeysInMemory,
 }
 
 /// Reports an invalid key as a rejected write.
@@ -312,6 +315,10 @@ impl Error {
             Self::Keys { .. } => {
                 "check that this process can read the key file, and that each line holds one \
                  encryption key (32 random bytes in base64)"
+            }
+            Self::KeysInMemory => {
+                "rotate with three rolling restarts: add the new key as the second line, make it the first, and \
+                 then remove the old key"
             }
             Self::NoKeys => "restart the node with a key file",
             Self::UnknownKey { .. } => {

@@ -3,11 +3,12 @@
 //! The view compares successive snapshots of the live nodes. It therefore needs no queue, cannot fall behind,
 //! and never splits a batch of writes.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use tidings_core::{Key, NodeName, Value};
 
-use crate::live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};
+use crate::live_nodes::change_log::Change;
+use crate::live_nodes::{LiveNodesWatcher, LiveSnapshot};
 use crate::reader_as_stream::impl_into_stream;
 
 /// A view of the keys with one prefix on all live nodes, which yields what was added, changed and removed.
@@ -15,6 +16,9 @@ use crate::reader_as_stream::impl_into_stream;
 ///
 /// A node's keys are added when it becomes live, and removed when it becomes unreachable or departs. The view
 /// does not keep the node running, so keep a [`Node`](crate::Node) as well.
+///
+/// A suspected node still counts as live. That usually lasts a few seconds, but can exceed a minute if the node has
+/// just recovered from another outage. [`Node::unresponsive_nodes`](crate::Node::unresponsive_nodes) lists such nodes.
 ///
 /// # Examples
 /// ```
@@ -43,7 +47,7 @@ pub struct LiveKeys {
     prefix: String,
     watcher: LiveNodesWatcher,
     /// The snapshot that the differences so far add up to. `None` before the first one.
-    reported: Option<LiveNodes>,
+    reported: Option<LiveSnapshot>,
 }
 
 /// The difference between two states of a [`LiveKeys`] view. Each list is sorted by node and key.
@@ -87,10 +91,9 @@ impl LiveKeys {
     /// This method is cancel safe. If the future is dropped, the next call returns the difference.
     pub async fn next(&mut self) -> Option<LiveKeysDiff> {
         loop {
-            let nodes = self.watcher.changed().await.ok()?;
-            let previous = self.reported.replace(nodes.clone());
-            let is_first = previous.is_none();
-            let diff = LiveKeysDiff::between(&previous.unwrap_or_default(), &nodes, &self.prefix);
+            let snapshot = self.watcher.0.changed().await.ok()?;
+            let diff = LiveKeysDiff::between(self.reported.as_ref(), &snapshot, &self.prefix);
+            let is_first = self.reported.replace(snapshot).is_none();
             if is_first || diff != LiveKeysDiff::default() {
                 return Some(diff);
             }
@@ -99,7 +102,7 @@ impl LiveKeys {
 
     /// Iterates over the keys that the differences so far add up to, sorted by node and key.
     pub fn iter(&self) -> impl Iterator<Item = LiveKey> {
-        let nodes = self.reported.iter().flat_map(LiveNodes::iter);
+        let nodes = self.reported.iter().flat_map(|snapshot| snapshot.live_nodes.iter());
         nodes.flat_map(|node| node.stored_keys(&self.prefix).map(|pair| LiveKey::new(&node.name, pair)))
     }
 }
@@ -107,31 +110,39 @@ impl LiveKeys {
 impl_into_stream!(LiveKeys, LiveKeysDiff);
 
 impl LiveKeysDiff {
-    fn between(old: &LiveNodes, new: &LiveNodes, prefix: &str) -> Self {
-        let mut versions_by_name: BTreeMap<_, [Option<&LiveNode>; 2]> = BTreeMap::new();
-        for (index, nodes) in [old, new].into_iter().enumerate() {
-            for node in nodes.iter() {
-                versions_by_name.entry(&node.name).or_default()[index] = Some(node);
+    fn between(old: Option<&LiveSnapshot>, new: &LiveSnapshot, prefix: &str) -> Self {
+        let versions_of =
+            |name: &NodeName| [old, Some(new)].map(|snapshot| snapshot?.live_nodes.get(name.as_str()));
+        let mut whole_nodes = BTreeSet::new();
+        let mut keys = BTreeSet::new();
+        if let Some(changes) = old.and_then(|old| new.changes.since(&old.changes)) {
+            for Change { node, key } in changes {
+                match key {
+                    Some(key) => keys.extend(key.starts_with(prefix).then_some((node, key))),
+                    None => _ = whole_nodes.insert(node),
+                }
+            }
+        } else {
+            let nodes = old.into_iter().chain([new]).flat_map(|snapshot| snapshot.live_nodes.iter());
+            whole_nodes.extend(nodes.map(|node| &node.name));
+        }
+        for name in whole_nodes {
+            let versions @ [old_node, new_node] = versions_of(name);
+            // Snapshots share the nodes that have not changed.
+            if old_node.map(std::ptr::from_ref) != new_node.map(std::ptr::from_ref) {
+                let stored = versions.into_iter().flatten().flat_map(|node| node.stored_keys(prefix));
+                keys.extend(stored.map(|(key, _)| (name, key)));
             }
         }
         let mut diff = Self::default();
-        for (name, [old_node, new_node]) in versions_by_name {
-            // Snapshots share the nodes that have not changed.
-            if old_node.map(std::ptr::from_ref) == new_node.map(std::ptr::from_ref) {
-                continue;
-            }
-            let mut old_values: BTreeMap<_, _> =
-                old_node.into_iter().flat_map(|node| node.stored_keys(prefix)).collect();
-            for (key, value) in new_node.into_iter().flat_map(|node| node.stored_keys(prefix)) {
-                match old_values.remove(key) {
-                    None => diff.added.push(LiveKey::new(name, (key, value))),
-                    Some(old_value) if old_value != value => {
-                        diff.changed.push(LiveKey::new(name, (key, value)));
-                    }
-                    Some(_) => {}
-                }
-            }
-            diff.removed.extend(old_values.into_iter().map(|pair| LiveKey::new(name, pair)));
+        for (name, key) in keys {
+            let (list, value) = match versions_of(name).map(|node| node?.stored_value(key)) {
+                [None, Some(value)] => (&mut diff.added, value),
+                [Some(old_value), Some(value)] if old_value != value => (&mut diff.changed, value),
+                [Some(value), None] => (&mut diff.removed, value),
+                _ => continue,
+            };
+            list.push(LiveKey::new(name, (key, value)));
         }
         diff
     }

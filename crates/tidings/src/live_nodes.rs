@@ -5,6 +5,8 @@
 //! of each tree and a reader's copy is a pointer. [`LiveNodesWatcher`] exposes the live nodes, and
 //! `Node::get` reads the keys of all nodes.
 
+pub(crate) mod change_log;
+
 use std::borrow::Borrow;
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,6 +20,7 @@ use tidings_core::{
 };
 use tokio::time::Instant;
 
+use self::change_log::{Change, ChangeLog};
 use crate::error::Error;
 use crate::key_record::KeyRecord;
 use crate::snapshot_reader::SnapshotReader;
@@ -88,7 +91,8 @@ struct CachedValue {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveSnapshot {
     all_nodes: Map<NodeName, Arc<LiveNode>>,
-    live_nodes: LiveNodes,
+    pub(crate) live_nodes: LiveNodes,
+    pub(crate) changes: ChangeLog,
 }
 
 impl LiveNodesWatcher {
@@ -185,6 +189,11 @@ impl LiveNode {
     /// not removed yet. The result therefore does not depend on when the snapshot is read.
     pub(crate) fn stored_keys(&self, prefix: &str) -> impl Iterator<Item = (&Key, &Value)> {
         self.cached_values(prefix).map(|(key, cached)| (key, &cached.value))
+    }
+
+    /// Returns one of the [`stored_keys`](Self::stored_keys).
+    pub(crate) fn stored_value(&self, key: &Key) -> Option<&Value> {
+        self.keys.get(key).map(|cached| &cached.value)
     }
 
     fn cached_values(&self, prefix: &str) -> impl Iterator<Item = (&Key, &CachedValue)> {
@@ -289,6 +298,12 @@ impl LiveSnapshot {
 
     /// Updates the snapshot with `event`, and returns whether the live nodes changed.
     pub(crate) fn apply_event(&mut self, core: &Gossiper, event: &Event) -> bool {
+        let key = if let EventKind::Set { key, .. } | EventKind::Deleted { key, .. } = &event.kind {
+            Some(key.clone())
+        } else {
+            None
+        };
+        self.changes.push(Change { node: event.node.clone(), key });
         let was_live = self.live_nodes.0.contains_key(&event.node);
         match &event.kind {
             EventKind::Forgotten { .. } => {

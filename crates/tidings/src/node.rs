@@ -33,10 +33,10 @@ mod failure_simulation;
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tidings_core::{Event, Gossiper, NodeName};
+use tidings_core::{Event, Gossiper, NodeName, Rng};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -48,6 +48,7 @@ use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
+use crate::resumable_read::ResumableRead;
 use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
@@ -121,7 +122,8 @@ use crate::status_builder::DriverStateView;
 /// reports the problem.
 ///
 /// # Cancel safety
-/// Methods that only read, or that create a reader, are cancel safe.
+/// Methods that only read, or that create a reader, are cancel safe. Each call starts afresh, so one that is always
+/// cancelled early never finishes. A reader's `next` and `changed` instead continue where a cancelled call stopped.
 ///
 /// Methods that change something queue a command for the node's background task, and dropping the future does
 /// not recall a queued command. After a cancellation, for example by `tokio::select!` or a timeout, the
@@ -155,6 +157,7 @@ struct SharedNode {
     live_snapshot: AssertUnwindSafe<OnceLock<watch::Receiver<LiveSnapshot>>>,
     /// The in-memory network that the node runs on, if any. Seed names are resolved in it.
     network: Option<Network>,
+    rng: Mutex<Rng>,
 }
 
 impl fmt::Debug for Node {
@@ -211,8 +214,10 @@ impl Node {
         commands: mpsc::Sender<Command>,
         events: broadcast::WeakSender<Arc<Event>>,
         runtime: NodeRuntime,
-        network: Option<Network>,
+        (network, rng_seed): (Option<Network>, u64),
     ) -> Self {
+        // Nodes that were given the same seed must not all pick the same instances.
+        let rng = Mutex::new(Rng::new(rng_seed.wrapping_add(name.id().0)));
         let shared = SharedNode {
             name,
             cluster,
@@ -223,8 +228,22 @@ impl Node {
             rate_limits: RateLimitRegistry::default(),
             live_snapshot: AssertUnwindSafe(OnceLock::new()),
             network,
+            rng,
         };
         Self { commands, shared: Arc::new(shared) }
+    }
+
+    /// Returns a new seed for a balancer or a rate limit, which follows from the node's own.
+    pub(crate) fn next_rng_seed(&self) -> u64 {
+        self.shared.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+    }
+
+    pub(crate) fn network(&self) -> Option<&Network> {
+        self.shared.network.as_ref()
+    }
+
+    pub(crate) fn resumable_read<T: Send + 'static>(&self) -> ResumableRead<T> {
+        ResumableRead::new(self.commands.downgrade())
     }
 
     /// Returns a handle that does not keep the node running.
@@ -317,12 +336,6 @@ impl Node {
         &self,
         read: impl FnOnce(&DriverStateView<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.call_driver(|reply| {
-            Command::Inspect(Box::new(move |view| {
-                // The caller may have been cancelled.
-                let _ = reply.send(read(view));
-            }))
-        })
-        .await
+        self.call_driver(|reply| Command::inspect(read, reply)).await
     }
 }

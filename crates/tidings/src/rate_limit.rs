@@ -120,7 +120,7 @@ impl RateLimit {
         // Before it has joined, a node cannot tell whether it is the only one.
         let status = node.status_without_digest().await?;
         let is_alone = status.joined && status.live + status.unreachable == 1;
-        let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
+        let rng_seed = node.next_rng_seed();
         let task_signal = node.rate_limits().ensure_sync_task(node);
         let quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
         let state = Mutex::new(RateLimitState {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard};
+use crate::resumable_read::ResumableRead;
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
@@ -62,6 +63,7 @@ pub use crate::service_drain::DrainReport;
 #[derive(Debug)]
 pub struct Services {
     reader: DirectoryReader,
+    refresh: ResumableRead<Arc<Directory>>,
     _keep_alive: Option<NodeKeepAliveGuard>,
     /// The directory whose instances `next` or `changed` last returned, or the initial one. `changed`
     /// compares the current instances with these.
@@ -76,6 +78,7 @@ impl Services {
         Ok(Self {
             last_returned_directory: reader.directory().await?,
             reader,
+            refresh: node.resumable_read(),
             _keep_alive: Some(node.keep_alive()),
             has_returned_instances: false,
         })
@@ -119,6 +122,8 @@ impl Services {
     /// # Cancel safety
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn directory(&mut self) -> Result<Arc<Directory>, Error> {
+        // A later call must not return an older directory than this one.
+        self.refresh.abandon();
         self.reader.directory().await
     }
 
@@ -152,7 +157,7 @@ impl Services {
         if self.has_returned_instances {
             return self.changed().await;
         }
-        let directory = self.reader.directory().await?;
+        let directory = self.next_directory().await?;
         Ok(self.return_instances(directory))
     }
 
@@ -172,12 +177,24 @@ impl Services {
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
         let mut subscription = self.reader.subscribe(None);
         loop {
-            let directory = self.reader.directory().await?;
+            let is_resumed = self.refresh.is_pending();
+            let directory = self.next_directory().await?;
             if !directory.has_same_instances(&self.last_returned_directory) {
                 return Ok(self.return_instances(directory));
             }
-            subscription.changed().await?;
+            // The answer to a cancelled call may be older than the subscription.
+            if !is_resumed {
+                subscription.changed().await?;
+            }
         }
+    }
+
+    async fn next_directory(&mut self) -> Result<Arc<Directory>, Error> {
+        if let Some(directory) = self.reader.cached() {
+            self.refresh.abandon();
+            return Ok(directory);
+        }
+        self.refresh.read(|view| view.current_directory()).await
     }
 
     fn return_instances(&mut self, directory: Arc<Directory>) -> Arc<[Instance]> {

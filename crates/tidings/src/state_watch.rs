@@ -8,12 +8,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tidings_core::{Event, EventKind, Member, MemberState, NodeState, UnreachableCause, VersionedValue};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use crate::driver::Command;
 use crate::error::Error;
 use crate::event_reader::Notice;
 use crate::reader_as_stream::impl_into_stream;
+use crate::resumable_read::ResumableRead;
 use crate::status_builder::DriverStateView;
 use crate::watch_queues::{QueueEnd, WatchQueue};
 
@@ -61,7 +62,7 @@ pub struct Watch {
     changes: Arc<WatchQueue>,
     /// Whether the watch has just reported that it missed events, so that it must fetch a new snapshot next.
     needs_resync: bool,
-    commands: mpsc::WeakSender<Command>,
+    snapshot: ResumableRead<InitialWatchState>,
 }
 
 /// Which values a [`Watch`] shows.
@@ -74,6 +75,7 @@ pub(crate) enum WatchSource {
 }
 
 /// The state at one moment as events, and a receiver of all later changes.
+#[derive(Debug)]
 pub(crate) struct InitialWatchState {
     initial_events: VecDeque<Event>,
     changes: Arc<WatchQueue>,
@@ -86,9 +88,10 @@ impl Watch {
         prefix: String,
         source: WatchSource,
     ) -> Result<Self, Error> {
+        let mut snapshot = ResumableRead::new(commands);
         let InitialWatchState { initial_events, changes } =
-            fetch_snapshot(&commands, prefix.clone(), source).await?;
-        Ok(Self { prefix, source, initial_events, changes, needs_resync: false, commands })
+            fetch_snapshot(&mut snapshot, prefix.clone(), source).await?;
+        Ok(Self { prefix, source, initial_events, changes, needs_resync: false, snapshot })
     }
 
     /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
@@ -100,7 +103,7 @@ impl Watch {
     /// This method is cancel safe. No event is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Notice> {
         if self.needs_resync {
-            let snapshot = fetch_snapshot(&self.commands, self.prefix.clone(), self.source).await.ok()?;
+            let snapshot = fetch_snapshot(&mut self.snapshot, self.prefix.clone(), self.source).await.ok()?;
             self.initial_events = snapshot.initial_events;
             self.changes = snapshot.changes;
             self.needs_resync = false;
@@ -168,19 +171,11 @@ impl_into_stream!(Watch, Notice);
 /// Fetches the current state, and subscribes to later changes. The driver emits no event between these two
 /// steps, so no change is missed or repeated.
 async fn fetch_snapshot(
-    weak_commands: &mpsc::WeakSender<Command>,
+    snapshot: &mut ResumableRead<InitialWatchState>,
     prefix: String,
     source: WatchSource,
 ) -> Result<InitialWatchState, Error> {
-    let (reply, response) = oneshot::channel();
-    let command = Command::Inspect(Box::new(move |view| {
-        // The caller may have been cancelled.
-        let _ = reply.send(view.initial_watch_state(&prefix, source));
-    }));
-    let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
-    commands.send(command).await.map_err(|_| Error::Stopped)?;
-    drop(commands);
-    response.await.map_err(|_| Error::Stopped)
+    snapshot.read(move |view| view.initial_watch_state(&prefix, source)).await
 }
 
 impl DriverStateView<'_> {

@@ -14,12 +14,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidings_core::{Delivery as CoreDelivery, Gossiper, NodeId, Time, TopicReader};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use crate::clock;
+use crate::clock::Clock;
 use crate::driver::Command;
 use crate::error::Error;
+use crate::memory_network::Network;
+use crate::node::Node;
 use crate::reader_as_stream::impl_into_stream;
+use crate::resumable_read::ResumableRead;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 
@@ -77,7 +80,8 @@ pub struct Subscription {
     /// The position in the topic after the last item that `next` returned.
     delivered_cursor: TopicReader,
     wakeup: mpsc::Receiver<()>,
-    commands: mpsc::WeakSender<Command>,
+    refill: ResumableRead<()>,
+    network: Option<Network>,
 }
 
 /// The state that a subscription shares with the driver task.
@@ -118,18 +122,16 @@ const MAX_FETCHES_PER_BACKLOG: usize = 16;
 const MAX_QUEUED_QUERIES: usize = 64;
 
 impl Subscription {
-    pub(crate) async fn new(
-        weak_commands: mpsc::WeakSender<Command>,
-        topic: Topic,
-        start: StartPosition,
-    ) -> Result<Self, Error> {
-        let (reply, response) = oneshot::channel();
-        let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
-        commands.send(Command::Subscribe(topic, start, reply)).await.map_err(|_| Error::Stopped)?;
-        drop(commands);
-        let (inbox, wakeup) = response.await.map_err(|_| Error::Stopped)??;
+    pub(crate) async fn new(node: &Node, topic: Topic, start: StartPosition) -> Result<Self, Error> {
+        let (inbox, wakeup) = node.call_driver(|reply| Command::Subscribe(topic, start, reply)).await??;
         let delivered_cursor = lock_inbox(&inbox).fetched_cursor.clone();
-        Ok(Self { inbox, delivered_cursor, wakeup, commands: weak_commands })
+        Ok(Self {
+            inbox,
+            delivered_cursor,
+            wakeup,
+            refill: node.resumable_read(),
+            network: node.network().cloned(),
+        })
     }
 
     /// Waits for the next message, gap or query. Returns `None` once the node has stopped and the messages
@@ -160,7 +162,8 @@ impl Subscription {
                 });
             }
             if has_more {
-                self.request_inbox_refill().await?;
+                let inbox = Arc::clone(&self.inbox);
+                self.refill.read(move |view| lock_inbox(&inbox).refill(view.core, view.now)).await.ok()?;
             } else {
                 self.wakeup.recv().await?;
             }
@@ -173,26 +176,13 @@ impl Subscription {
         lock_inbox(&self.inbox).answers_queries = true;
     }
 
-    /// Asks the driver to fetch more messages into the inbox. Returns `None` if the node has stopped.
-    async fn request_inbox_refill(&self) -> Option<()> {
-        let (reply, response) = oneshot::channel();
-        let inbox = Arc::clone(&self.inbox);
-        let command = Command::Inspect(Box::new(move |view| {
-            lock_inbox(&inbox).refill(view.core, view.now);
-            // The caller may have been cancelled.
-            let _ = reply.send(());
-        }));
-        self.commands.upgrade()?.send(command).await.ok()?;
-        response.await.ok()
-    }
-
     /// Returns the position after the last delivered item, from which
     /// [`Node::resume_subscription`](crate::Node::resume_subscription) can continue on any node.
     ///
     /// The position is opaque, and takes about 16 bytes per publisher.
     #[must_use]
     pub fn position(&self) -> Vec<u8> {
-        self.delivered_cursor.position(clock::wall_clock_now())
+        self.delivered_cursor.position(Clock::for_network(self.network.as_ref()).now().wall)
     }
 
     /// Returns the topic of this subscription.

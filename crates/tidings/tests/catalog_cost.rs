@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tidings::Node;
 use tidings::services::{BalancingStrategy, ClientKind, DirectoryReader, Label, Registration};
 use tidings::testing::Network;
@@ -109,4 +110,19 @@ fn lookup_after_a_node_without_instances_has_left() {
         });
         cluster.allocated_bytes(cluster.look_up("web-0"))
     });
+}
+
+#[test]
+fn a_write_costs_live_keys_the_same_at_ten_times_the_keys() {
+    let costs = |service_count| {
+        let Cluster { runtime, owner, .. } = &Cluster::with_services(service_count);
+        let mut view = runtime.block_on(owner.live_keys("service/")).unwrap();
+        runtime.block_on(view.next()).unwrap();
+        [("load", false), ("service/web-0/0", true)].map(|(key, is_reported)| {
+            runtime.block_on(owner.set(key, registration(1).to_value())).unwrap();
+            allocation_counter::measure(|| assert_eq!(view.next().now_or_never().is_some(), is_reported))
+                .bytes_total
+        })
+    };
+    assert_eq!(costs(400), costs(40));
 }

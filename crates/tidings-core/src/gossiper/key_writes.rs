@@ -12,6 +12,9 @@ use crate::types::key_value::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::time::{Moment, Time};
 use crate::types::version::Version;
 
+/// The keys that a program writes only indirectly: registrations, the node's maintenance, and rate limits.
+const MANAGED_PREFIXES: [&str; 3] = [Key::HEALTH_PREFIX, "service/_maintenance", "limit/"];
+
 /// # Writing keys
 ///
 /// A node can write only its own keys. Each write gets the next version and then spreads to all other nodes.
@@ -65,7 +68,7 @@ impl Gossiper {
 
     /// Sets `pairs`, and deletes this node's other keys that start with `prefix`, all in one version. Keys that
     /// already have the given value, without a [`Lifetime`], are not written again. Reserved keys are never
-    /// deleted.
+    /// deleted, and those under `service/`, `service/_maintenance` or `limit/` only if `prefix` starts with that.
     ///
     /// Returns the version from which the state is as requested. If nothing had to be written, that is the
     /// version of the latest earlier write.
@@ -97,6 +100,11 @@ impl Gossiper {
         prefix: &str,
         mut values: BTreeMap<Key, Value>,
     ) -> Result<Version, WriteError> {
+        let is_spared = |key: &Key| {
+            MANAGED_PREFIXES
+                .iter()
+                .any(|managed| key.as_str().starts_with(managed) && !prefix.starts_with(managed))
+        };
         let own_replica = self.own_state().staged_replica();
         let mut write = WriteBatch::new();
         for (key, entry) in own_replica.entries_with_prefix(prefix) {
@@ -106,7 +114,7 @@ impl Gossiper {
             let is_permanent = entry.expires == Moment::NEVER && !entry.is_ephemeral;
             if is_permanent && values.get(key) == entry.value.as_ref() {
                 values.remove(key);
-            } else if !values.contains_key(key) {
+            } else if !values.contains_key(key) && !is_spared(key) {
                 write.push((key.clone(), Entry::new_tombstone()));
             }
         }

@@ -35,8 +35,8 @@ impl Builder {
     /// Encrypts like [`key_file`](Self::key_file), but with keys from memory, for example from a secret store.
     /// `keys` has the format of a key file. Of this method and `key_file`, the last call counts.
     ///
-    /// Such a node cannot save changed keys, so [`rotate_keys`](crate::Node::rotate_keys) stops after its
-    /// first step. Rotate with three rolling restarts instead: add the new key as the second line, make it the
+    /// Such a node cannot save changed keys, so [`rotate_keys`](crate::Node::rotate_keys) refuses to
+    /// start. Rotate with three rolling restarts instead: add the new key as the second line, make it the
     /// first, and then remove the old key.
     #[cfg(feature = "encryption")]
     #[must_use]

@@ -100,13 +100,14 @@ impl Builder {
         let reach = seeds::socket_address_family(listen);
         let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config.clone() };
         config.crash_watch &= matches!(sockets.0, DatagramSocket::Udp(_));
-        let encryption = encryption::load_encryptor(self.active_key_source(), &mut config).await?;
+        let mut clock = Clock::for_network(self.network.as_ref());
+        let encryption =
+            encryption::load_encryptor(self.active_key_source(), &mut config, clock.now().wall).await?;
         let RecoveredState { saved_state, peer_addresses, member_names, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
             if has_seeds { seeds::wait_for_initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
-        let mut clock = Clock::for_network(self.network.as_ref());
         let codec = MessageCodec::new(&config.cluster);
         let cluster = config.cluster.clone();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
@@ -153,7 +154,15 @@ impl Builder {
             .with_request_handler(self.request_handler)
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
-        let node = Node::new(name, cluster, shared_address, commands, weak_events, runtime, self.network);
+        let node = Node::new(
+            name,
+            cluster,
+            shared_address,
+            commands,
+            weak_events,
+            runtime,
+            (self.network, rng_seed),
+        );
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),

@@ -109,6 +109,20 @@ pub(crate) enum Command {
     Stop,
 }
 
+impl Command {
+    /// Creates a command that replies with the result of `read`. It costs nothing if its caller has gone.
+    pub(crate) fn inspect<T: Send + 'static>(
+        read: impl FnOnce(&DriverStateView<'_>) -> T + Send + 'static,
+        reply: oneshot::Sender<T>,
+    ) -> Self {
+        Self::Inspect(Box::new(move |view| {
+            if !reply.is_closed() {
+                respond(reply, read(view));
+            }
+        }))
+    }
+}
+
 impl std::fmt::Debug for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {

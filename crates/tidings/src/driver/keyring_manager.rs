@@ -262,7 +262,10 @@ mod tests {
     async fn driver_with_keys(keys: &Keyring) -> Driver {
         let source = KeySource::Memory(keys.to_key_file(0));
         let mut config = Config::new("test");
-        let encryptor = encryption::load_encryptor(Some(&source), &mut config).await.expect("a key");
+        let encryptor =
+            encryption::load_encryptor(Some(&source), &mut config, crate::clock::wall_clock_now())
+                .await
+                .expect("a key");
         let listen_address = (Ipv4Addr::LOCALHOST, 0);
         let socket = Udp::bind(listen_address).await.expect("a port");
         let listener = TcpListener::bind(listen_address).await.expect("a port");

@@ -8,11 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::wire::{BARE_SAVED_BYTES, decode_bare_envelope, encode_bare_envelope};
-use tidings_core::{Config, ConfigError, Envelope, Moment};
+use tidings_core::{Config, ConfigError, Envelope, Moment, WallClock};
 pub(crate) use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, StreamCipher};
 use tidings_encryption::{DatagramCipher, Keyring};
 
-use crate::clock::wall_clock_now;
 use crate::error::Error;
 use crate::key_file::{self, KeyChange, KeySource};
 use crate::recent_message_drops::DROP_WARNING_WINDOW;
@@ -76,6 +75,7 @@ pub(crate) struct StreamCipherFactory {
 pub(crate) async fn load_encryptor(
     source: Option<&KeySource>,
     config: &mut Config,
+    now: WallClock,
 ) -> Result<Option<Encryptor>, Error> {
     let Some(source) = source else { return Ok(None) };
     let min_size = Config::DATAGRAM_SIZE_RANGE.start() + DATAGRAM_OVERHEAD_BYTES;
@@ -89,7 +89,7 @@ pub(crate) async fn load_encryptor(
         }));
     }
     config.datagram -= DATAGRAM_OVERHEAD_BYTES;
-    Encryptor::new(source, &config.cluster, config.max_nodes).await.map(Some)
+    Encryptor::new(source, &config.cluster, config.max_nodes, now).await.map(Some)
 }
 
 /// Returns the error for unusable keys, which names the key file if there is one.
@@ -102,7 +102,7 @@ fn key_error(key_file: Option<&key_file::KeyFileReader>, reason: String) -> Erro
 
 impl Encryptor {
     /// Creates an encryptor with the keys from `source`, for a cluster with up to `max_nodes` nodes.
-    async fn new(source: &KeySource, cluster: &str, max_nodes: usize) -> Result<Self, Error> {
+    async fn new(source: &KeySource, cluster: &str, max_nodes: usize, now: WallClock) -> Result<Self, Error> {
         let (key_file, keys, changed_at_ms) = match source {
             KeySource::File(path) => {
                 let key_file = key_file::KeyFileReader::new(path);
@@ -113,7 +113,7 @@ impl Encryptor {
             }
             KeySource::Memory(text) => {
                 let keys = Keyring::parse(text).map_err(|error| key_error(None, error.to_string()))?;
-                (None, keys, Keyring::parse_file_timestamp(text).unwrap_or_else(|| wall_clock_now().0))
+                (None, keys, Keyring::parse_file_timestamp(text).unwrap_or(now.0))
             }
         };
         let entropy = random_bytes().map_err(|error| key_error(key_file.as_ref(), error.to_string()))?;

@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{Config, Envelope, Moment};
+use tidings_core::{Config, Envelope, Moment, WallClock};
 
 use crate::error::Error;
 use crate::key_file::{KeyChange, KeySource};
@@ -35,6 +35,7 @@ pub(crate) struct ReloadedKeys(Never);
 pub(crate) async fn load_encryptor(
     _: Option<&KeySource>,
     _: &mut Config,
+    _: WallClock,
 ) -> Result<Option<Encryptor>, Error> {
     Ok(None)
 }

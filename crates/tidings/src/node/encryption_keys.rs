@@ -75,6 +75,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
+    /// - [`Error::KeysInMemory`]: this node has no key file. Nothing was changed.
     /// - [`Error::KeysLate`]: some nodes did not complete a step within `timeout`.
     /// - [`Error::LockedOut`]: a known node lacks the new key, for example because it is unreachable or has
     ///   left. Wait for that node to come back, or [remove](Self::remove) it.
@@ -84,6 +85,12 @@ impl Node {
     /// After an error, call this method again with the same key to resume the rotation.
     #[cfg(feature = "encryption")]
     pub async fn rotate_keys(&self, key: &str, timeout: Duration) -> Result<(), Error> {
+        let has_key_file = self.call_driver(Command::BeginKeyReload).await?.is_some();
+        if !has_key_file
+            && self.descriptions().await?.get(self.name()).is_some_and(|own| !own.keys.is_empty())
+        {
+            return Err(Error::KeysInMemory);
+        }
         self.install_keys(key).await?;
         self.wait_for_key_sync(timeout).await?;
         let new_fingerprints = crate::config::fingerprints(key).expect("they were installed just now");

@@ -35,7 +35,9 @@ impl Node {
     /// Waits until this node has [joined](crate::diagnostics::Status::joined) its cluster. Until then it may
     /// not know all nodes and keys, so an absent key or a [ring](Self::ring) means little.
     ///
-    /// The wait does not end while no seed can be reached, so consider a timeout.
+    /// The wait does not end while no seed can be reached, so consider a timeout. A node with a data directory also
+    /// waits for the peers of its previous run, even if it has no seeds. If they are all gone for good,
+    /// [`remove`](Self::remove) them.
     ///
     /// # Examples
     /// ```

@@ -248,7 +248,8 @@ impl Node {
     }
 
     /// Returns a [`balancer`](Self::balancer) over only those live instances of `service` that `filter`
-    /// accepts, for example those with a certain tag.
+    /// accepts, for example those with a certain tag. The balancer reuses the filter's verdicts for up to half a
+    /// second.
     ///
     /// # Examples
     /// ```

@@ -97,6 +97,12 @@ impl Node {
     /// are deleted. If there is no difference, nothing is written, so a program can publish its whole list
     /// whenever it likes. The new values are permanent, like those of [`set`](Self::set).
     ///
+    /// The keys of registrations (`service/`), maintenance (`service/_maintenance`) and rate limits (`limit/`) are
+    /// deleted only if `prefix` starts with that text.
+    ///
+    /// Deleted keys count towards the [limits](crate::Builder::state_limits) during the write, so the node needs
+    /// room for the old and the new keys together. Without that room, first replace the list with an empty one.
+    ///
     /// A reader on any node sees the whole batch or none of it, with one exception. A key that a later write has
     /// changed no longer travels with its earlier batch. A node that is several batches behind can therefore
     /// see the rest of a batch before such a key, until it has caught up.

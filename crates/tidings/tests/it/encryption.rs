@@ -367,6 +367,10 @@ async fn keys_from_memory_work_like_a_key_file_but_cannot_be_rotated_away() {
     assert!(!bob.reload_keys().await.unwrap());
 
     let result = bob.rotate_keys(SECOND_KEY, Duration::from_secs(10)).await;
+    assert!(matches!(result, Err(Error::KeysInMemory)), "{result:?}");
+    assert_eq!(bob.descriptions().await.unwrap()[bob.name()].keys.len(), 1);
+    ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
+    let result = ann.rotate_keys(SECOND_KEY, Duration::from_secs(10)).await;
     assert!(
         matches!(&result, Err(Error::KeysLate { nodes }) if nodes == &[bob.name().clone()]),
         "{result:?}"
@@ -378,4 +382,19 @@ async fn keys_from_memory_work_like_a_key_file_but_cannot_be_rotated_away() {
         matches!(error, Error::InvalidKeys { .. }) && !format!("{error:?}").contains("hunter2"),
         "{error:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_from_memory_are_dated_by_the_clock_of_the_network() {
+    let network = Network::new();
+    let ann = Node::builder("ann").network(&network).encryption_keys(FIRST_KEY).start().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    ann.install_keys(SECOND_KEY).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let keys = format!("{SECOND_KEY}\n{FIRST_KEY}");
+    let bob =
+        Node::builder("bob").network(&network).seeds(["ann"]).encryption_keys(&keys).start().await.unwrap();
+    bob.joined().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(bob.descriptions().await.unwrap()[bob.name()].keys, fingerprints(&keys).unwrap());
 }

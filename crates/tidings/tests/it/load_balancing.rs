@@ -2,6 +2,7 @@
 //! instance is live, it falls back to one whose node is unreachable.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidings::membership::{LiveNode, LiveNodes};
 use tidings::services::{Balancer, BalancingStrategy, LookupError, Registration, ZonePreference};
@@ -125,4 +126,48 @@ async fn lookups_return_unknown_until_the_node_has_joined() {
     let _ann = web_node_builder(&network, "ann").start().await.unwrap();
     live_service.clone().wait_for(|instances| instances.len() == 1).await.unwrap();
     assert!(balancer.choose().await.is_ok());
+}
+
+async fn start_with_two_instances() -> Node {
+    let node = Node::builder("ann").network(&Network::new()).start().await.unwrap();
+    for port in [1, 2] {
+        node.register("web", &port.to_string(), &Registration::new(port)).await.unwrap();
+    }
+    node
+}
+
+async fn picked_ports(balancer: &Balancer) -> Vec<u16> {
+    let mut ports = Vec::new();
+    for _ in 0..64 {
+        ports.push(balancer.choose().await.unwrap().address.port());
+    }
+    ports
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_may_change_its_verdict() {
+    let node = start_with_two_instances().await;
+    let (deny, denied) = tokio::sync::watch::channel(0);
+    let strategy = BalancingStrategy::RoundRobin;
+    let balancer =
+        node.balancer_with_filter("web", strategy, move |web| web.address.port() != *denied.borrow());
+    let balancer = balancer.await.unwrap();
+    for (denied_port, other_port) in [(1, 2), (2, 1)] {
+        deny.send_replace(denied_port);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(picked_ports(&balancer).await, [other_port; 64]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn picks_on_an_in_memory_network_are_deterministic() {
+    let run = async || {
+        let node = start_with_two_instances().await;
+        let pick =
+            async || picked_ports(&node.balancer("web", BalancingStrategy::Random).await.unwrap()).await;
+        [pick().await, pick().await]
+    };
+    let picks = run().await;
+    assert_eq!(picks, run().await);
+    assert_ne!(picks[0], picks[1], "each balancer has its own seed");
 }

@@ -1,6 +1,7 @@
 //! Integration tests of the library's public API. They run real nodes in one process, on loopback or on an
 //! in-memory network.
 
+mod cancellation;
 mod change_request_allowlist;
 mod change_requests;
 mod connectivity_diagnosis;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidings::services::Registration;
 use tidings::testing::Network;
 use tidings::{Builder, Error, Lifetime, Node, WriteError};
 use tokio::time::sleep;
@@ -92,4 +93,36 @@ async fn the_status_reports_the_size_of_the_state() {
     let status = bob.status().await.unwrap();
     assert_eq!(status.cluster_state.keys, status.own_state.keys + after.keys);
     assert_eq!(status.cluster_state.bytes, status.own_state.bytes + after.bytes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_keys_of_the_library_are_spared_unless_the_prefix_lies_among_them() {
+    let node = ann_builder().start().await.unwrap();
+    node.register("web", "1", &Registration::new(80)).await.unwrap();
+    node.set_maintenance(Some("disk swap")).await.unwrap();
+    let limit = node.rate_limit("api", 100.0).await.unwrap();
+    limit.try_acquire(1).unwrap();
+    node.set("service_port", "1").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    for (prefix, expected) in [
+        ("service", "limit/api service/_maintenance service/web/1"),
+        ("", "limit/api service/_maintenance service/web/1"),
+        ("service/", "limit/api service/_maintenance"),
+        ("service/_maintenance", "limit/api"),
+    ] {
+        node.replace_prefix(prefix, NOTHING).await.unwrap();
+        let pairs = own_keys(&node).await;
+        assert_eq!(Vec::from_iter(pairs.iter().flat_map(|pair| pair.split('=').next())).join(" "), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_room_for_both_lists_the_old_one_is_emptied_first() {
+    let node = ann_builder().start().await.unwrap();
+    let list = |name: &'static str| (0..9_000).map(move |index| (format!("task/{name}{index}"), ""));
+    node.replace_prefix("task/", list("a")).await.unwrap();
+    let result = node.replace_prefix("task/", list("b")).await;
+    assert!(matches!(result, Err(Error::Write(WriteError::TooManyKeys { .. }))), "{result:?}");
+    node.replace_prefix("task/", NOTHING).await.unwrap();
+    node.replace_prefix("task/", list("b")).await.unwrap();
 }

@@ -354,8 +354,11 @@ pub struct NodeStateBody {
     pub state: Option<MemberStateBody>,
     pub generation: u64,
     pub max_version: u64,
-    /// The failure detector's suspicion level for the node, with its components. Null for the agent's own
-    /// node and for departed nodes.
+    /// Whether the node is live and not suspected. Agents of earlier releases omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answers: Option<bool>,
+    /// The failure detector's suspicion level for the node, with its components. Healthy peers have one too, so
+    /// test `answers` instead. Null for the agent's own node and for departed nodes.
     pub suspected: Option<SuspicionBody>,
     pub entries: Vec<KeyEntryBody>,
 }
@@ -645,6 +648,7 @@ impl From<&NodeState> for NodeStateBody {
             state: Some(member.standing.into()),
             generation,
             max_version: member.max_version.0,
+            answers: None,
             suspected: suspected.as_ref().map(SuspicionBody::from),
         }
     }

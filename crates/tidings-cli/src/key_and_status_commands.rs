@@ -510,6 +510,7 @@ mod tests {
             state: Some(MemberStateBody::Live),
             generation: 1,
             max_version: 7,
+            answers: None,
             suspected: None,
             entries,
         }];

@@ -165,6 +165,11 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
         ServiceCommand::Register(args) => run_register(args),
         ServiceCommand::Renew { selector } => for_each_local_instance(selector, |client, path, format| {
             let body = client.put(path, b"", None)?;
+            let InstanceBody { check, warning, .. } = output::parse_response(&body)?;
+            // An effective heartbeat must not repeat the warnings of the registration.
+            if let Some(warning) = warning.filter(|_| check.is_none_or(|check| !check.starts_with("ttl:"))) {
+                print_warning(&warning);
+            }
             output::print_object(format, &body, |instance: InstanceBody| Ok(describe_instance(&instance)))
         }),
         ServiceCommand::Deregister { selector } => {

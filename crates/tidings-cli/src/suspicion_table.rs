@@ -65,6 +65,7 @@ mod tests {
             state: None,
             generation: 1,
             max_version: 1,
+            answers: None,
             suspected: suspicion,
             entries: vec![],
         }

@@ -43,6 +43,7 @@ mod member_diagnostics_handlers;
 mod member_handlers;
 mod memory_budget;
 mod metrics;
+mod node_filter;
 mod node_maintenance_handlers;
 mod not_found_errors;
 mod one_way_link_detection;
@@ -51,6 +52,7 @@ pub mod problem_details;
 mod prometheus_discovery;
 pub mod propagation_settings;
 pub(crate) mod propagation_trace;
+mod query_rules;
 mod reload_handler;
 mod request_limits;
 mod route_builder;
@@ -80,6 +82,7 @@ pub async fn serve(
 /// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.
 pub fn router(extra_routes: Router<Arc<AppState>>, state: Arc<AppState>) -> Router {
     route_table::router(state.is_ui_enabled)
+        .layer(middleware::from_fn_with_state(Arc::clone(&state), query_rules::apply))
         .merge(extra_routes)
         .fallback(route_not_found)
         .method_not_allowed_fallback(method_not_allowed)

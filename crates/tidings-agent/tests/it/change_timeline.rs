@@ -62,7 +62,7 @@ fn timeline_lists_node_changes_instance_changes_and_write_counts() {
     let table = ann.run_cli_ok(&["timeline", "--since", "5m"]);
     assert!(table.contains("bob   pay 80    no check\n"), "{table}");
     assert!(table.contains("  unreachable: ") && table.contains(" changes and "), "{table}");
-    for invalid_since in ["soon", "25h", "0s", ""] {
+    for invalid_since in ["soon", "25h", "0s"] {
         ann.request("GET", &format!("/v1/timeline?since={invalid_since}"), b"")
             .assert_problem_json(400, "bad-request");
     }

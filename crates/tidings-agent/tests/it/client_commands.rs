@@ -67,7 +67,7 @@ fn a_key_can_be_set_read_listed_and_deleted() {
     let state = agent.run_cli_json(&["state", "api-1"]);
     assert_eq!(
         field_names(&state[0]),
-        ["entries", "generation", "max_version", "name", "state", "suspected"]
+        ["answers", "entries", "generation", "max_version", "name", "state", "suspected"]
     );
     assert_eq!(state[0]["entries"], json!([expected]));
     assert!(agent.run_cli_ok(&["state"]).ends_with("\n1 key from 1 node, as seen by api-1\n"));
@@ -100,13 +100,20 @@ fn a_key_can_have_a_ttl_and_be_ephemeral() {
 #[test]
 fn rejects_invalid_ttl_and_ephemeral_parameters() {
     let agent = Agent::start("api-1", &[]);
-    for query in ["ttl=5", "ttl=soon", "ttl=0s", "ttl=11years", "ephemeral=perhaps", "tll=5s"] {
+    for (query, hint) in [
+        ("ttl=5", "30s"),
+        ("ttl=soon", "30s"),
+        ("ttl=0s", "30s"),
+        ("ttl=11years", "30s"),
+        ("ephemeral=perhaps", "true or false"),
+        ("tll=5s", "`ttl`"),
+    ] {
         let problem = agent.request("PUT", &format!("/v1/kv/@self/key?{query}"), b"v").json();
         assert_eq!(
             (&problem["status"], &problem["type"]),
             (&json!(400), &json!("urn:tidings:problem:bad-request"))
         );
-        assert!(problem["fix"].as_str().is_some_and(|fix| fix.contains("30s")), "{query}: {problem}");
+        assert!(problem["fix"].as_str().is_some_and(|fix| fix.contains(hint)), "{query}: {problem}");
     }
     assert_eq!(agent.run_cli_json(&["state"])[0]["entries"], json!([]));
 }

@@ -115,3 +115,13 @@ fn a_full_node_reports_a_problem() {
         );
     }
 }
+
+#[test]
+fn a_heartbeat_without_a_ttl_check_warns() {
+    let agent = Agent::start("a", &[]);
+    for (check, should_warn) in [(&[][..], true), (&["--check", "ttl:1h"], false)] {
+        agent.run_cli_ok(&[&["service", "register", "web", "--address", ":80"], check].concat());
+        let output = agent.run_cli(&["service", "renew", "web"]);
+        assert_eq!((output.exit_code, output.stderr.contains("has no effect")), (Some(0), should_warn));
+    }
+}

@@ -50,6 +50,7 @@ mod openapi;
 mod ordinary_input;
 mod planned_restarts;
 mod pubsub_topics;
+mod query_params;
 mod raw_and_blocking_reads;
 mod reference_pages;
 mod resilience;

@@ -1,23 +1,24 @@
 //! Handlers for the agent's status, the listing of keys, leaving the cluster, and the liveness and readiness
 //! probes.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::membership::UnresponsiveNodes;
-use tidings::{Member, MemberState, NodeState};
+use tidings::{Member, MemberState};
 use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 
 use crate::http::app_state::AppState;
-use crate::http::extractors::{self, expand_bare_query_flags};
+use crate::http::extractors::parse_query;
+use crate::http::node_filter::NodeFilter;
 use crate::http::node_maintenance_handlers::maintenance_body;
 use crate::http::not_found_errors::still_joining_problem;
 use crate::http::one_way_link_detection;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::problem_details::Problem;
 
 pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
     let mut warnings = state.access_control().warnings(&state.api_address);
@@ -66,40 +67,43 @@ pub(super) struct KeyFilter {
     /// Whether to list only the keys of owners that are live and responsive.
     #[serde(default)]
     live: bool,
+    /// Lists only the keys with exactly this name.
+    key: Option<String>,
+    #[serde(flatten)]
+    nodes: NodeFilter,
 }
 
 pub(super) async fn list_keys(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<NodeStateBody>>, Problem> {
-    let Query(filter) =
-        Query::<KeyFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-            Problem::new(
-                ProblemKind::BadRequest,
-                error.body_text(),
-                "remove or correct the rejected query parameter; this route accepts only \
-                 `owner=NODE`, `prefix=TEXT` and `live=true`",
-            )
-        })?;
-    let nodes = match filter.owner {
+    let filter: KeyFilter = parse_query(&uri)?;
+    filter.nodes.validate()?;
+    let prefix = filter.key.as_ref().filter(|key| key.starts_with(&filter.prefix)).unwrap_or(&filter.prefix);
+    let nodes = match &filter.owner {
         None if !state.is_ready().await? => return Err(still_joining_problem()),
-        None => state.node.snapshot_with_prefix(&filter.prefix).await?.nodes,
+        None => state.node.snapshot_with_prefix(prefix).await?.nodes,
         Some(owner) => {
-            let owner = if owner == extractors::SELF_ALIAS { state.node.name().to_string() } else { owner };
-            match state.node.state_with_prefix(&owner, &filter.prefix).await? {
+            let owner = state.resolve_node(owner);
+            match state.node.state_with_prefix(owner, prefix).await? {
                 Some(node_state) => vec![node_state],
-                None => return Err(state.node_not_found(&owner).await),
+                None => return Err(state.node_not_found(owner).await),
             }
         }
     };
-    let unresponsive =
-        if filter.live { state.node.unresponsive_nodes().await? } else { UnresponsiveNodes::default() };
-    let matches_filter = |node_state: &&NodeState| {
-        let Member { name, standing: member_state, .. } = &node_state.member;
-        !filter.live || *member_state == MemberState::Live && !unresponsive.nodes.contains(name)
-    };
-    let bodies = nodes.iter().filter(matches_filter).map(NodeStateBody::from);
-    let mut bodies: Vec<_> = bodies.collect();
+    let unresponsive = state.node.unresponsive_nodes().await?;
+    let descriptions =
+        if filter.nodes.zone.is_some() { state.node.descriptions().await? } else { BTreeMap::new() };
+    let mut bodies = Vec::new();
+    for mut node in nodes {
+        let Member { name, standing, .. } = &node.member;
+        let answers = *standing == MemberState::Live && !unresponsive.nodes.contains(name);
+        let zone = descriptions.get(name).and_then(|description| description.zone.as_deref());
+        if (answers || !filter.live) && filter.nodes.matches((*standing).into(), answers, zone) {
+            node.entries.retain(|key, _| filter.key.as_ref().is_none_or(|wanted| wanted == key.as_str()));
+            bodies.push(NodeStateBody { answers: Some(answers), ..NodeStateBody::from(&node) });
+        }
+    }
     state.event_log.add_receive_times(bodies.iter_mut().flat_map(|node_state| &mut node_state.entries)).await;
     Ok(Json(bodies))
 }

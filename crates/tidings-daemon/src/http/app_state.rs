@@ -17,6 +17,7 @@ use crate::config::reload_request::ReloadRequest;
 use crate::http::access_control::AccessControl;
 use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::http::event_log::EventLog;
+use crate::http::extractors::SELF_ALIAS;
 use crate::http::problem_details::Problem;
 use crate::http::propagation_settings::GossipTiming;
 use crate::loopback::GossipAddressSettings;
@@ -125,6 +126,16 @@ impl AppState {
     /// Sets the channel through which `POST /v1/reload` reaches the agent's main loop.
     pub(crate) fn with_reload_sender(self, sender: mpsc::Sender<ReloadRequest>) -> Self {
         Self { reload_sender: Some(sender), ..self }
+    }
+
+    /// Returns the name of the node that a request calls `name`, which may be `@self`.
+    pub(super) fn resolve_node<'a>(&'a self, name: &'a str) -> &'a str {
+        if name.trim() == SELF_ALIAS { self.node.name().as_str() } else { name.trim() }
+    }
+
+    /// Returns whether the node `name` passes the filter `node` of a request.
+    pub(super) fn selects_node(&self, filter: Option<&str>, name: &str) -> bool {
+        filter.is_none_or(|wanted| self.resolve_node(wanted) == name)
     }
 
     /// Shows the warnings about Consul's definition files in the status, in place of the earlier ones.

@@ -5,6 +5,7 @@
 //! last written. New readers, and readers that have fallen behind, first get a snapshot of the cluster state.
 
 pub(super) mod chunked_snapshot;
+pub(super) mod filter;
 mod last_writes;
 pub(super) mod ring_buffer;
 pub(super) mod sse_frame;
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::event_log::chunked_snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
+use crate::http::event_log::filter::EventFilter;
 use crate::http::event_log::last_writes::LastWrites;
 use crate::http::event_log::ring_buffer::{EventRing, RingEntry, RingReadResult};
 use crate::http::event_log::sse_frame::SseFrame;
@@ -112,7 +114,7 @@ impl EventLog {
                         let mut body = EventBody::new(seq, &event);
                         body.changed = is_renewal.then_some(false);
                         let frame = SseFrame::event(&self.event_id(seq), &body);
-                        self.lock_ring().push(RingEntry { key: body.key, frame });
+                        self.lock_ring().push(RingEntry { node: body.node, key: body.key, frame });
                     } else {
                         // Events were missed, and the watch has restarted with a full state. The ring is
                         // reset, so that readers that are behind get a snapshot.
@@ -132,12 +134,16 @@ impl EventLog {
 
     /// Reads from the ring like [`EventRing::read_next`], but waits for a matching event until a keep-alive is
     /// due. Returns `None` if the node has stopped.
-    pub(super) async fn wait_for_event(&self, cursor_seq: &mut u64, prefix: &str) -> Option<RingReadResult> {
+    pub(super) async fn wait_for_event(
+        &self,
+        cursor_seq: &mut u64,
+        filter: &EventFilter,
+    ) -> Option<RingReadResult> {
         // The client sees nothing of the skipped events, so they must not postpone the keep-alive.
         let deadline = Instant::now() + KEEP_ALIVE_INTERVAL;
         let mut last_seq = self.last_seq.clone();
         loop {
-            let result = self.lock_ring().read_next(cursor_seq, prefix);
+            let result = self.lock_ring().read_next(cursor_seq, filter);
             if result != RingReadResult::UpToDate || Instant::now() >= deadline {
                 return Some(result);
             }

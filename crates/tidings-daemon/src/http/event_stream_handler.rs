@@ -9,30 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use tidings::Event;
+use tidings::{Event, EventKind};
 use tidings_api::event::EventBody;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::http::app_state::AppState;
+use crate::http::event_log::filter::EventFilter;
 use crate::http::event_log::ring_buffer::RingReadResult;
 use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::event_log::{EventLog, StreamStartSnapshot};
+use crate::http::extractors::parse_query;
 use crate::http::memory_budget::MemoryBudget;
-use crate::http::problem_details::{Problem, ProblemKind};
-
-/// The query parameters that filter an event stream.
-#[derive(Deserialize, JsonSchema)]
-pub(super) struct EventFilter {
-    /// A key prefix. Events for keys that do not start with it are omitted; membership events are always
-    /// sent.
-    #[serde(default)]
-    prefix: String,
-}
+use crate::http::problem_details::Problem;
 
 /// Handles `GET /v1/events`. A client resumes an earlier stream by sending the `Last-Event-ID` header.
 pub(crate) async fn stream_events(
@@ -41,18 +32,13 @@ pub(crate) async fn stream_events(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Query(EventFilter { prefix }) = Query::try_from_uri(&uri).map_err(|error| {
-        Problem::new(
-            ProblemKind::BadRequest,
-            error.body_text(),
-            "remove or correct the rejected query parameter; this route accepts only `prefix=TEXT`",
-        )
-    })?;
+    let mut filter: EventFilter = parse_query(&uri)?;
+    filter.node = filter.node.map(|node| state.resolve_node(&node).to_owned());
     let permit = Arc::clone(&state.watcher_permits)
         .try_acquire_owned()
         .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
     Ok(sse_frame::sse_response(
-        EventStreamReader::new(state, budget, permit, prefix, headers.get("last-event-id")).await?,
+        EventStreamReader::new(state, budget, permit, filter, headers.get("last-event-id")).await?,
     ))
 }
 
@@ -62,7 +48,7 @@ struct EventStreamReader {
     event_log: Arc<EventLog>,
     memory_budget: Arc<MemoryBudget>,
     _watcher_permit: OwnedSemaphorePermit,
-    key_prefix: String,
+    filter: EventFilter,
     /// The sequence number of the last event that was sent to the client or skipped by its prefix filter.
     cursor_seq: u64,
     /// The sequence number in the last event ID that was sent to the client.
@@ -83,7 +69,7 @@ impl EventStreamReader {
         state: Arc<AppState>,
         budget: Arc<MemoryBudget>,
         permit: OwnedSemaphorePermit,
-        prefix: String,
+        filter: EventFilter,
         last_event_id: Option<&axum::http::HeaderValue>,
     ) -> Result<Self, Problem> {
         let event_log = Arc::clone(&state.event_log);
@@ -98,7 +84,7 @@ impl EventStreamReader {
             event_log,
             memory_budget: budget,
             _watcher_permit: permit,
-            key_prefix: prefix,
+            filter,
             cursor_seq: start_seq,
             last_sent_seq: start_seq,
             start_snapshot: None,
@@ -119,7 +105,7 @@ impl EventStreamReader {
     /// number `seq`, and `Some(None)` if it missed events since an unknown point.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
         let initial_state =
-            self.event_log.build_stream_start_snapshot(&self.key_prefix, &self.memory_budget).await?;
+            self.event_log.build_stream_start_snapshot(&self.filter.prefix, &self.memory_budget).await?;
         let StreamStartSnapshot { seq, taken_at, generation, .. } = initial_state;
         let gap_frame = gap.map(|last_known_seq| {
             let missed_event_count = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));
@@ -136,9 +122,13 @@ impl EventStreamReader {
     fn next_snapshot_frame(&mut self) -> Option<SseFrame> {
         let initial_state = self.start_snapshot.as_mut()?;
         let StreamStartSnapshot { seq, taken_at, generation, .. } = *initial_state;
+        let is_wanted = |event: &Event| {
+            let key = if let EventKind::Set { key, .. } = &event.kind { Some(key.as_str()) } else { None };
+            self.filter.matches(event.node.as_str(), key)
+        };
         if let Some(gap_frame) = initial_state.missed_events_frame.take() {
             Some(gap_frame)
-        } else if let Some(event) = initial_state.snapshot.next() {
+        } else if let Some(event) = initial_state.snapshot.find(is_wanted) {
             Some(SseFrame::event(
                 &self.event_log.snapshot_event_id(),
                 &EventBody::new(seq, &Event { at: taken_at, ..event }),
@@ -178,7 +168,7 @@ impl FrameSource for EventStreamReader {
             if let Some(frame) = self.next_snapshot_frame() {
                 return Some(frame);
             }
-            match self.event_log.wait_for_event(&mut self.cursor_seq, &self.key_prefix).await? {
+            match self.event_log.wait_for_event(&mut self.cursor_seq, &self.filter).await? {
                 RingReadResult::Frame(frame) => {
                     self.last_sent_seq = self.cursor_seq;
                     return Some(frame);

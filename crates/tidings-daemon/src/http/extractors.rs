@@ -90,15 +90,15 @@ impl<S: Sync> FromRequestParts<S> for TopicPath {
     }
 }
 
-/// Returns a URI with the query of `uri`, in which each boolean flag without a value has `=true` appended.
-/// For example, `?live` becomes `?live=true`. The path is not preserved.
-pub(crate) fn expand_bare_query_flags(uri: &Uri) -> Uri {
-    let normalize = |param: &str| {
-        let is_bare_flag = ["all", "again", "checks", "ephemeral", "force", "live", "raw"].contains(&param);
-        if is_bare_flag { format!("{param}=true") } else { param.to_owned() }
-    };
-    let query: Vec<_> = uri.query().unwrap_or_default().split('&').map(normalize).collect();
-    format!("/?{}", query.join("&")).parse().unwrap_or_else(|_| uri.clone())
+/// Parses the query parameters that `query_rules` has let through.
+pub(crate) fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> {
+    let extract::Query(params) = extract::Query::try_from_uri(uri).map_err(|error| {
+        let text = error.body_text();
+        let reason = text.split_once(": ").map_or(text.as_str(), |(_, reason)| reason);
+        let fix = "correct the value; a duration needs a unit, as in 30s";
+        Problem::new(ProblemKind::BadRequest, format!("invalid query parameter {reason}"), fix)
+    })?;
+    Ok(params)
 }
 
 /// Returns the percent-decoded part of `path` after `prefix`.
@@ -132,19 +132,6 @@ mod tests {
         assert_eq!(parse_key_path("api-1/a/b"), parsed("api-1", "a/b"));
         assert_eq!(parse_key_path("api-1/a%2Fb"), parsed("api-1", "a/b"));
         assert_eq!(parse_key_path("%40self//a%20b/"), parsed("@self", "/a b/"));
-    }
-
-    #[test]
-    fn flag_without_a_value_means_true() {
-        let normalized_query = |query: &str| {
-            let uri = expand_bare_query_flags(&format!("/v1/kv{query}").parse().expect("it is one"));
-            uri.query().expect("there is one").to_owned()
-        };
-        assert_eq!(normalized_query("?live&prefix=live&prefix"), "live=true&prefix=live&prefix");
-        assert_eq!(
-            (normalized_query("?live=&owner=a%26live").as_str(), normalized_query("").as_str()),
-            ("live=&owner=a%26live", "")
-        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::timestamps::saturating_millis;
 
 use crate::http::app_state::AppState;
-use crate::http::extractors::{PathParams, expand_bare_query_flags};
+use crate::http::extractors::{PathParams, parse_query};
 use crate::http::kv_write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::service_handlers::{instance_not_found, parse_label, parse_service_name};
@@ -26,7 +26,6 @@ const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
 
 /// The query parameters of a drain request, for example `?wait=10s`.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct DrainParams {
     /// How long to wait for other nodes to confirm the drain, for example `500ms` or `1m`. The default is
     /// `10s`, and the maximum is one hour.
@@ -44,11 +43,10 @@ pub(super) async fn drain_instance(
         Problem::new(
             ProblemKind::BadRequest,
             detail,
-            "set `wait` to a duration of at most 1h, for example 10s; draining takes no other parameters",
+            "set `wait` to a duration of at most 1h, for example 10s",
         )
     };
-    let Query(DrainParams { wait }) = Query::<DrainParams>::try_from_uri(&expand_bare_query_flags(&uri))
-        .map_err(|error| bad_request(error.body_text()))?;
+    let DrainParams { wait } = parse_query(&uri)?;
     let wait = wait.unwrap_or(DEFAULT_CONFIRMATION_WAIT);
     if wait > MAX_BLOCKING_WAIT {
         return Err(bad_request("the wait time exceeds the maximum of one hour".to_owned()));

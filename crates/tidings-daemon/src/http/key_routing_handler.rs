@@ -29,11 +29,17 @@ pub(super) async fn list_key_assignees(
     let count = params.max_nodes.unwrap_or(DEFAULT_ASSIGNEE_COUNT);
     Ok(Json(match &params.service {
         Some(service) => assign_to_instances(&state, &key, count, service, &params).await?,
-        None => assign_to_nodes(&state, &key, count).await?,
+        None => assign_to_nodes(&state, &key, count, &params).await?,
     }))
 }
 
-async fn assign_to_nodes(state: &AppState, key: &str, count: usize) -> Result<Vec<KeyAssigneeBody>, Problem> {
+async fn assign_to_nodes(
+    state: &AppState,
+    key: &str,
+    count: usize,
+    params: &ServiceParams,
+) -> Result<Vec<KeyAssigneeBody>, Problem> {
+    params.refuse_instance_filters()?;
     state.wait_for_initial_join().await;
     let membership = state.catalog.membership_if_ready().await?;
     let to_body = |name: &tidings::NodeName| {
@@ -46,7 +52,17 @@ async fn assign_to_nodes(state: &AppState, key: &str, count: usize) -> Result<Ve
             warning: mapping_warning(membership.state()),
         }
     };
-    Ok(membership.ring().owners(key, count).into_iter().map(to_body).collect())
+    let ring = membership.ring();
+    if !params.filters_nodes() {
+        return Ok(ring.owners(key, count).into_iter().map(to_body).collect());
+    }
+    let descriptions = state.node.descriptions().await?;
+    let mut ranking = ring.owners(key, ring.members().len());
+    ranking.retain(|name| {
+        let zone = descriptions.get(*name).and_then(|description| description.zone.as_deref());
+        params.matches_node(state, name.as_str(), zone)
+    });
+    Ok(ranking.into_iter().take(count).map(to_body).collect())
 }
 
 async fn assign_to_instances(

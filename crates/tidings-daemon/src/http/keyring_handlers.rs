@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::body::{Body, to_bytes};
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use tidings_api::json_bodies::{self, KeyringBody};
 
 use crate::http::access_control::ConnectionKind;
 use crate::http::app_state::AppState;
-use crate::http::extractors::{PathParams, expand_bare_query_flags};
+use crate::http::extractors::{PathParams, parse_query};
 use crate::http::problem_details::{Problem, ProblemKind};
 
 /// The maximum size of an encryption key file in a request body.
@@ -28,25 +28,22 @@ pub(super) struct ForceParams {
     force: bool,
 }
 
-impl ForceParams {
-    fn parse_force_flag(uri: &Uri) -> Result<bool, Problem> {
-        let parsed =
-            Query::<Self>::try_from_uri(&expand_bare_query_flags(uri)).map(|Query(Self { force })| force);
-        parsed.map_err(|error| {
-            Problem::new(
-                ProblemKind::BadRequest,
-                error.body_text(),
-                "remove or correct the rejected query parameter; this route accepts only `force=true`",
-            )
-        })
-    }
+/// The query parameters for listing encryption keys.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct KeyringFilter {
+    /// Lists only the keys of the given node. Takes a node name or `@self`.
+    node: Option<String>,
 }
 
 /// Handles `GET /v1/keyring`: lists the encryption keys of each node.
 pub(super) async fn list_keyrings(
     State(state): State<Arc<AppState>>,
+    uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    member_keyrings(&state).await.map(Json)
+    let KeyringFilter { node } = parse_query(&uri)?;
+    let mut keyrings = member_keyrings(&state).await?;
+    keyrings.retain(|keyring| state.selects_node(node.as_deref(), &keyring.node));
+    Ok(Json(keyrings))
 }
 
 /// Handles `PUT /v1/keyring`: installs the keys from the key file in the body on all nodes.
@@ -72,7 +69,7 @@ pub(super) async fn activate_encryption_key(
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
     state.authorize_keyring_change(connection_kind)?;
-    state.node.use_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
+    state.node.use_key(fingerprint, parse_query::<ForceParams>(&uri)?.force).await?;
     member_keyrings(&state).await.map(Json)
 }
 
@@ -84,7 +81,7 @@ pub(super) async fn remove_encryption_key(
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
     state.authorize_keyring_change(connection_kind)?;
-    state.node.remove_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
+    state.node.remove_key(fingerprint, parse_query::<ForceParams>(&uri)?.force).await?;
     member_keyrings(&state).await.map(Json)
 }
 

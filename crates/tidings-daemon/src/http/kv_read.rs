@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::Preconditions;
-use crate::http::extractors::{KeyPath, expand_bare_query_flags};
+use crate::http::extractors::{KeyPath, parse_query};
 use crate::http::kv_write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
 
@@ -33,6 +33,9 @@ pub(super) struct ReadParams {
     /// Whether to return only the raw bytes of the value instead of JSON.
     #[serde(default)]
     raw: bool,
+    /// Whether to treat the key as absent unless its owner is live and responsive.
+    #[serde(default)]
+    live: bool,
 }
 
 /// Handles `GET /v1/kv/{owner}/{key}`.
@@ -42,12 +45,7 @@ pub(super) async fn get_key(
     uri: Uri,
     key_path: KeyPath,
 ) -> Result<Response, Problem> {
-    let params = Query::<ReadParams>::try_from_uri(&expand_bare_query_flags(&uri));
-    let Query(params) = params.map_err(|error| {
-        let fix = "remove or correct the rejected query parameter; this route accepts only `wait=DURATION` (for \
-             example 30s) and `raw=true`";
-        Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
-    })?;
+    let params: ReadParams = parse_query(&uri)?;
     let wait = params.wait.unwrap_or_default();
     if wait > MAX_BLOCKING_WAIT {
         let detail = "the wait time exceeds the maximum of one hour";
@@ -74,6 +72,14 @@ pub(super) async fn get_key(
             None => state.node_not_found(owner).await,
         });
     };
+    if params.live && !is_responsive(&state.node, owner).await? {
+        let detail = format!("the key's owner, {owner}, is not live or does not answer");
+        return Err(Problem::new(
+            ProblemKind::NoSuchKey,
+            detail,
+            "remove `live` to read the last known value",
+        ));
+    }
     let etag_header = [(header::ETAG, ETag(record.stamp()).to_header_value())];
     // The response for a key with a TTL differs every time, because it includes the remaining time. A
     // blocking query, however, only asks for a newer write.
@@ -90,6 +96,10 @@ pub(super) async fn get_key(
         state.event_log.add_receive_times([&mut entry]).await;
         (etag_header, Json(entry)).into_response()
     })
+}
+
+async fn is_responsive(node: &Node, name: &str) -> Result<bool, Problem> {
+    Ok(node.membership().await?.nodes().get(name).is_some_and(|status| status.is_responsive))
 }
 
 /// The result of waiting for a key to change.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::{FromRequestParts, Query, RawQuery, State};
+use axum::extract::{FromRequestParts, RawQuery, State};
 use axum::http::header::{self, HeaderName};
 use axum::http::request::Parts;
 use schemars::JsonSchema;
@@ -18,12 +18,12 @@ use tidings::{Error, Generation, Key, Lifetime, NodeName, Value, Version, WriteE
 use tidings_api::etag::ETag;
 use tidings_api::json_bodies::WriteReceiptBody;
 use tidings_api::likely_mistakes::{describe_ignored_service_key, describe_month_unit};
-use tidings_api::text_format::{escape_for_terminal, shell_quote};
+use tidings_api::text_format::shell_quote;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::Preconditions;
-use crate::http::extractors::{KeyPath, expand_bare_query_flags};
+use crate::http::extractors::{KeyPath, parse_query};
 use crate::http::problem_details::{Problem, ProblemKind};
 
 /// The preconditions and options of a write, extracted from the request's headers and query.
@@ -38,7 +38,6 @@ pub(super) struct WriteOptions {
 
 /// The query parameters for writing a key, for example `?wait=10s&ttl=30s&ephemeral=true`.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct WriteParams {
     /// How long to wait for the owner's reply if the key belongs to another node, for example `500ms` or
     /// `1m`. The default is `10s`, and the maximum is one hour.
@@ -79,7 +78,7 @@ pub(super) async fn put_key(
     let warning = describe_ignored_service_key(&key_path.key, &value).or_else(|| describe_month_unit(ttl?));
     let (headers, Json(receipt)) = state.write_key(key_path, Some(Value::from(value)), options).await?;
     if let Some(warning) = &warning {
-        tracing::warn!("{}", escape_for_terminal(warning));
+        tracing::warn!("{warning}");
     }
     if is_large {
         // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands
@@ -106,14 +105,6 @@ pub(super) async fn delete_key(
     key_path: KeyPath,
     options: WriteOptions,
 ) -> Result<WriteResponse, Problem> {
-    if options.lifetime != Lifetime::default() {
-        let fix = "remove `ttl` and `ephemeral` from the request";
-        return Err(Problem::new(
-            ProblemKind::BadRequest,
-            "`ttl` and `ephemeral` apply only when setting a key, not when deleting it".to_owned(),
-            fix,
-        ));
-    }
     state.write_key(key_path, None, options).await
 }
 
@@ -255,12 +246,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-        let Query(WriteParams { wait, ttl, ephemeral }) =
-            Query::try_from_uri(&expand_bare_query_flags(&parts.uri)).map_err(|error| {
-                let fix = "remove or correct the rejected query parameter; this route accepts only \
-                     `wait=DURATION`, `ttl=DURATION` (for example 30s) and `ephemeral=true`";
-                bad_request(error.body_text(), fix)
-            })?;
+        let WriteParams { wait, ttl, ephemeral } = parse_query(&parts.uri)?;
         if wait.is_some_and(|wait| wait > MAX_BLOCKING_WAIT) {
             return Err(bad_request(
                 "the wait time exceeds the maximum of one hour".to_owned(),

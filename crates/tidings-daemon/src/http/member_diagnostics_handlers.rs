@@ -7,17 +7,19 @@ use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::Uri;
 use tidings::NodeName;
 use tidings::diagnostics::{ClusterViews, NodeView};
 use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
 use tidings_api::json_bodies;
 use tidings_api::timeline::NodeChangeBody;
-use tidings_api::timestamps::timestamp_now;
+use tidings_api::timestamps::{elapsed_since, timestamp_now};
 
 use crate::http::app_state::AppState;
 use crate::http::cluster_views_cache::CachedClusterViews;
-use crate::http::extractors::{self, PathParams};
+use crate::http::extractors::{self, PathParams, parse_query};
 use crate::http::problem_details::Problem;
+use crate::http::timeline_handler::TimelineParams;
 
 /// How long to wait for each other node to report its own view of the cluster.
 const CLUSTER_VIEWS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,11 +85,14 @@ fn to_node_view_body(view: &NodeView) -> NodeViewBody {
 pub(super) async fn get_member_history(
     State(state): State<Arc<AppState>>,
     PathParams(name): PathParams<String>,
+    uri: Uri,
 ) -> Result<Json<Vec<NodeChangeBody>>, Problem> {
     let name = if name == extractors::SELF_ALIAS { state.node.name().to_string() } else { name };
-    let changes = state.event_log.timeline().await.node_history(&name);
+    let period = parse_query::<TimelineParams>(&uri)?.period()?;
+    let mut changes = state.event_log.timeline().await.node_history(&name);
     if changes.is_empty() && state.node.state(&name).await?.is_none() {
         return Err(state.node_not_found(&name).await);
     }
+    changes.retain(|change| period.is_none() || elapsed_since(&change.at) <= period);
     Ok(Json(changes))
 }

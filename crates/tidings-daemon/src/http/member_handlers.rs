@@ -4,18 +4,19 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::membership::RemoveError;
-use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, RemovedNodeBody};
+use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::timestamps::{format_timestamp, timestamp_ago};
 
 use crate::http::app_state::AppState;
-use crate::http::extractors::{MemberPath, SELF_ALIAS, expand_bare_query_flags};
+use crate::http::extractors::{MemberPath, SELF_ALIAS, parse_query};
+use crate::http::node_filter::NodeFilter;
 use crate::http::not_found_errors::unknown_node_problem;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::problem_details::Problem;
 
 /// The query parameters for listing nodes.
 #[derive(Deserialize, JsonSchema)]
@@ -23,6 +24,13 @@ pub(super) struct MemberFilter {
     /// Whether to include nodes that have been forgotten (removed from the member list).
     #[serde(default)]
     all: bool,
+    /// Whether to list only the nodes that are live and responsive.
+    #[serde(default)]
+    live: bool,
+    /// Lists only the given node. Takes a node name or `@self`.
+    node: Option<String>,
+    #[serde(flatten)]
+    nodes: NodeFilter,
 }
 
 /// Handles `GET /v1/members`: lists the known nodes. With `?all`, also lists the forgotten nodes, which have
@@ -31,17 +39,21 @@ pub(super) async fn list_members(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<KnownOrForgottenMember>>, Problem> {
-    let Query(filter) =
-        Query::<MemberFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-            Problem::new(
-                ProblemKind::BadRequest,
-                error.body_text(),
-                "remove or correct the rejected query parameter; this route accepts only `all`, set \
-                 to true or false",
-            )
-        })?;
-    let known_members = state.build_member_bodies().await?.into_iter().map(KnownOrForgottenMember::Known);
-    let forgotten = if filter.all { state.node.forgotten_nodes().await? } else { Vec::new() };
+    let filter: MemberFilter = parse_query(&uri)?;
+    filter.nodes.validate()?;
+    let matches = |name: &str, member_state, answers, zone: Option<&str>| {
+        state.selects_node(filter.node.as_deref(), name)
+            && (answers || !filter.live)
+            && filter.nodes.matches(member_state, answers, zone)
+    };
+    let mut members = state.build_member_bodies().await?;
+    members.retain(|member| {
+        matches(&member.name, member.state, member.answers == Some(true), member.zone.as_deref())
+    });
+    let known_members = members.into_iter().map(KnownOrForgottenMember::Known);
+    let lists_forgotten = filter.all || filter.nodes.asks_for("forgotten");
+    let mut forgotten = if lists_forgotten { state.node.forgotten_nodes().await? } else { Vec::new() };
+    forgotten.retain(|node| matches(node.name.as_str(), MemberStateBody::Forgotten, false, None));
     let forgotten = forgotten.iter().map(|forgotten| KnownOrForgottenMember::Forgotten(forgotten.into()));
     Ok(Json(known_members.chain(forgotten).collect()))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -12,12 +12,12 @@ use tidings::{Error, Node};
 use tidings_api::node_maintenance::NodeMaintenanceBody;
 
 use crate::http::app_state::AppState;
+use crate::http::extractors::parse_query;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::service_handlers::read_maintenance_mode;
 
 /// The query parameters for changing the node's maintenance mode.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct MaintenanceParams {
     /// Why the node is in maintenance, in up to 1,024 bytes. By default, a node that is already in
     /// maintenance keeps its reason.
@@ -37,10 +37,7 @@ pub(super) async fn set_node_maintenance(
     body: Body,
 ) -> Result<Json<NodeMaintenanceBody>, Problem> {
     let is_on = read_maintenance_mode(body).await?;
-    let Query(MaintenanceParams { reason }) = Query::try_from_uri(&uri).map_err(|error| {
-        let fix = "remove the rejected query parameter; this route accepts only `reason=TEXT`";
-        Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
-    })?;
+    let MaintenanceParams { reason } = parse_query(&uri)?;
     let reason = match reason {
         _ if !is_on => None,
         Some(reason) if reason.len() > Node::MAX_MAINTENANCE_REASON_BYTES => {

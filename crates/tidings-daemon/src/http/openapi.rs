@@ -118,13 +118,11 @@ impl OpenApiBuilder {
             .query_schema
             .map(|schema_fn| generate_schema(&mut self.request_schema_generator, schema_fn))
             .unwrap_or_default();
-        for (name, schema) in query_schema["properties"].as_object().into_iter().flatten() {
-            if route.query_param_names.is_empty() || route.query_param_names.contains(&name.as_str()) {
-                let mut schema = schema.clone();
-                let description = schema.as_object_mut().and_then(|schema| schema.remove("description"));
-                parameters
-                    .push(json!({"name": name, "in": "query", "description": description, "schema": schema}));
-            }
+        for (name, schema) in route.query_fields(&query_schema) {
+            let mut schema = schema.clone();
+            let description = schema.as_object_mut().and_then(|schema| schema.remove("description"));
+            parameters
+                .push(json!({"name": name, "in": "query", "description": description, "schema": schema}));
         }
         if route.supports_preconditions && route.method != "get" {
             parameters.push(header_parameter(

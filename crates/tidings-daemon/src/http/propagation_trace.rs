@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -22,7 +22,7 @@ use tidings_services::spread_model::SpreadModel;
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::Preconditions;
-use crate::http::extractors::{decode_path_suffix, expand_bare_query_flags};
+use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::kv_write::{optional_duration_serde, read_body};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::propagation_settings::GossipTiming;
@@ -37,7 +37,6 @@ const SPREAD_MODEL_RNG_SEED: u64 = 1;
 /// The query parameters for tracing the propagation of a write, for example `?wait=5s&ttl=30s&ephemeral=true`
 /// or `?wait=5s&again=true`.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct TraceParams {
     /// How long to wait for other nodes to report that they have received the write, for example `500ms` or
     /// `1m`. The default is `5s`, and the maximum is one hour.
@@ -66,12 +65,7 @@ pub(super) async fn trace_write_propagation(
     body: Body,
 ) -> Result<Json<TraceBody>, Problem> {
     let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-    let Query(params) =
-        Query::<TraceParams>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-            let fix = "remove or correct the rejected query parameter; this route accepts only `wait=DURATION`, \
-                 `ttl=DURATION` (for example 30s), `ephemeral=true` and `again=true`";
-            bad_request(error.body_text(), fix)
-        })?;
+    let params: TraceParams = parse_query(&uri)?;
     let wait = params.wait.unwrap_or(DEFAULT_ARRIVAL_REPORT_TIMEOUT);
     if wait > MAX_BLOCKING_WAIT {
         return Err(bad_request(

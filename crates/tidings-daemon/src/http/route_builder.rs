@@ -11,6 +11,7 @@ use axum::handler::Handler;
 use axum::middleware::{self, Next};
 use axum::routing::{self, MethodRouter};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use crate::http::app_state::AppState;
@@ -30,7 +31,10 @@ pub(super) struct Route {
     /// The schema of the struct whose fields are the query parameters, or `None` if the route has none.
     pub(super) query_schema: Option<SchemaFn>,
     /// The fields of `query_schema` that apply to this route. Empty if all apply.
-    pub(super) query_param_names: &'static [&'static str],
+    query_param_names: &'static [&'static str],
+    pub(super) scope: Scope,
+    /// The parameters that the route can neither apply nor ignore, besides those that follow from its scope.
+    pub(super) refused_params: &'static [&'static str],
     /// Whether the route supports `If-None-Match` and, for writes, `If-Match`.
     pub(super) supports_preconditions: bool,
     /// Whether a successful response has an `ETag` header.
@@ -45,6 +49,17 @@ pub(super) struct Route {
     handler: Option<MethodRouter<Arc<AppState>>>,
     /// The paths at which the handler is mounted, in axum's syntax.
     pub(super) axum_mount_paths: Vec<&'static str>,
+}
+
+/// What a route acts on, which decides the query parameters that it must not ignore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// This node, or the one thing that the path names. A parameter that names something else is refused.
+    Local,
+    /// Many nodes or items. A filter that the route cannot apply is refused.
+    Cluster,
+    /// Nothing is refused, because monitors and browsers add parameters of their own.
+    Probe,
 }
 
 /// The media type and schema of a request or response body.
@@ -68,6 +83,8 @@ pub(super) fn documentation_only_route(path: &'static str, summary: &'static str
         summary,
         query_schema: None,
         query_param_names: &[],
+        scope: Scope::Local,
+        refused_params: &[],
         supports_preconditions: false,
         has_etag: false,
         request_body: None,
@@ -116,14 +133,32 @@ impl Route {
         Self { handler: self.handler.map(|handler| handler.route_layer(throttle)), ..self }
     }
 
-    /// Documents the fields of `T` as the route's query parameters.
+    /// Declares the fields of `T` as the route's query parameters.
     pub(super) fn query_params<T: JsonSchema>(self) -> Self {
         Self { query_schema: Some(T::json_schema), ..self }
     }
 
-    /// Restricts the documented query parameters to `param_names`.
+    /// Restricts the query parameters to `param_names`.
     pub(super) fn restrict_query_params(self, param_names: &'static [&'static str]) -> Self {
         Self { query_param_names: param_names, ..self }
+    }
+
+    /// Returns the names and schemas of the query parameters, given the generated `query_schema`.
+    pub(super) fn query_fields<'a>(
+        &self,
+        schema: &'a Value,
+    ) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        let names = self.query_param_names;
+        let fields = schema["properties"].as_object().into_iter().flatten();
+        fields.filter(move |(name, _)| names.is_empty() || names.contains(&name.as_str()))
+    }
+
+    pub(super) fn scope(self, scope: Scope) -> Self {
+        Self { scope, ..self }
+    }
+
+    pub(super) fn refuses_params(self, refused_params: &'static [&'static str]) -> Self {
+        Self { refused_params, ..self }
     }
 
     /// Documents that the route supports `If-None-Match` and, for writes, `If-Match`.

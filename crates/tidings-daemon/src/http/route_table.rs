@@ -1,7 +1,7 @@
 //! The table of all HTTP routes, with each route's handler, parameters and responses.
 //!
-//! Both the router and `/openapi.json` are generated from this table, so a new route only needs an entry
-//! here.
+//! The router, the rules for query parameters and `/openapi.json` are generated from this table, so a new route
+//! only needs an entry here.
 
 use std::sync::Arc;
 
@@ -22,13 +22,14 @@ use tidings_api::write_trace::TraceBody;
 
 use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
 use crate::http::app_state::AppState;
+use crate::http::event_log::filter::EventFilter;
 use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem_details::ProblemKind::{
     self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey,
     NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
     QueryExpired, RateLimited, ReloadFailed, RevisionConflict, WouldLockOutNodes, WriteRefused,
 };
-use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
+use crate::http::route_builder::{Route, Scope, delete, documentation_only_route, get, post, put};
 use crate::http::{
     auth_exempt_paths, event_stream_handler, instance_drain_handler, join_handler, key_routing_handler,
     keyring_handlers, kv_read, kv_write, member_diagnostics_handlers, member_handlers, metrics,
@@ -55,7 +56,23 @@ const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
 /// The maximum number of joins that run at once, which bounds their DNS lookups and sockets.
 const MAX_CONCURRENT_JOINS: usize = 2;
 /// The query parameters of a request that lists the instances of all services.
-const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "tag", "node", "zone", "wait"];
+const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "health", "service", "id", "tag", "node", "zone", "wait"];
+/// The parameters with which other stores read many keys at once.
+const REFUSED_READ_PARAMS: &[&str] = &["keys", "prefix", "recurse", "recursive"];
+/// The parameters with which other stores write many keys, take locks, or give keys a lifetime. A route that has one
+/// of them applies it.
+const REFUSED_WRITE_PARAMS: &[&str] = &[
+    "acquire",
+    "ephemeral",
+    "expire",
+    "expires",
+    "lease",
+    "prefix",
+    "recurse",
+    "recursive",
+    "release",
+    "ttl",
+];
 
 /// Returns all routes except the web UI's assets.
 pub(super) fn all_routes() -> Vec<Route> {
@@ -76,6 +93,7 @@ pub(super) fn all_routes() -> Vec<Route> {
 fn agent_routes() -> Vec<Route> {
     vec![
         documentation_only_route("/", "Serves the web UI, unless the `ui` setting is off")
+            .scope(Scope::Probe)
             .returns_text("text/html")
             .may_fail_with(&[NoSuchRoute]),
         get(
@@ -83,6 +101,7 @@ fn agent_routes() -> Vec<Route> {
             openapi::get_document,
             "Returns this OpenAPI description of the API",
         )
+        .scope(Scope::Probe)
         .returns_json::<serde_json::Map<String, serde_json::Value>>(),
         get("/v1/status", get_status, "Returns this node's health and any warnings")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
@@ -92,6 +111,7 @@ fn agent_routes() -> Vec<Route> {
             node_maintenance_handlers::get_node_maintenance,
             "Returns whether this node is in maintenance",
         )
+        .refuses_params(&["id", "service"])
         .returns_json::<NodeMaintenanceBody>(),
         put(
             "/v1/maintenance",
@@ -100,6 +120,7 @@ fn agent_routes() -> Vec<Route> {
         )
         .query_params::<node_maintenance_handlers::MaintenanceParams>()
         .accepts_bytes()
+        .refuses_params(&["id", "service"])
         .returns_json::<NodeMaintenanceBody>()
         .may_fail_with(&[InvalidService, RateLimited, InsufficientStorage, NodeLeaving]),
         post(
@@ -116,14 +137,18 @@ fn agent_routes() -> Vec<Route> {
             .returns_json::<ReloadBody>()
             .may_fail_with(&[ReloadFailed, NodeLeaving]),
         post("/v1/leave", leave_cluster, "Makes this node leave the cluster gracefully, and stops the agent")
+            .refuses_params(&["id", "service"])
             .returns_json::<LeaveResponseBody>(),
         get("/metrics", metrics::get_metrics, "Returns the agent's metrics in Prometheus format")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
+            .scope(Scope::Probe)
             .returns_text("text/plain")
             .returns_text("application/openmetrics-text"),
         get("/livez", livez, "Liveness probe: returns 200 as long as the agent is responsive")
+            .scope(Scope::Probe)
             .returns_json::<OkBody>(),
         get("/readyz", readyz, "Readiness probe: returns 200 once this node has joined its cluster")
+            .scope(Scope::Probe)
             .returns_json::<OkBody>()
             .may_fail_with(&[NotJoined, NodeLeaving]),
     ]
@@ -134,7 +159,7 @@ fn member_routes() -> Vec<Route> {
         get("/v1/members", member_handlers::list_members, "Lists the nodes of the cluster with their states")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .query_params::<member_handlers::MemberFilter>()
-            .returns_json::<Vec<KnownOrForgottenMember>>(),
+            .scope(Scope::Cluster).returns_json::<Vec<KnownOrForgottenMember>>(),
         get("/v1/members/{name}", member_handlers::get_member, "Returns the state and address of one node")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .returns_json::<MemberBody>()
@@ -151,21 +176,21 @@ fn member_routes() -> Vec<Route> {
             member_diagnostics_handlers::get_member_history,
             "Returns a node's state changes during the last 24 hours",
         )
-        .returns_json::<Vec<NodeChangeBody>>()
+        .query_params::<timeline_handler::TimelineParams>().restrict_query_params(&["since"]).scope(Scope::Cluster).returns_json::<Vec<NodeChangeBody>>()
         .may_fail_with(&[NoSuchNode]),
         get(
             "/v1/views",
             member_diagnostics_handlers::get_cluster_views,
             "Queries every node, at most once a second, for the state in which it sees each other node",
         )
-        .returns_json::<ClusterViewsBody>(),
+        .scope(Scope::Cluster).returns_json::<ClusterViewsBody>(),
         get(
             "/v1/timeline",
             timeline_handler::get_timeline,
             "Returns recent state changes of nodes and service instances, and write counts over time",
         )
         .query_params::<timeline_handler::TimelineParams>()
-        .returns_json::<TimelineBody>(),
+        .scope(Scope::Cluster).returns_json::<TimelineBody>(),
         get(
             "/v1/exchanges",
             gossip_exchanges::list_recent_exchanges,
@@ -192,6 +217,7 @@ fn kv_routes() -> Vec<Route> {
         get("/v1/kv", list_keys, "Lists keys and their values, grouped by the node that they belong to")
             .with_concurrency_limit(MAX_CONCURRENT_KEY_LISTINGS)
             .query_params::<KeyFilter>()
+            .scope(Scope::Cluster)
             .returns_json::<Vec<NodeStateBody>>()
             .may_fail_with(&[NoSuchNode]),
         get(
@@ -203,6 +229,7 @@ fn kv_routes() -> Vec<Route> {
         .query_params::<kv_read::ReadParams>()
         .with_preconditions()
         .with_etag()
+        .refuses_params(REFUSED_READ_PARAMS)
         .returns_json::<KeyEntryBody>()
         .returns_bytes()
         .may_fail_with(&[InvalidKey, NoSuchNode, NoSuchKey, Overloaded, NodeLeaving]),
@@ -212,6 +239,7 @@ fn kv_routes() -> Vec<Route> {
             .with_preconditions()
             .with_etag()
             .accepts_bytes()
+            .refuses_params(REFUSED_WRITE_PARAMS)
             .returns_json::<WriteReceiptBody>()
             .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
             .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS),
@@ -221,6 +249,7 @@ fn kv_routes() -> Vec<Route> {
             .restrict_query_params(&["wait"])
             .with_preconditions()
             .with_etag()
+            .refuses_params(REFUSED_WRITE_PARAMS)
             .returns_json::<WriteReceiptBody>()
             .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
             .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS)
@@ -230,7 +259,8 @@ fn kv_routes() -> Vec<Route> {
             event_stream_handler::stream_events,
             "Streams the current nodes and keys, followed by every change, as server-sent events",
         )
-        .query_params::<event_stream_handler::EventFilter>()
+        .query_params::<EventFilter>()
+        .scope(Scope::Cluster)
         .returns_events::<EventBody>()
         .may_fail_with(&[Overloaded]),
     ]
@@ -243,6 +273,8 @@ fn topic_routes() -> Vec<Route> {
             topic_handlers::list_topics,
             "Lists the topics on which nodes have published messages",
         )
+        .query_params::<topic_handlers::TopicFilter>()
+        .scope(Scope::Cluster)
         .returns_json::<Vec<TopicBody>>(),
         get(
             "/v1/topics/{topic}",
@@ -250,6 +282,7 @@ fn topic_routes() -> Vec<Route> {
             "Subscribes to a topic, and streams its messages as server-sent events",
         )
         .query_params::<topic_handlers::SubscribeParams>()
+        .scope(Scope::Cluster)
         .returns_events::<DeliveryBody>()
         .may_fail_with(&[Overloaded]),
         post(
@@ -258,6 +291,7 @@ fn topic_routes() -> Vec<Route> {
             "Publishes the request body as a message on a topic",
         )
         .accepts_bytes()
+        .refuses_params(&["service", "tag", "zone"])
         .returns_json::<PublishReceiptBody>()
         .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post(
@@ -267,6 +301,7 @@ fn topic_routes() -> Vec<Route> {
         )
         .query_params::<topic_handlers::TopicQueryParams>()
         .accepts_bytes()
+        .scope(Scope::Cluster)
         .returns_json::<QueryResultBody>()
         .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post(
@@ -287,6 +322,8 @@ fn service_routes() -> Vec<Route> {
             .restrict_query_params(INSTANCE_FILTER_PARAMS)
             .with_preconditions()
             .with_etag()
+            .scope(Scope::Cluster)
+            .refuses_params(&["checks"])
             .returns_json::<Vec<InstanceBody>>()
             .may_fail_with(&[InvalidService, Overloaded, NodeLeaving]),
         get(
@@ -295,9 +332,10 @@ fn service_routes() -> Vec<Route> {
             "Lists the instances of a service",
         )
         .query_params::<service_handlers::ServiceParams>()
-        .restrict_query_params(&["live", "tag", "node", "zone", "wait", "checks"])
+        .restrict_query_params(&["live", "health", "id", "tag", "node", "zone", "wait", "checks"])
         .with_preconditions()
         .with_etag()
+        .scope(Scope::Cluster)
         .returns_json::<Vec<InstanceWithHealthCheck>>()
         .may_fail_with(&[
             InvalidService,
@@ -316,6 +354,7 @@ fn service_routes() -> Vec<Route> {
         .mounted_at(&["/v1/route/{*key}"])
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["n", "service", "live", "tag", "node", "zone"])
+        .scope(Scope::Cluster)
         .returns_json::<Vec<KeyAssigneeBody>>()
         .may_fail_with(&[InvalidService, AmbiguousService, NoSuchService, NodeLeaving]),
         get(
@@ -324,7 +363,8 @@ fn service_routes() -> Vec<Route> {
             "Lists scrape targets for Prometheus HTTP service discovery",
         )
         .query_params::<service_handlers::ServiceParams>()
-        .restrict_query_params(&["service", "tag", "live"])
+        .restrict_query_params(&["service", "live", "health", "id", "tag", "node", "zone"])
+        .scope(Scope::Cluster)
         .returns_json::<Vec<prometheus_discovery::TargetGroup>>()
         .may_fail_with(&[AmbiguousService, NodeLeaving]),
         documentation_only_route(
@@ -332,7 +372,8 @@ fn service_routes() -> Vec<Route> {
             "Uses load balancing to pick the service instance that should receive the next request",
         )
         .query_params::<service_handlers::ServiceParams>()
-        .restrict_query_params(&["by", "tag", "node", "zone"])
+        .restrict_query_params(&["by", "live", "tag", "node", "zone"])
+        .scope(Scope::Cluster)
         .returns_json::<InstanceBody>()
         .may_fail_with(&[
             InvalidService,
@@ -400,6 +441,8 @@ fn instance_routes() -> Vec<Route> {
 fn keyring_routes() -> Vec<Route> {
     vec![
         get("/v1/keyring", keyring_handlers::list_keyrings, "Lists the encryption keys of each node")
+            .query_params::<keyring_handlers::KeyringFilter>()
+            .scope(Scope::Cluster)
             .returns_json::<Vec<KeyringBody>>(),
         put(
             "/v1/keyring",
@@ -407,6 +450,7 @@ fn keyring_routes() -> Vec<Route> {
             "Installs new encryption keys on all nodes; the body is the contents of a key file",
         )
         .accepts_bytes()
+        .scope(Scope::Cluster)
         .returns_json::<Vec<KeyringBody>>()
         .may_fail_with(KEYRING_PROBLEM_KINDS),
         put(
@@ -415,6 +459,7 @@ fn keyring_routes() -> Vec<Route> {
             "Makes all nodes encrypt gossip with the encryption key that has the given fingerprint",
         )
         .query_params::<keyring_handlers::ForceParams>()
+        .scope(Scope::Cluster)
         .returns_json::<Vec<KeyringBody>>()
         .may_fail_with(KEYRING_PROBLEM_KINDS),
         delete(
@@ -423,6 +468,7 @@ fn keyring_routes() -> Vec<Route> {
             "Removes the encryption key that has the given fingerprint from all nodes",
         )
         .query_params::<keyring_handlers::ForceParams>()
+        .scope(Scope::Cluster)
         .returns_json::<Vec<KeyringBody>>()
         .may_fail_with(KEYRING_PROBLEM_KINDS),
     ]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, to_bytes};
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::http::app_state::AppState;
 use crate::http::etag_preconditions::matches_if_none_match;
-use crate::http::extractors::{PathParams, SELF_ALIAS, expand_bare_query_flags};
+use crate::http::extractors::{PathParams, SELF_ALIAS, parse_query};
 use crate::http::not_found_errors::{ambiguous_service_problem, no_live_instance_problem};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::services::{
@@ -50,7 +50,12 @@ const INITIAL_JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ServiceParams {
     /// Whether to return only the instances that can receive requests now.
     #[schemars(with = "Option<bool>")]
-    live: bool,
+    pub(super) live: bool,
+    /// Returns only the instances with this health: `passing`, `failing` or `maintenance`.
+    #[schemars(with = "Option<String>")]
+    health: Option<Health>,
+    /// Returns only the instances with this ID.
+    id: Option<String>,
     /// Returns only instances that have this tag, given as `KEY=VALUE`, or as `KEY` if the value is empty. May
     /// be repeated.
     #[schemars(rename = "tag", with = "Option<Vec<String>>")]
@@ -83,17 +88,24 @@ pub(super) struct ServiceParams {
 impl ServiceParams {
     pub(super) fn from_uri(uri: &Uri) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-        let pairs = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
-            .map_err(|error| bad_request(error.body_text(), QUERY_USAGE_HINT))?;
         let mut params = Self::default();
-        for (name, value) in pairs.0 {
+        for (name, value) in parse_query::<Vec<(String, String)>>(uri)? {
             let value = value.trim();
             // The command line shows these errors too, so the fixes do not use URL syntax.
             let invalid_value = |fix: &str| bad_request(format!("invalid value {value:?} for `{name}`"), fix);
             match name.as_str() {
                 _ if value.is_empty() => {}
-                "checks" => params.checks = value.parse().map_err(|_| invalid_value("use true or false"))?,
-                "live" => params.live = value.parse().map_err(|_| invalid_value("use true or false"))?,
+                "checks" => params.checks = value == "true",
+                "live" => params.live = value == "true",
+                "health" => {
+                    params.health = Some(match value.to_ascii_lowercase().as_str() {
+                        "passing" => Health::Passing,
+                        "failing" | "critical" => Health::Failing,
+                        "maintenance" => Health::Maintenance,
+                        _ => return Err(invalid_value("use passing, failing or maintenance")),
+                    });
+                }
+                "id" => params.id = Some(value.to_owned()),
                 "tag" => params.tags.push(parse_tag(value).map_err(|fix| invalid_value(&fix))?),
                 "node" => params.node = Some(value.to_owned()),
                 "zone" => {
@@ -114,7 +126,7 @@ impl ServiceParams {
                     let count = value.parse().ok().filter(|count| *count > 0);
                     params.max_nodes = Some(count.ok_or_else(|| invalid_value("use a number of 1 or more"))?);
                 }
-                _ => return Err(bad_request(format!("unknown query parameter {name:?}"), QUERY_USAGE_HINT)),
+                _ => return Err(bad_request(format!("unknown query parameter {name:?}"), "remove it")),
             }
         }
         Ok(params)
@@ -125,7 +137,7 @@ impl ServiceParams {
     ///
     /// # Errors
     /// Fails if `service` is ambiguous, or if this node cannot know the instances yet.
-    fn select_instances<'a>(
+    pub(super) fn select_instances<'a>(
         &self,
         directory: &'a Directory,
         client_kind: ClientKind,
@@ -133,8 +145,11 @@ impl ServiceParams {
         local_name: &str,
     ) -> Result<Vec<&'a Instance>, Problem> {
         let filter = self.instance_filter(local_name);
-        let lookup =
-            directory.lookup_named(client_kind, service, |instance| filter.matches_in(directory, instance));
+        let lookup = directory.lookup_named(client_kind, service, |instance| {
+            filter.matches_in(directory, instance)
+                && self.health.is_none_or(|health| health == instance.health)
+                && self.id.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(instance.id.as_str()))
+        });
         match (lookup, service) {
             (Ok(instances), _) => Ok(instances),
             (Err(LookupError::Unknown), _) if !self.is_local_query(local_name) => {
@@ -145,6 +160,24 @@ impl ServiceParams {
             }
             (Err(_), _) => Ok(Vec::new()),
         }
+    }
+
+    /// Fails if a request for nodes has a filter that only instances can pass.
+    pub(super) fn refuse_instance_filters(&self) -> Result<(), Problem> {
+        if self.tags.is_empty() && self.health.is_none() && self.id.is_none() {
+            return Ok(());
+        }
+        let detail = "`tag`, `health` and `id` select service instances, but the request names no service";
+        Err(Problem::new(ProblemKind::BadRequest, detail, "add `service=NAME`, or remove that parameter"))
+    }
+
+    pub(super) fn filters_nodes(&self) -> bool {
+        self.node.is_some() || matches!(self.zone, ZonePreference::Zone(_))
+    }
+
+    pub(super) fn matches_node(&self, state: &AppState, name: &str, zone: Option<&str>) -> bool {
+        let is_elsewhere = matches!(&self.zone, ZonePreference::Zone(wanted) if zone != Some(wanted));
+        !is_elsewhere && state.selects_node(self.node.as_deref(), name)
     }
 
     /// Returns whether only the instances of the local node are wanted, which that node always knows.
@@ -162,9 +195,6 @@ impl ServiceParams {
         }
     }
 }
-
-const QUERY_USAGE_HINT: &str = "filter instances with `tag=KEY=VALUE`, `node=NAME`, `zone=NAME` or \
-     `live=true`; GET /openapi.json lists all parameters of each route";
 
 /// Handles `GET /v1/services`: lists the instances of all services.
 pub(super) async fn list_all_instances(
@@ -194,6 +224,7 @@ async fn list_instances(
     service: Option<&ServiceName>,
 ) -> Result<Response, Problem> {
     let params = ServiceParams::from_uri(uri)?;
+    let service = service.or(params.service.as_ref());
     if params.checks && (service.is_none() || !params.wait.is_zero()) {
         let detail = "health check results can be requested for only one service at a time, and not in a \
              blocking query";
@@ -362,7 +393,20 @@ pub(super) async fn register_instance(
                  body is only a heartbeat for an existing instance";
             return Err(Problem::new(ProblemKind::NoSuchService, detail, fix));
         };
-        return Ok(Json(state.local_instance_body(&status).await?));
+        let mut body = state.local_instance_body(&status).await?;
+        if status
+            .instance
+            .check_schedule()
+            .is_none_or(|schedule| !matches!(schedule.check, HealthCheck::Ttl(_)))
+        {
+            let fix = if status.instance.consul_instance().is_some() {
+                "send heartbeats for its TTL checks to the Consul API"
+            } else {
+                "register it with a check such as ttl:15s"
+            };
+            body.warning = Some(format!("a heartbeat has no effect on instance {id} of {service}: {fix}"));
+        }
+        return Ok(Json(body));
     }
     let json = text.trim_start_matches('\u{feff}');
     let definition = ServiceDefinition::from_json(json)?;

@@ -4,24 +4,44 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings_api::timeline::TimelineBody;
 
 use crate::http::app_state::AppState;
+use crate::http::extractors::parse_query;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::service_handlers::parse_service_name;
 use crate::timeline::RETENTION;
 
 /// The query parameters of a timeline request.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct TimelineParams {
-    /// How far to look back, for example `10m`. The default is one hour, and the maximum is one day.
+    /// How far to look back, for example `10m`. The maximum is one day. The timeline's default is one hour.
     since: Option<String>,
+    /// Lists only the changes of the given node and its instances. Takes a node name or `@self`.
+    node: Option<String>,
+    /// Lists only the changes of this service's instances.
+    service: Option<String>,
 }
 
-const QUERY_USAGE_HINT: &str = "set `since` to a duration of at most 24h, for example 10m or 1h";
+impl TimelineParams {
+    pub(super) fn period(&self) -> Result<Option<Duration>, Problem> {
+        let Some(since) = self.since.as_deref().map(str::trim) else { return Ok(None) };
+        match humantime::parse_duration(since) {
+            Ok(period) if (Duration::from_millis(1)..=RETENTION).contains(&period) => Ok(Some(period)),
+            _ => Err(Problem::new(
+                ProblemKind::BadRequest,
+                format!("invalid duration {since:?} for `since`"),
+                "set `since` to a duration of at most 24h, for example 10m or 1h",
+            )),
+        }
+    }
+}
+
+const DEFAULT_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// Handles `GET /v1/timeline`: returns the recent state changes of nodes and service instances, and the
 /// numbers of key writes and of nodes over time.
@@ -29,13 +49,12 @@ pub(super) async fn get_timeline(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<TimelineBody>, Problem> {
-    let bad_request = |detail: String| Problem::new(ProblemKind::BadRequest, detail, QUERY_USAGE_HINT);
-    let Query(TimelineParams { since }) =
-        Query::try_from_uri(&uri).map_err(|error| bad_request(error.body_text()))?;
-    let since = since.as_deref().unwrap_or("1h").trim();
-    let period = humantime::parse_duration(since)
-        .ok()
-        .filter(|period| (Duration::from_millis(1)..=RETENTION).contains(period));
-    let period = period.ok_or_else(|| bad_request(format!("invalid duration {since:?} for `since`")))?;
-    Ok(Json(state.event_log.timeline().await.to_body(period)))
+    let params: TimelineParams = parse_query(&uri)?;
+    let service = params.service.as_deref().map(|name| parse_service_name(name.trim())).transpose()?;
+    let mut body = state.event_log.timeline().await.to_body(params.period()?.unwrap_or(DEFAULT_PERIOD));
+    body.changes.retain(|change| {
+        state.selects_node(params.node.as_deref(), &change.node)
+            && service.as_ref().is_none_or(|name| change.service.as_deref() == Some(name.label().as_str()))
+    });
+    Ok(Json(body))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use base64::Engine as _;
@@ -24,13 +24,24 @@ use tokio::time::{Instant, sleep_until};
 use crate::http::agent_handlers::OkBody;
 use crate::http::app_state::AppState;
 use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
-use crate::http::extractors::{PathParams, TopicPath};
+use crate::http::extractors::{PathParams, TopicPath, parse_query};
 use crate::http::kv_write::{optional_duration_serde, read_body};
 use crate::http::problem_details::{Problem, ProblemKind};
 
+/// The query parameters for listing topics.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct TopicFilter {
+    /// Considers only what the given node has published. Takes a node name or `@self`.
+    node: Option<String>,
+    /// Lists only the topics that start with this prefix.
+    #[serde(default)]
+    prefix: String,
+    /// Lists only the topic with exactly this name.
+    topic: Option<String>,
+}
+
 /// The query parameters for subscribing to a topic.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct SubscribeParams {
     /// How far back to start, for example `1m`. Earlier messages are delivered only if they are still
     /// retained.
@@ -45,7 +56,6 @@ pub(super) struct SubscribeParams {
 
 /// The query parameters for sending a query to a topic's subscribers.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct TopicQueryParams {
     /// How long to wait for the subscribers' answers, for example `500ms` or `1m`. The default is `3s`, and
     /// the maximum is one hour.
@@ -64,8 +74,18 @@ const BUSY_EVENT_COUNT: usize = 16;
 const MAX_BATCH_BYTES: usize = 16 << 10;
 
 /// Handles `GET /v1/topics`: lists the topics on which nodes have published.
-pub(super) async fn list_topics(State(state): State<Arc<AppState>>) -> Result<Json<Vec<TopicBody>>, Problem> {
-    Ok(Json(TopicBody::group_by_topic(&state.node.topics().await?)))
+pub(super) async fn list_topics(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+) -> Result<Json<Vec<TopicBody>>, Problem> {
+    let TopicFilter { node, prefix, topic } = parse_query(&uri)?;
+    let mut summaries = state.node.topics().await?;
+    summaries.retain(|summary| {
+        state.selects_node(node.as_deref(), summary.node.as_str())
+            && summary.topic.as_str().starts_with(&prefix)
+            && topic.as_ref().is_none_or(|topic| topic == summary.topic.as_str())
+    });
+    Ok(Json(TopicBody::group_by_topic(&summaries)))
 }
 
 /// Handles `POST /v1/topics/{topic}`: publishes the request body as a message.
@@ -87,12 +107,7 @@ pub(super) async fn subscribe(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Query(SubscribeParams { since, answer: answers_queries }) =
-        Query::try_from_uri(&uri).map_err(|error| {
-            let fix = "remove or correct the rejected query parameter; this route accepts only `since=DURATION` \
-                 (for example 1m) and `answer=true`";
-            Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
-        })?;
+    let SubscribeParams { since, answer: answers_queries } = parse_query(&uri)?;
     let permit = Arc::clone(&state.watcher_permits)
         .try_acquire_owned()
         .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
@@ -125,14 +140,7 @@ pub(super) async fn send_query(
     uri: Uri,
     body: Body,
 ) -> Result<Json<QueryResultBody>, Problem> {
-    let Query(TopicQueryParams { wait }) = Query::try_from_uri(&uri).map_err(|error| {
-        Problem::new(
-            ProblemKind::BadRequest,
-            error.body_text(),
-            "remove or correct the rejected query parameter; this route accepts only `wait=DURATION` \
-             (for example 3s)",
-        )
-    })?;
+    let TopicQueryParams { wait } = parse_query(&uri)?;
     let wait = wait.unwrap_or(DEFAULT_QUERY_WAIT);
     if wait > MAX_BLOCKING_WAIT {
         let detail = "the wait time exceeds the maximum of one hour";

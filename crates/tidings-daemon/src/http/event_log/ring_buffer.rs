@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use crate::http::event_log::filter::EventFilter;
 use crate::http::event_log::sse_frame::SseFrame;
 
 /// The most recent events. Their sequence numbers are consecutive, starting at `first_seq`.
@@ -14,6 +15,7 @@ pub(crate) struct EventRing {
 
 /// One event in the ring, encoded for sending.
 pub(crate) struct RingEntry {
+    pub(crate) node: String,
     /// The key that the event concerns, or `None` for a membership event.
     pub(crate) key: Option<String>,
     pub(crate) frame: SseFrame,
@@ -22,7 +24,7 @@ pub(crate) struct RingEntry {
 /// The result of reading the next event from the ring.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RingReadResult {
-    /// The next event that matches the reader's prefix.
+    /// The next event that matches the reader's filter.
     Frame(SseFrame),
     /// The ring has no newer event that matches.
     UpToDate,
@@ -57,27 +59,20 @@ impl EventRing {
         self.first_seq - 1 + self.entries.len() as u64
     }
 
-    /// Returns the first event after `cursor_seq` that matches the key prefix `prefix`. Advances `cursor_seq`
+    /// Returns the first event after `cursor_seq` that matches `filter`. Advances `cursor_seq`
     /// to that event, or to the newest event if none matches.
-    pub(crate) fn read_next(&self, cursor_seq: &mut u64, prefix: &str) -> RingReadResult {
+    pub(crate) fn read_next(&self, cursor_seq: &mut u64, filter: &EventFilter) -> RingReadResult {
         let Some(index) = (*cursor_seq + 1).checked_sub(self.first_seq) else {
             return RingReadResult::Lagged;
         };
         let index = usize::try_from(index).unwrap_or(usize::MAX);
         for entry in self.entries.iter().skip(index) {
             *cursor_seq += 1;
-            if entry.matches_prefix(prefix) {
+            if filter.matches(&entry.node, entry.key.as_deref()) {
                 return RingReadResult::Frame(entry.frame.clone());
             }
         }
         RingReadResult::UpToDate
-    }
-}
-
-impl RingEntry {
-    /// Returns whether the event's key starts with `prefix`. Events without a key always match.
-    fn matches_prefix(&self, prefix: &str) -> bool {
-        self.key.as_ref().is_none_or(|key| key.starts_with(prefix))
     }
 }
 
@@ -92,7 +87,11 @@ mod tests {
     use super::*;
 
     fn push_entry(ring: &mut EventRing, key: &str, id_len: usize) {
-        ring.push(RingEntry { key: Some(key.to_owned()), frame: SseFrame::event(&"x".repeat(id_len), &"") });
+        ring.push(RingEntry {
+            node: "ann".to_owned(),
+            key: Some(key.to_owned()),
+            frame: SseFrame::event(&"x".repeat(id_len), &""),
+        });
     }
 
     #[test]
@@ -103,10 +102,13 @@ mod tests {
         }
         let mut cursor_seq = 7;
         for expected_seq in [8, 10] {
-            assert!(matches!(ring.read_next(&mut cursor_seq, "a"), RingReadResult::Frame(_)));
+            assert!(matches!(
+                ring.read_next(&mut cursor_seq, &EventFilter::with_prefix("a")),
+                RingReadResult::Frame(_)
+            ));
             assert_eq!(cursor_seq, expected_seq);
         }
-        assert_eq!(ring.read_next(&mut cursor_seq, "a"), RingReadResult::UpToDate);
+        assert_eq!(ring.read_next(&mut cursor_seq, &EventFilter::with_prefix("a")), RingReadResult::UpToDate);
         assert_eq!((cursor_seq, ring.last_seq()), (11, 11));
     }
 
@@ -116,8 +118,8 @@ mod tests {
         for _ in 0..=MAX_ENTRIES {
             push_entry(&mut ring, "a", 1);
         }
-        assert_eq!(ring.read_next(&mut 0, ""), RingReadResult::Lagged);
-        assert!(matches!(ring.read_next(&mut 1, ""), RingReadResult::Frame(_)));
+        assert_eq!(ring.read_next(&mut 0, &EventFilter::with_prefix("")), RingReadResult::Lagged);
+        assert!(matches!(ring.read_next(&mut 1, &EventFilter::with_prefix("")), RingReadResult::Frame(_)));
         for _ in 0..3 {
             push_entry(&mut ring, "a", MAX_TOTAL_BYTES / 2 - 100);
         }
@@ -130,7 +132,7 @@ mod tests {
         let mut ring = EventRing::new(0);
         push_entry(&mut ring, "a", 1);
         ring.clear_and_resume_after(9);
-        assert_eq!(ring.read_next(&mut 1, ""), RingReadResult::Lagged);
-        assert_eq!(ring.read_next(&mut 9, ""), RingReadResult::UpToDate);
+        assert_eq!(ring.read_next(&mut 1, &EventFilter::with_prefix("")), RingReadResult::Lagged);
+        assert_eq!(ring.read_next(&mut 9, &EventFilter::with_prefix("")), RingReadResult::UpToDate);
     }
 }

@@ -85,7 +85,7 @@ async fn unrelated_writes_neither_delay_a_keep_alive_nor_cause_a_gap() {
         }
     });
     let started_at = Instant::now();
-    let result = event_log.wait_for_event(&mut cursor_seq, "config/").await;
+    let result = event_log.wait_for_event(&mut cursor_seq, &EventFilter::with_prefix("config/")).await;
     assert_eq!((result, started_at.elapsed()), (Some(RingReadResult::UpToDate), KEEP_ALIVE_INTERVAL));
     assert!(cursor_seq > 5_000, "{cursor_seq}");
 }

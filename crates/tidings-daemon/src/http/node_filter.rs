@@ -1,0 +1,46 @@
+//! The filters that select nodes by their state and zone, for the listings of members and of keys.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tidings_api::json_bodies::MemberStateBody;
+
+use crate::http::problem_details::{Problem, ProblemKind};
+
+const STATES: [&str; 5] = ["live", "suspected", "unreachable", "departed", "forgotten"];
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct NodeFilter {
+    /// Lists only the nodes in this state: `live`, `suspected`, `unreachable`, `departed` or `forgotten`. A
+    /// suspected node is also `live`.
+    state: Option<String>,
+    /// Lists only the nodes in this zone; `any` allows all zones.
+    pub(super) zone: Option<String>,
+}
+
+impl NodeFilter {
+    pub(super) fn validate(&self) -> Result<(), Problem> {
+        match &self.state {
+            Some(state) if !STATES.iter().any(|name| self.asks_for(name)) => {
+                let fix = format!("use one of: {}", STATES.join(", "));
+                Err(Problem::new(
+                    ProblemKind::BadRequest,
+                    format!("invalid value {state:?} for `state`"),
+                    fix,
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn asks_for(&self, state: &str) -> bool {
+        self.state.as_ref().is_some_and(|wanted| wanted.trim().eq_ignore_ascii_case(state))
+    }
+
+    pub(super) fn matches(&self, state: MemberStateBody, answers: bool, zone: Option<&str>) -> bool {
+        let is_suspected = state == MemberStateBody::Live && !answers;
+        let wanted_zone =
+            self.zone.as_deref().map(str::trim).filter(|zone| !zone.eq_ignore_ascii_case("any"));
+        (self.state.is_none() || self.asks_for(state.as_str()) || is_suspected && self.asks_for("suspected"))
+            && (wanted_zone.is_none() || wanted_zone == zone)
+    }
+}

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::health_check::MAX_OUTPUT_BYTES;
+
 /// Further settings of a health check, as returned by [`check_options`](crate::Instance::check_options).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,6 +45,12 @@ pub struct GrpcTarget {
 }
 
 impl CheckOptions {
+    /// Returns how many bytes of the check's output are kept.
+    #[must_use]
+    pub fn output_limit(&self) -> usize {
+        self.max_output_bytes.map_or(MAX_OUTPUT_BYTES, |bytes| bytes.min(MAX_OUTPUT_BYTES))
+    }
+
     /// Returns whether a probe that ignores these options could pass although the check should fail.
     pub(crate) fn affects_probe(&self) -> bool {
         self.grpc.is_some()

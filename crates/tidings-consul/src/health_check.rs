@@ -94,7 +94,7 @@ pub struct HttpCheckRequest {
 }
 
 /// The maximum number of bytes of a check's output that are stored and gossiped to all nodes.
-const MAX_OUTPUT_BYTES: usize = 512;
+pub(crate) const MAX_OUTPUT_BYTES: usize = 512;
 /// The output that an HTTP or TCP health check shows after an agent restart, until the check runs again. A
 /// check that was already critical keeps its old output.
 const AWAITING_RECHECK_OUTPUT: &str = "not checked since the agent started";

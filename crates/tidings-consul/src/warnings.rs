@@ -14,9 +14,13 @@ pub(crate) struct Warnings(Vec<String>);
 
 impl Warnings {
     pub(crate) fn push(&mut self, warning: impl AsRef<str>) {
-        if self.0.len() < MAX_WARNINGS {
+        if !self.is_full() {
             self.0.push(truncate_output(warning.as_ref(), MAX_WARNING_BYTES).to_owned());
         }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.len() >= MAX_WARNINGS
     }
 
     /// Returns the value of an optional field, or the default and a warning if the field is invalid.

@@ -11,7 +11,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::user_input::{decode_text_file, read_file};
+use tidings_api::user_input::{check_toml_size, decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 
 use super::run::{fail_on_violation, read_scenario, replay_command};
@@ -249,6 +249,7 @@ fn read_baseline(path: &Path) -> Result<Baseline, CliError> {
                 hint,
             )
         })?;
+    check_toml_size(path, &text)?;
     toml::from_str(&text).map_err(|error| {
         CliError::new(
             ExitKind::Usage,

@@ -28,6 +28,8 @@ const CHECK_KEYS: &str = "id check_id name notes service_id token status interva
     alias_service output_max_size success_before_passing failures_before_warning failures_before_critical \
     deregister_critical_service_after namespace partition";
 const DURATION_KEYS: &str = "interval timeout ttl deregister_critical_service_after";
+const INTEGER_KEYS: &str = "port passing warning output_max_size success_before_passing failures_before_warning \
+    failures_before_critical";
 /// The keys that hold one object. Converters from HCL wrap such an object in a list, which Consul accepts.
 const OBJECT_KEYS: &str = "meta tagged_addresses weights locality header connect proxy";
 /// The top-level keys whose objects may have a `name`.
@@ -91,7 +93,8 @@ impl Definitions {
         let mut standalone_checks = Vec::new();
         for (file, text) in files {
             let parser = FileParser { file, scripts };
-            let mut document = parser.parse_document(text)?;
+            let (mut document, warnings) = parser.parse_document(text)?;
+            collected.warnings.extend(warnings.into_vec().iter().map(|warning| format!("{file}: {warning}")));
             for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
                 parser.add_service(definition, &mut collected)?;
             }
@@ -143,19 +146,21 @@ impl<'a> FileParser<'a> {
         self.file.ends_with(".hcl")
     }
 
-    fn parse_document(self, text: &str) -> Result<JsonObject, DefinitionError> {
+    fn parse_document(self, text: &str) -> Result<(JsonObject, Warnings), DefinitionError> {
         let layout_fix = r#"write definitions as {"service": {...}} or {"services": [...]}"#;
         let text = text.trim_start_matches('\u{feff}');
         // An empty file is valid HCL, and Consul accepts it in place of JSON too.
-        let document = if self.is_hcl() || text.trim().is_empty() {
+        let (document, mut warnings) = if self.is_hcl() || text.trim().is_empty() {
             hcl::to_json(text.trim_end())
                 .map_err(|error| self.error(format!("invalid HCL: {error}"), "correct the syntax"))?
         } else {
-            parse_json(text.as_bytes()).map_err(|error| {
+            let warnings = hcl::repeated_json_keys(text);
+            let document = parse_json(text.as_bytes()).map_err(|error| {
                 let fix =
                     "correct the syntax: the file must be one JSON object, without comments or trailing commas";
                 self.error(format!("invalid JSON: {error}"), fix)
-            })?
+            })?;
+            (document, warnings)
         };
         let Value::Object(document) = document else {
             return Err(self.error("the file is not a JSON object", layout_fix));
@@ -168,7 +173,8 @@ impl<'a> FileParser<'a> {
                 return Err(self.error(format!("unknown top-level key {key:?}"), layout_fix));
             }
         }
-        Ok(document.into_iter().map(|(key, value)| (normalize_key(&key), value)).collect())
+        warn_of_respelt_keys(&document, &mut warnings);
+        Ok((document.into_iter().map(|(key, value)| (normalize_key(&key), value)).collect(), warnings))
     }
 
     /// Removes the definitions under the plural and the singular of `kind`, and returns them in that order.
@@ -213,6 +219,11 @@ impl<'a> FileParser<'a> {
             }
             if is_one_of(&key, OBJECT_KEYS) {
                 unwrap_objects(&mut value);
+            }
+            expand_exponents(&key, &mut value);
+            // Consul reads an empty list as an absent value, whatever the key's type.
+            if value.as_array().is_some_and(Vec::is_empty) {
+                value = Value::Null;
             }
             normalized.insert(normalize_key(&key), value);
         }
@@ -321,6 +332,36 @@ impl<'a> FileParser<'a> {
     }
 }
 
+/// Warns about the keys of a document and its definitions that differ only in letter case or underscores.
+fn warn_of_respelt_keys(object: &JsonObject, warnings: &mut Warnings) {
+    let mut spellings = BTreeMap::new();
+    for (key, value) in object {
+        if let Some(earlier) = spellings.insert(normalize_key(key), key) {
+            warnings
+                .push(format!("ignoring {earlier:?}, because {key:?} is the same key: write each key once"));
+        }
+        if is_one_of(key, "service services check checks") {
+            let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+            for definition in items.iter().filter_map(Value::as_object) {
+                warn_of_respelt_keys(definition, warnings);
+            }
+        }
+    }
+}
+
+/// Writes integers such as `8e3` out in full.
+fn expand_exponents(key: &str, value: &mut Value) {
+    let number =
+        value.as_str().filter(|text| text.contains(['e', 'E'])).and_then(|text| text.parse::<f64>().ok());
+    if let Some(number) = number.filter(|_| is_one_of(key, INTEGER_KEYS)) {
+        *value = number.to_string().into();
+    } else if let Some(object) = value.as_object_mut().filter(|_| !is_one_of(key, "meta header")) {
+        for (key, value) in object {
+            expand_exponents(key, value);
+        }
+    }
+}
+
 /// Replaces each list of one object in `value` with that object.
 fn unwrap_objects(value: &mut Value) {
     if let Some([Value::Object(_)]) = value.as_array().map(Vec::as_slice) {
@@ -389,6 +430,42 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    fn parse_file(name: &str, text: &str) -> Definitions {
+        Definitions::parse(&[(name.to_owned(), text.to_owned())].into(), &DefinitionOptions::default())
+            .unwrap()
+    }
+
+    #[test]
+    fn no_definition_is_lost_without_a_warning() {
+        for (name, text, warning) in [
+            (
+                "a.json",
+                r#"{"service": {"name": "a"}, "service": {"name": "b"}}"#,
+                r#"last "service" up to line 1"#,
+            ),
+            (
+                "a.json",
+                r#"{"service": {"name": "b", "check": {"ttl": "1s"}, "check": {}}}"#,
+                r#"last "check""#,
+            ),
+            ("a.json", r#"{"Service": {"name": "a"}, "service": {"name": "b"}}"#, r#"ignoring "Service""#),
+            ("a.hcl", r#"service { name = "b" Check { ttl = "1s" } check {} }"#, r#"ignoring "Check""#),
+            ("a.hcl", "service { name = \"b\" }\r# More\rservice { name = \"a\" }\r", "bare CR"),
+        ] {
+            let Definitions { instances, warnings } = parse_file(name, text);
+            assert_eq!(Vec::from_iter(instances.iter().map(Instance::id)), ["b"], "{text}");
+            assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{text}: {warnings:?}");
+        }
+    }
+
+    #[test]
+    fn empty_lists_and_exponents_load() {
+        let text =
+            r#"{"service": {"name": "a", "port": 8e1, "meta": [], "weights": [], "tagged_addresses": []}}"#;
+        let plain = r#"{"service": {"name": "a", "port": 80}}"#;
+        assert_eq!(parse_file("a.json", text).instances, parse_file("a.json", plain).instances);
+    }
 
     #[test]
     fn rereading_a_definition_does_not_restart_its_ttl() {

@@ -1,184 +1,201 @@
-//! Converts a Consul configuration file from HCL to the JSON that Consul treats as equivalent.
+//! Converts a Consul configuration file from HCL 1 to the JSON that Consul treats as equivalent.
 //!
-//! Consul reads version 1 of HCL, whereas the parser implements version 2, which is stricter about layout and
-//! gives `${` a meaning. The text is therefore rewritten token by token before it is parsed.
+//! The maintained crates parse HCL 2, which forbids repeated keys and has other literals. This parser is a little
+//! more lenient than Consul's, so that every file that an earlier release loaded still loads.
 
-use std::sync::LazyLock;
+mod tokens;
 
-use hcl_edit::expr::Expression;
-use hcl_edit::structure::{Body, Structure};
-use regex_lite::Regex;
 use serde_json::{Map, Value};
 
+use self::tokens::{Token, Tokenizer};
+use super::{INTEGER_KEYS, is_one_of};
+use crate::warnings::Warnings;
+
 /// The deepest nesting that is parsed. The parser is recursive, and real files need about six levels.
-const MAX_DEPTH: usize = 24;
-/// The blocks whose keys are chosen by the user, and therefore need not be identifiers.
-const FREE_FORM_BLOCKS: [&str; 3] = ["header", "meta", "node_meta"];
+const MAX_DEPTH: usize = 64;
 
-/// Matches one token of HCL 1, or the space or comment before one.
-static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r#"^(?:(?<skip>\s+|(?:#|//)[^\n]*|/\*(?s:.*?)\*/)|<<-?(?<heredoc>\w+)\r?\n|"(?:[^"\\\n]|\\.)*"|-?\w[\w.+-]*|[{}\[\]=,])"#;
-    Regex::new(pattern).expect("the pattern is valid")
-});
-
-/// A token in the syntax of HCL 2, with the number of the line on which it was written.
-struct Token {
-    text: String,
-    line: usize,
-}
-
-/// What an open bracket contains.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
-    Block,
-    Object,
-    List,
+enum Syntax {
+    Hcl,
+    /// HCL in which `${` need not be closed, as in release 0.1.2.
+    HclWithoutInterpolation,
+    /// JSON in an HCL file, where repeated keys add up as they do in HCL.
+    JsonAsHcl,
+    Json,
 }
 
 /// Parses `text`. The error is a message with a line number.
-pub(super) fn to_json(text: &str) -> Result<Value, String> {
-    let (rewritten, source_lines) = rewrite(&tokenize(text)?)?;
-    let body = hcl_edit::parser::parse_body(&rewritten).map_err(|error| {
-        let line = source_lines.get(error.location().line() - 1).or(source_lines.last());
-        format!("{} at line {}", error.message(), line.unwrap_or(&1))
-    })?;
-    body_to_json(&body)
-}
-
-fn tokenize(mut text: &str) -> Result<Vec<Token>, String> {
-    let mut tokens = Vec::new();
-    let mut line = 1;
-    while let Some(first) = text.chars().next() {
-        let token = TOKEN.captures(text).ok_or_else(|| format!("unexpected {first:?} at line {line}"))?;
-        let mut len = token[0].len();
-        if let Some(marker) = token.name("heredoc") {
-            let (content, content_len) = read_heredoc(&text[len..], marker.as_str(), text.starts_with("<<-"))
-                .ok_or_else(|| format!("the heredoc at line {line} has no end"))?;
-            len += content_len;
-            tokens.push(Token { text: escape_templates(&Value::from(content).to_string()), line });
-        } else if matches!(first, '0'..='9' | '-') && token[0].parse::<u64>().is_err() {
-            // The version `1.10` must not become `1.1`, and `-` must not become an operator.
-            tokens.push(Token { text: format!("\"{}\"", &token[0]), line });
-        } else if token.name("skip").is_none() {
-            tokens.push(Token { text: escape_templates(&token[0]), line });
-        }
-        line += text[..len].matches('\n').count();
-        text = &text[len..];
+pub(super) fn to_json(text: &str) -> Result<(Value, Warnings), String> {
+    let text = text.replace("\r\n", "\n");
+    if text.trim_start().starts_with('{') {
+        return parse(&text, Syntax::JsonAsHcl);
     }
-    Ok(tokens)
+    parse(&text, Syntax::Hcl).or_else(|error| parse(&text, Syntax::HclWithoutInterpolation).or(Err(error)))
 }
 
-/// Returns the content of a heredoc that starts `text`, and its length including the closing `marker`.
-fn read_heredoc(text: &str, marker: &str, is_indented: bool) -> Option<(String, usize)> {
-    let lines: Vec<_> = text.split_inclusive('\n').take_while(|line| line.trim() != marker).collect();
-    let len: usize = lines.iter().map(|line| line.len()).sum();
-    let marker_offset = text[len..].find(marker)?;
-    let indent = if is_indented { &text[len..len + marker_offset] } else { "" };
-    let content = lines.iter().map(|line| line.strip_prefix(indent).unwrap_or(line)).collect();
-    Some((content, len + marker_offset + marker.len()))
+/// Returns a warning for each key that replaces an earlier one in the JSON object `text`.
+pub(super) fn repeated_json_keys(text: &str) -> Warnings {
+    parse(text, Syntax::Json).map(|(_, warnings)| warnings).unwrap_or_default()
 }
 
-/// Escapes the characters that start a template in HCL 2, because Consul takes them literally.
-fn escape_templates(token: &str) -> String {
-    token.replace('$', "\\u0024").replace('%', "\\u0025")
-}
-
-/// Writes `tokens` with one item on each line. Returns the text, and the original number of each line.
-fn rewrite(tokens: &[Token]) -> Result<(String, Vec<usize>), String> {
-    let mut text = String::new();
-    let mut source_lines = vec![1];
-    let mut scopes = vec![Scope::Block];
-    let mut previous = "";
-    let mut is_after_item = false;
-    for Token { text: token, line } in tokens {
-        let scope = scopes.last().copied().unwrap_or(Scope::Block);
-        if token == "," && scope != Scope::List {
-            continue;
-        }
-        if (is_after_item && scope != Scope::List) || ["{", "[", ","].contains(&previous) {
-            text.push('\n');
-            source_lines.push(*line);
-        }
-        is_after_item = previous == "=";
-        match token.as_str() {
-            "{" | "[" => {
-                let is_value = scope == Scope::List || previous == "=";
-                let is_object = is_value || scope == Scope::Object || FREE_FORM_BLOCKS.contains(&previous);
-                if token == "{" && is_object && !is_value {
-                    text.push_str(" =");
-                }
-                let inner = if is_object { Scope::Object } else { Scope::Block };
-                scopes.push(if token == "[" { Scope::List } else { inner });
-                is_after_item = false;
-            }
-            "}" | "]" => is_after_item = scopes.pop().is_some(),
-            _ => {}
-        }
-        if scopes.len() > MAX_DEPTH {
-            return Err(format!("more than {MAX_DEPTH} levels of brackets at line {line}"));
-        }
-        // HCL 1 allows quotes around any key, and dots in a key without quotes.
-        let is_key = text.is_empty() || text.ends_with('\n');
-        text.push(' ');
-        match scope {
-            Scope::Block if is_key => text.push_str(token.trim_matches('"')),
-            Scope::Object if is_key && token.starts_with(char::is_alphanumeric) => {
-                text.extend(["\"", token, "\""]);
-            }
-            Scope::Block | Scope::Object | Scope::List => text.push_str(token),
-        }
-        previous = token;
+fn parse(text: &str, syntax: Syntax) -> Result<(Value, Warnings), String> {
+    let tokens = Tokenizer::new(text, syntax == Syntax::Hcl);
+    let mut parser = Parser { tokens, syntax, warnings: Warnings::default() };
+    let document = if parser.is_json() {
+        let first = parser.tokens.next_token()?;
+        parser.parse_value(first, "", 0)?
+    } else {
+        parser.parse_object(&Token::End, 0)?
+    };
+    if parser.next_after_commas()? != Token::End {
+        return Err(parser.expected("the end of the file"));
     }
-    Ok((text + "\n", source_lines))
+    if let Some(line) = parser.tokens.swallowing_comment_line {
+        parser.warnings.push(format!(
+            "ignoring the text after the comment at line {line}, as Consul does, because a bare CR does not end a \
+             comment: save the file with LF or CRLF line ends"
+        ));
+    }
+    Ok((document, parser.warnings))
 }
 
-/// Converts a body to an object. A block that appears more than once becomes a list.
-fn body_to_json(body: &Body) -> Result<Value, String> {
-    let mut object = Map::new();
-    for structure in body {
-        let (key, value) = match structure {
-            Structure::Attribute(attribute) => {
-                (attribute.key.as_str(), expression_to_json(&attribute.value)?)
+struct Parser<'a> {
+    tokens: Tokenizer<'a>,
+    syntax: Syntax,
+    warnings: Warnings,
+}
+
+impl<'a> Parser<'a> {
+    fn is_json(&self) -> bool {
+        matches!(self.syntax, Syntax::Json | Syntax::JsonAsHcl)
+    }
+
+    fn expected(&self, what: &str) -> String {
+        format!("expected {what} at line {}", self.tokens.line())
+    }
+
+    fn next_after_commas(&mut self) -> Result<Token<'a>, String> {
+        loop {
+            let token = self.tokens.next_token()?;
+            if token != Token::Symbol(',') {
+                return Ok(token);
             }
-            Structure::Block(block) => {
-                let mut value = body_to_json(&block.body)?;
-                for label in block.labels.iter().rev() {
-                    value = Map::from_iter([(label.as_str().to_owned(), value)]).into();
-                }
-                (block.ident.as_str(), value)
+        }
+    }
+
+    fn descend(&self, depth: usize) -> Result<usize, String> {
+        if depth == MAX_DEPTH {
+            return Err(format!("more than {MAX_DEPTH} levels of nesting at line {}", self.tokens.line()));
+        }
+        Ok(depth + 1)
+    }
+
+    fn parse_object(&mut self, end: &Token<'_>, depth: usize) -> Result<Value, String> {
+        let assignment = Token::Symbol(if self.is_json() { ':' } else { '=' });
+        let mut object = Map::new();
+        loop {
+            let key = match self.next_after_commas()? {
+                token if token == *end => return Ok(object.into()),
+                Token::Word(key) => key.to_owned(),
+                Token::Text(key) => key,
+                Token::Symbol(_) => return Err(self.expected("a key")),
+                Token::End => return Err(self.expected("`}`")),
+            };
+            let token = self.next_after_commas()?;
+            let value = if token == assignment {
+                let first = self.next_after_commas()?;
+                self.parse_value(first, &key, depth)?
+            } else {
+                self.parse_block(token, depth)?
+            };
+            match object.get_mut(&key) {
+                Some(earlier) => self.merge(&key, earlier, value),
+                None => _ = object.insert(key, value),
+            }
+        }
+    }
+
+    /// Parses what follows the name of a block. Each label adds one level of nesting.
+    fn parse_block(&mut self, first: Token<'a>, depth: usize) -> Result<Value, String> {
+        let depth = self.descend(depth)?;
+        let label = match first {
+            Token::Symbol('{') => return self.parse_object(&Token::Symbol('}'), depth),
+            Token::Word(label) => label.to_owned(),
+            Token::Text(label) => label,
+            Token::Symbol(_) | Token::End => {
+                return Err(self.expected(if self.is_json() { "`:`" } else { "`key = value` or a block" }));
             }
         };
-        let value = match object.remove(key) {
-            Some(earlier) => [earlier, value].into_iter().flat_map(into_items).collect(),
-            None => value,
-        };
-        object.insert(key.to_owned(), value);
+        let next = self.next_after_commas()?;
+        Ok(Map::from_iter([(label, self.parse_block(next, depth)?)]).into())
     }
-    Ok(object.into())
+
+    fn parse_value(&mut self, first: Token<'a>, key: &str, depth: usize) -> Result<Value, String> {
+        match first {
+            Token::Symbol('{') => self.parse_block(first, depth),
+            Token::Symbol('[') => self.parse_list(self.descend(depth)?),
+            Token::Text(text) => Ok(text.into()),
+            Token::Word(word @ ("true" | "false")) => Ok((word == "true").into()),
+            Token::Word("null") if self.is_json() => Ok(Value::Null),
+            Token::Word(word) if word.starts_with(|c| matches!(c, '0'..='9' | '-' | '.')) => {
+                // Anything else stays text, so that the version `1.10` does not become `1.1`.
+                let number = parse_prefixed_integer(word).filter(|_| is_one_of(key, INTEGER_KEYS));
+                Ok(number.or_else(|| word.parse().ok()).map_or_else(|| word.into(), Value::from))
+            }
+            Token::Word(word) => {
+                Err(format!("invalid value {word} at line {}: put text in double quotes", self.tokens.line()))
+            }
+            Token::Symbol(_) | Token::End => Err(self.expected("a value")),
+        }
+    }
+
+    fn parse_list(&mut self, depth: usize) -> Result<Value, String> {
+        let mut items = Vec::new();
+        let mut needs_comma = false;
+        loop {
+            let token = self.tokens.next_token()?;
+            if token == Token::Symbol(']') {
+                return Ok(items.into());
+            } else if token == Token::Symbol(',') {
+                needs_comma = false;
+            } else if needs_comma {
+                return Err(self.expected("`,` or `]`"));
+            } else {
+                items.push(self.parse_value(token, "", depth)?);
+                needs_comma = !self.is_json();
+            }
+        }
+    }
+
+    /// Handles a repeated key. In HCL, lists and blocks add up. Any other value replaces the earlier one.
+    fn merge(&mut self, key: &str, earlier: &mut Value, value: Value) {
+        let is_collection = |value: &Value| value.is_array() || value.is_object();
+        if self.syntax != Syntax::Json && is_collection(earlier) && is_collection(&value) {
+            let mut items = into_items(earlier.take());
+            items.extend(into_items(value));
+            *earlier = items.into();
+            return;
+        }
+        if *earlier != value && !self.warnings.is_full() {
+            self.warnings.push(format!(
+                "ignoring all but the last {key:?} up to line {}, as Consul does: write each key once, and list \
+                 several definitions in `services` or `checks`",
+                self.tokens.line()
+            ));
+        }
+        *earlier = value;
+    }
 }
 
 fn into_items(value: Value) -> Vec<Value> {
     if let Value::Array(items) = value { items } else { vec![value] }
 }
 
-fn expression_to_json(expression: &Expression) -> Result<Value, String> {
-    let invalid_value =
-        || format!("invalid value {}: put text in double quotes", expression.to_string().trim());
-    if let Some(items) = expression.as_array() {
-        return items.iter().map(expression_to_json).collect();
-    }
-    if let Some(entries) = expression.as_object() {
-        let mut object = Map::new();
-        for (key, value) in entries.iter() {
-            let key = key.as_expr().and_then(Expression::as_str).ok_or_else(invalid_value)?;
-            object.insert(key.to_owned(), expression_to_json(value.expr())?);
-        }
-        return Ok(object.into());
-    }
-    let number = || expression.as_number()?.as_u64().map(Value::from);
-    let scalar =
-        expression.as_str().map(Value::from).or(expression.as_bool().map(Value::from)).or_else(number);
-    scalar.ok_or_else(invalid_value)
+/// Parses a hexadecimal or octal integer.
+fn parse_prefixed_integer(word: &str) -> Option<u64> {
+    let digits = word.strip_prefix('0')?;
+    let (digits, radix) = digits.strip_prefix(['x', 'X']).map_or((digits, 8), |digits| (digits, 16));
+    u64::from_str_radix(digits, radix).ok()
 }
 
 #[cfg(test)]
@@ -209,8 +226,20 @@ mod tests {
                 json!({"a": " \"${x}\"\n", "b": "1\n 2\n"}),
             ),
             (r#"audit { sink "file" { a = 1 } }"#, json!({"audit": {"sink": {"file": {"a": 1}}}})),
+            (r#" {"a": [1,], "a": [2], "b": "${", "c": null,}"#, json!({"a": [1, 2], "b": "${", "c": null})),
+            (r#"ttl { "*" = "5s" } größe = .5"#, json!({"ttl": {"*": "5s"}, "größe": ".5"})),
+            (
+                "a = [{ b {} b {} }] c = 1 c = 2 d = [1] d = [2]",
+                json!({"a": [{"b": [{}, {}]}], "c": 2, "d": [1, 2]}),
+            ),
+            ("port = 0x1F90 passing = 010 id = 0x1F", json!({"port": 8080, "passing": 8, "id": "0x1F"})),
+            (r#"a = "\x41\101\xc3\xa9\u00e9\U0001F600\v""#, json!({"a": "AAéé😀\u{b}"})),
+            (r#"a = "${meta["x\n"]}\n""#, json!({"a": "${meta[\"x\\n\"]}\n"})),
+            ("a = <<-END\r\n  1\r\n\r\n  END\r\nb = <<X\n1\n X", json!({"a": "  1\n\n", "b": "1\n "})),
+            // Consul refuses these, but release 0.1.2 loads them.
+            (r#"s { a = "${" } ,, ttl = 10s b = "\/""#, json!({"s": {"a": "${"}, "ttl": "10s", "b": "/"})),
         ] {
-            assert_eq!(to_json(text), Ok(expected), "{text}");
+            assert_eq!(to_json(text).map(|(document, _)| document), Ok(expected), "{text}");
         }
     }
 
@@ -221,9 +250,10 @@ mod tests {
             ("a { b = 1 c = 2 }\n\nd = = 3", "at line 3"),
             ("a {\n b = 1\n", "at line"),
             ("} } a = 1", "at line 1"),
-            ("a = web", "invalid value web: put text in double quotes"),
+            ("a = web", "invalid value web at line 1: put text in double quotes"),
             ("\na = <<EOF\nb", "the heredoc at line 2 has no end"),
-            (&format!("a = {}", "[".repeat(100_000)), "more than 24 levels"),
+            (&format!("a = {}", "[".repeat(100_000)), "more than 64 levels"),
+            (&"label ".repeat(100_000), "more than 64 levels"),
         ] {
             let error = to_json(text).unwrap_err();
             assert!(error.contains(expected), "{error}");

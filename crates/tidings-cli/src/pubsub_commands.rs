@@ -129,6 +129,28 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
         };
         return print_receipt(&client.post_bytes(&topic_url_path(&topic), &message)?, &client_args);
     }
+    if matches!(client_args.output_args.output, OutputFormat::Json | OutputFormat::Jsonl) {
+        return publish_lines(&client, &topic, |receipt| print_receipt(receipt, &client_args));
+    }
+    let mut count = 0;
+    let result = publish_lines(&client, &topic, |_| {
+        count += 1;
+        Ok(())
+    });
+    if result.is_err() && count == 0 {
+        return result;
+    }
+    // After an error, the count says where to continue.
+    let summary =
+        format!("published {} to topic {}", format_count(count, "message"), escape_for_terminal(&topic));
+    result.and(output::print_line(&summary))
+}
+
+fn publish_lines(
+    client: &AgentClient,
+    topic: &str,
+    mut on_receipt: impl FnMut(&str) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let mut has_explained_wait = false;
     let mut report_wait = |problem: &ProblemBody, delay: Duration| {
         let mut note = format!("waiting {} for the agent to accept more messages", format_duration(delay));
@@ -157,8 +179,8 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
             let message = format!("a line on stdin is too long: the limit is {} bytes", Value::MAX_LEN);
             return Err(CliError::new(ExitKind::Failed, message, "publish shorter lines"));
         }
-        let receipt = client.post_bytes_patiently(&topic_url_path(&topic), message, &mut report_wait)?;
-        print_receipt(&receipt, &client_args)?;
+        let receipt = client.post_bytes_patiently(&topic_url_path(topic), message, &mut report_wait)?;
+        on_receipt(&receipt)?;
     }
 }
 

@@ -63,9 +63,11 @@ fn publish_and_subscribe_commands_exchange_messages() {
     assert!(table_subscriber.next_line().ends_with("Z  ann  -5"));
     let mut command = tidings_command();
     command.args(["publish", "news", "--lines", "--api", &ann.api_endpoint]).stdin(Stdio::piped());
-    let mut child = command.stdout(Stdio::null()).spawn().expect("it starts");
+    let mut child = command.stdout(Stdio::piped()).spawn().expect("it starts");
     child.stdin.take().expect("it is piped").write_all(b"a\r\n\nb").expect("it reads");
-    assert!(child.wait().expect("it ends").success());
+    let output = child.wait_with_output().expect("it ends");
+    assert!(output.status.success());
+    assert_eq!(output.stdout, b"published 3 messages to topic news\n");
     for text in ["", "a", "", "b"].iter().skip(1) {
         assert!(table_subscriber.next_line().ends_with(format!("  ann  {text}").trim_end()));
     }

@@ -49,6 +49,9 @@ pub(super) fn listen_error(cluster: &CassandraConfig, error: &io::Error) -> CliE
 
 pub(super) fn connect_error(cluster: &CassandraConfig, seed: SocketAddr, error: &ConnectError) -> CliError {
     let (message, fix) = match error {
+        ConnectError::Io(error) if error.kind() == io::ErrorKind::TimedOut => {
+            return handshake_timeout_error(seed);
+        }
         ConnectError::Io(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (
             format!(
                 "cannot connect to the Cassandra seed {seed} from the address set in {}: {error}",

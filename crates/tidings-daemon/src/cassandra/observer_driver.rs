@@ -271,6 +271,23 @@ mod tests {
         }
     }
 
+    /// The handshake and the wait for the first reply time out together, so either may be reported.
+    #[tokio::test]
+    async fn both_timeouts_of_a_silent_seed_have_the_same_exit_code() {
+        let config = MockNodeConfig::default().start().observer_config();
+        let seed = SocketAddr::from(([127, 0, 0, 1], 1));
+        for error in [
+            connection_errors::connect_error(
+                &config,
+                seed,
+                &ConnectError::Io(io::ErrorKind::TimedOut.into()),
+            ),
+            connection_errors::handshake_timeout_error(seed),
+        ] {
+            assert!(matches!(error, CliError::Message { exit_kind: ExitKind::TimedOut, .. }), "{error:?}");
+        }
+    }
+
     #[tokio::test]
     async fn connect_reports_a_wrong_cluster_name_or_partitioner() {
         let other_cluster_node =

@@ -15,7 +15,6 @@ use tidings::{Builder, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::ReadyBody;
 use tidings_api::listen_address::ApiAddress;
-use tidings_api::text_format::escape_for_terminal;
 use tidings_consul::Instance;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -56,13 +55,14 @@ pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
     let builder = node_builder(&settings.config)?;
     let consul_definitions = ConsulDefinitions::read(&settings.config, BTreeMap::new())?;
     for warning in consul_definitions.warnings() {
-        tracing::warn!("{}", escape_for_terminal(warning));
+        tracing::warn!("{warning}");
     }
     let runtime = build_runtime(WORKER_THREADS)?;
     let result =
         runtime.block_on(run_node_and_servers(builder, settings, consul_definitions, flags, log_handle));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
+    crate::services::kill_check_processes();
     result
 }
 

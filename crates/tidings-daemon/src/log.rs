@@ -5,10 +5,13 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
-use std::{panic, thread};
+use std::{fmt, panic, thread};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tidings_api::text_format::escape_for_terminal;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -54,7 +57,7 @@ impl LogHandle {
             io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let format_layer = tracing_subscriber::fmt::layer().with_writer(|| LogQueueWriter);
         let format_layer = match format {
-            LogFormat::Text => format_layer.with_ansi(use_colours).boxed(),
+            LogFormat::Text => format_layer.with_ansi(use_colours).fmt_fields(EscapedFields).boxed(),
             LogFormat::Json => format_layer.json().flatten_event(true).boxed(),
         };
         tracing_subscriber::registry().with(filter).with(format_layer).init();
@@ -76,6 +79,18 @@ impl LogHandle {
     pub(crate) fn set_level(&self, level: &str) {
         // This fails only if the subscriber has been dropped.
         let _ = self.0.reload(parse_validated_filter(level));
+    }
+}
+
+/// Escapes the message and the fields of a text line, so that text from outside cannot start another line or
+/// control a terminal.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape_for_terminal(&text))
     }
 }
 

@@ -26,7 +26,7 @@ mod ttl_heartbeat;
 
 pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
 pub(crate) use definition::{ServiceDefinition, parse_service_tables};
-pub(crate) use health_check::{CheckSchedule, HealthCheck};
+pub(crate) use health_check::{CheckSchedule, HealthCheck, kill_check_processes};
 pub(crate) use local_instance::{LocalInstance, RegistrationSource};
 #[cfg(feature = "consul")]
 pub(crate) use registry::{ConsulWrite, ConsulWriteError};

@@ -19,6 +19,7 @@ use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_val
 mod definition_files;
 mod definition_forms;
 mod dns;
+mod generated_definitions;
 mod http_checks;
 mod lookups;
 mod migration;
@@ -27,6 +28,7 @@ mod read_endpoints;
 mod real_consul_command;
 mod real_tls_servers;
 mod registrations;
+mod script_checks;
 mod server_compatibility;
 mod service_names;
 mod tls_and_grpc_checks;

@@ -16,7 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tidings::services::{Directory, Label, LookupState};
-use tidings_api::text_format::{escape_for_terminal, redact_url_credentials};
+use tidings_api::text_format::redact_url_credentials;
 use tidings_consul::{
     AgentCommand, ApiRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
 };
@@ -99,7 +99,6 @@ impl ConsulApi {
     fn write_response(&self, warnings: Vec<String>) -> Response {
         let mut response = StatusCode::OK.into_response();
         for warning in warnings {
-            let warning = escape_for_terminal(&warning);
             if let Ok(value) = HeaderValue::try_from(&warning) {
                 response.headers_mut().append("x-tidings-warning", value);
             }

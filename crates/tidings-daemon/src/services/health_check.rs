@@ -25,6 +25,7 @@ use tidings_api::health_check::reword_check_message;
 use tidings_api::instance_address::{InstanceDefinitionError, parse_port};
 use tokio::time::{Instant, sleep_until};
 
+pub(crate) use self::shell_command::kill_check_processes;
 use self::tls::TlsOptions;
 
 /// The kind and the target of a health check.
@@ -64,7 +65,7 @@ pub(crate) struct CheckError {
     pub(crate) gossiped_reason: String,
     /// Additional detail that is not gossiped, such as the address and the operating system's error.
     local_detail: String,
-    /// The first [`MAX_OUTPUT_BYTES`] bytes of the HTTP response body or of the command's output.
+    /// The beginning of the HTTP response body, or the end of the command's output.
     output: String,
     pub(crate) kind: CheckErrorKind,
 }
@@ -371,7 +372,7 @@ impl CheckError {
         }
     }
 
-    /// Attaches the beginning of an HTTP response body or of a command's output to this error.
+    /// Attaches up to [`MAX_OUTPUT_BYTES`] of an HTTP response body or of a command's output to this error.
     fn with_output(self, output: &[u8]) -> Self {
         let output = String::from_utf8_lossy(&output[..output.len().min(MAX_OUTPUT_BYTES)]);
         Self { output: truncate_to_bytes(output.trim(), MAX_OUTPUT_BYTES).to_owned(), ..self }

@@ -44,7 +44,7 @@ impl ConfigDir {
         )
     }
 
-    fn show_config(&self) -> CommandOutput {
+    pub(super) fn show_config(&self) -> CommandOutput {
         run_tidings(&[vec!["config", "show", "--name", "a"], self.flags()].concat())
     }
 }
@@ -241,4 +241,14 @@ fn consul_hostnames_are_hosts_of_the_consul_port_but_not_origins() {
     for host in ["Host: myconsul", "Host: consul.example"] {
         assert_eq!(register(&[host]), 421, "{host}");
     }
+}
+
+#[test]
+fn a_hostname_cannot_forge_a_log_line() {
+    let dir = ConfigDir::new(&[]);
+    let agent = dir.start_agent();
+    let address = "x..\nFORGED\u{1b}[2J\r";
+    consul_put(&agent, "agent/service/register", &json!({"Name": "w", "Port": 80, "Address": address}));
+    let log = wait_for_log(&dir.0.path().join("log"), &["FORGED"]);
+    assert!(!log.contains("\nFORGED") && !log.contains(['\u{1b}', '\r']), "{log}");
 }

@@ -8,8 +8,8 @@ use rustls_pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
 use super::{CONSUL_FLAGS, consul_put, repeat_blocking_query_until};
-use crate::harness::Agent;
 use crate::harness::stub_server::{OK_RESPONSE, RecordingServer};
+use crate::harness::{Agent, reserve_address};
 use crate::resilience::agent_launch_script;
 
 fn redirect_response(status: u16, location: &str) -> String {
@@ -124,7 +124,7 @@ fn resolves_relative_redirects_and_stops_redirect_loops() {
     }
     assert_eq!(
         run_check_once(&agent, "loop", check_for_path("loop"), "critical"),
-        "it redirects more than 10 times"
+        "the request was redirected more than 10 times"
     );
 }
 
@@ -250,4 +250,35 @@ fn running_out_of_file_descriptors_does_not_fail_a_check() {
         let output = result["Output"].as_str().expect("an output");
         assert!(!output.contains("open files"), "{location}: {output}");
     }
+}
+
+#[test]
+fn follows_only_the_redirects_that_consul_follows() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let server = RecordingServer::start(|target| {
+        target[1..]
+            .parse()
+            .map_or_else(|_| OK_RESPONSE.to_owned(), |status| redirect_response(status, "/end"))
+    });
+    for status in 300..=309 {
+        let expected = if [301, 302, 303, 307, 308].contains(&status) { "passing" } else { "critical" };
+        let check = json!({"HTTP": format!("http://{}/{status}", server.address)});
+        run_check_once(&agent, &format!("web-{status}"), check, expected);
+    }
+}
+
+#[test]
+fn header_names_keep_their_spelling() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let server = RecordingServer::start_ok();
+    let check = json!({"HTTP": format!("http://{}/", server.address), "Header": {"SOAPAction": ["x"]}});
+    run_check_once(&agent, "web", check, "passing");
+    assert!(server.next_raw_request().contains("\r\nSOAPAction: x\r\n"));
+}
+
+#[test]
+fn a_refused_connection_is_described_in_plain_words() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let output = run_check_once(&agent, "web", json!({"TCP": reserve_address().to_string()}), "critical");
+    assert!(output.starts_with("the health check cannot connect ("), "{output}");
 }

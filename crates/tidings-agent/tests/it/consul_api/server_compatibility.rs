@@ -58,7 +58,7 @@ fn request_has_a_length_if_it_has_a_body_or_its_method_expects_one() {
         let request = server.next_raw_request();
         let length = request.lines().find_map(|line| line.strip_prefix("Content-Length: "));
         assert_eq!(length, expected_length, "{request}");
-        assert!(request.contains("\r\nX-Api-Key: k\r\n"), "{request}");
+        assert!(request.contains("\r\nx-api-key: k\r\n"), "{request}");
     }
 }
 

@@ -14,7 +14,7 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
-    Issuer, KeyPair, NameConstraints,
+    Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -504,4 +504,29 @@ fn real_grpc_server_passes_and_fails_its_checks() {
     drop(commands);
     server.child.wait().expect("the server stops");
     wait_for_all(Some("connect"));
+}
+
+#[test]
+fn only_a_current_authority_signs_for_a_server() {
+    let issuer = Identity::self_signed_ca(4000);
+    let expire = |params: &mut CertificateParams| params.not_after = rcgen::date_time_ymd(2021, 1, 1);
+    let expired = issuer.issue_ca("expired", expire);
+    let early = issuer.issue_ca("early", |params| params.not_before = rcgen::date_time_ymd(3000, 1, 1));
+    let server = issuer.issue("server", |params| params.is_ca = IsCa::ExplicitNoCa);
+    let restricted =
+        issuer.issue_ca("restricted", |params| params.key_usages = vec![KeyUsagePurpose::CrlSign]);
+    let predecessor = issuer.issue_ca("renewed", expire);
+    let renewed = issuer.issue_ca("renewed", |params| params.key_usages = vec![KeyUsagePurpose::KeyCertSign]);
+    let (agent, _dir) =
+        start_agent_trusting(&[&expired, &early, &server, &restricted, &predecessor, &renewed]);
+    for (name, identity, error) in [
+        ("expired", &expired.issue_leaf(), Some("issuer has expired")),
+        ("early", &early.issue_leaf(), Some("not valid yet")),
+        ("impostor", &server.issue_leaf(), Some("not a certificate authority")),
+        ("restricted", &restricted.issue_leaf(), Some("not a certificate authority")),
+        ("itself", &server, None),
+        ("renewed", &renewed.issue_leaf(), None),
+    ] {
+        assert_https_result(&agent, name, start_https_server(identity.server_config()), false, error);
+    }
 }

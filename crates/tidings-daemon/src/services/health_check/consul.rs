@@ -28,7 +28,7 @@ pub(crate) async fn run_check(
     pinned: Option<&PinnedHost>,
 ) -> Result<(Status, String), CheckError> {
     if let Some(args) = &options.script {
-        return shell_command::run_script_check(args, check.limit).await;
+        return shell_command::run_script_check(args, check.limit, options.output_limit()).await;
     }
     let tls = options.use_tls.then(|| TlsOptions {
         skip_verify: options.tls_skip_verify,
@@ -114,6 +114,7 @@ fn build_request(
     };
     request.headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
+    request.header_spellings = definition.headers.keys().cloned().collect();
     for (name, values) in &definition.headers {
         let name: HeaderName = name.parse()?;
         request.headers.remove(&name);

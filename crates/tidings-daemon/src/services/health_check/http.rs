@@ -43,6 +43,8 @@ pub(super) struct CheckRequest {
     /// An absolute URI without user info.
     uri: Uri,
     pub(super) headers: HeaderMap,
+    /// Header names in the letter case in which they are to be sent.
+    pub(super) header_spellings: Vec<String>,
     pub(super) body: Bytes,
     /// The maximum number of redirects to follow. With 0, a redirect is returned as the check's response.
     pub(super) max_redirects: usize,
@@ -68,6 +70,7 @@ pub(super) async fn run_http_check(
     // Unboxed, this large future would be part of every check's task, whatever the kind of check.
     let (head, unread_body) = deadline.run(Box::pin(follow_redirects(request, pinned))).await?;
     let mut body = Vec::new();
+    // Closing with unread data resets the connection, which many servers log as an error.
     // If this fails or times out, the part of the body that has arrived is used as the output.
     let _ = timeout(deadline.remaining().min(BODY_READ_TIMEOUT), unread_body.read_prefix(&mut body)).await;
     Ok(CheckResponse { status: head.status, body })
@@ -84,7 +87,8 @@ async fn follow_redirects(
 ) -> Result<(ResponseHead, UnreadBody), CheckError> {
     for _ in 0..=request.max_redirects {
         let (head, body) = request.send(pinned).await?;
-        let should_follow = request.max_redirects > 0 && head.status.is_redirection();
+        let should_follow =
+            request.max_redirects > 0 && matches!(head.status.as_u16(), 301..=303 | 307 | 308);
         let Some(location) = head.location.as_ref().filter(|_| should_follow) else {
             return Ok((head, body));
         };
@@ -116,6 +120,7 @@ impl CheckRequest {
             method: Method::GET,
             uri,
             headers: HeaderMap::new(),
+            header_spellings: Vec::new(),
             body: Bytes::new(),
             max_redirects: 0,
             tls: TlsOptions::default(),
@@ -186,7 +191,9 @@ impl CheckRequest {
         let response = if is_http2 {
             http2::send(connection, request).await.map(|(head, body)| (head, UnreadBody::Http2(body)))
         } else {
-            http1::send(connection, &request).await.map(|(head, body)| (head, UnreadBody::Http1(body)))
+            http1::send(connection, &request, &self.header_spellings)
+                .await
+                .map(|(head, body)| (head, UnreadBody::Http1(body)))
         };
         response.map_err(|error| {
             if tls::is_alert(&error) {
@@ -302,6 +309,27 @@ mod tests {
         assert_eq!(response.expect("a response").status, StatusCode::NO_CONTENT);
         let [_, redirected] = server.join().expect("no panic");
         assert!(redirected.contains(&format!("\r\nHost: {site}\r\n")), "{redirected}");
+    }
+
+    /// The clock stands still while the blocking server runs, so the time limit for the body cannot expire.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_body_is_read_before_the_connection_is_closed() {
+        let text = "x".repeat(12 << 20);
+        for rest in [
+            format!("Content-Length: {}\r\n\r\n{text}", text.len()),
+            format!("Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{text}\r\n0\r\nA: b\r\n\r\n", text.len()),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let request = request_for(&format!("http://{}/", listener.local_addr().unwrap()));
+            let server = tokio::task::spawn_blocking(move || {
+                let (mut stream, _) = listener.accept()?;
+                write!(stream, "HTTP/1.1 200 OK\r\n{rest}")?;
+                io::read_to_string(stream)
+            });
+            let response = run_http_check(request, None, Duration::from_secs(60)).await.unwrap();
+            assert_eq!(response.body.len(), exchange::MAX_BODY_BYTES);
+            server.await.unwrap().expect("the connection is not reset");
+        }
     }
 
     #[tokio::test]

@@ -232,7 +232,7 @@ impl ConsulChecks {
             Err(error) if error.is_inconclusive() => {
                 return progress.runs.record_inconclusive(&error, effects);
             }
-            Err(error) => (Status::Critical, error.to_string()),
+            Err(error) => (Status::Critical, error.describe()),
         };
         let status = progress.thresholds.record(result);
         let is_failing = status == Some(Status::Critical);
@@ -339,7 +339,7 @@ impl ConsulChecks {
                 let output = if is_restart_doubt(error) {
                     error.to_string()
                 } else {
-                    format!("the check cannot run: {error}")
+                    format!("the check cannot run: {}", error.describe())
                 };
                 visible.record_check_result(&check.id, Status::Critical, &output, check.heard.unwrap_or(0));
             }

@@ -1,9 +1,9 @@
 //! The types that the HTTP/1 and HTTP/2 clients share.
 
-use axum::http::StatusCode;
+use hyper::http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The maximum number of bytes read from a response body.
+/// The maximum number of bytes kept of a response body.
 pub(super) const MAX_BODY_BYTES: usize = 4 << 10;
 
 /// A TCP connection, with or without TLS.

@@ -8,21 +8,21 @@
 use std::future::pending;
 use std::io;
 
-use axum::http::{HeaderName, Method, Request, StatusCode, header};
 use hyper::body::Bytes;
+use hyper::http::{HeaderName, Method, Request, StatusCode, header};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::io::{BufReader, ReadHalf, Take};
+use tokio::io::{BufReader, ReadHalf};
 
 use super::exchange::{Connection, MAX_BODY_BYTES, ResponseHead};
 
-/// The maximum number of bytes read from a server, including interim responses. Go has the same limit.
+/// The maximum number of bytes before the body, including interim responses. Go has the same limit.
 const MAX_RESPONSE_BYTES: u64 = 10 << 20;
 /// The maximum number of bytes kept of a line or of a folded header. No valid `Location` is that long.
 const MAX_LINE_BYTES: usize = 128 << 10;
 
 /// The unread body of a response. Dropping it closes the connection.
 pub(super) struct Body {
-    reader: Take<BufReader<ReadHalf<Connection>>>,
+    reader: BufReader<ReadHalf<Connection>>,
     framing: Framing,
 }
 
@@ -41,16 +41,17 @@ struct Headers {
     is_chunked: bool,
 }
 
-/// Sends `request`, and reads the head of the final response.
+/// Sends `request` with the given `spellings` of header names, and reads the head of the final response.
 pub(super) async fn send(
     connection: Connection,
     request: &Request<Bytes>,
+    spellings: &[String],
 ) -> io::Result<(ResponseHead, Body)> {
     let (reader, mut writer) = tokio::io::split(connection);
     let mut reader = BufReader::new(reader).take(MAX_RESPONSE_BYTES);
     // A server may respond and close without reading the request, so only the response decides the result.
     let write_request = async {
-        let _ = writer.write_all(&encode_request(request)).await;
+        let _ = writer.write_all(&encode_request(request, spellings)).await;
         let _ = writer.flush().await;
         pending().await
     };
@@ -71,18 +72,21 @@ pub(super) async fn send(
     } else {
         headers.content_length.map_or(Framing::UntilClose, Framing::Length)
     };
-    Ok((ResponseHead { status, location: headers.location }, Body { reader, framing }))
+    Ok((ResponseHead { status, location: headers.location }, Body { reader: reader.into_inner(), framing }))
 }
 
 /// Encodes `request`. The `http` crate's types guarantee that none of its parts contains a line break.
-fn encode_request(request: &Request<Bytes>) -> Vec<u8> {
+fn encode_request(request: &Request<Bytes>, spellings: &[String]) -> Vec<u8> {
     let uri = request.uri();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let host = uri.authority().map_or("", |authority| authority.as_str());
     let mut bytes =
         format!("{} {}{query} HTTP/1.1\r\nHost: {host}\r\n", request.method(), uri.path()).into_bytes();
     for (name, value) in request.headers() {
-        bytes.extend(title_case(name));
+        match spellings.iter().find(|spelling| spelling.eq_ignore_ascii_case(name.as_str())) {
+            Some(spelling) if name != header::CONTENT_LENGTH => bytes.extend(spelling.bytes()),
+            _ => bytes.extend(title_case(name)),
+        }
         bytes.extend([b": ", value.as_bytes(), b"\r\n"].concat());
     }
     if !request.headers().contains_key(header::CONNECTION) {
@@ -190,7 +194,7 @@ async fn fill_buffer(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<&[u
 }
 
 impl Body {
-    /// Appends the body to `prefix`, up to [`MAX_BODY_BYTES`]. If cancelled, keeps what has arrived.
+    /// Reads the body, and appends up to [`MAX_BODY_BYTES`] to `prefix`. If cancelled, keeps what has arrived.
     pub(super) async fn read_prefix(mut self, prefix: &mut Vec<u8>) -> io::Result<()> {
         match self.framing {
             Framing::Length(len) => self.read_bytes(len, prefix).await,
@@ -206,8 +210,8 @@ impl Body {
             let size = line.split(';').next().unwrap_or_default().trim_ascii();
             let size = u64::from_str_radix(size, 16).map_err(io::Error::other)?;
             self.read_bytes(size, prefix).await?;
-            if size == 0 || prefix.len() == MAX_BODY_BYTES {
-                return Ok(());
+            if size == 0 {
+                return read_headers(&mut self.reader).await.map(drop);
             }
             read_line(&mut self.reader).await?;
         }
@@ -215,9 +219,10 @@ impl Body {
 
     async fn read_bytes(&mut self, len: u64, prefix: &mut Vec<u8>) -> io::Result<()> {
         let capacity = (MAX_BODY_BYTES - prefix.len()) as u64;
-        let mut reader = (&mut self.reader).take(len.min(capacity));
-        while reader.read_buf(prefix).await? > 0 {}
-        Ok(())
+        let mut reader = (&mut self.reader).take(len);
+        let mut kept = (&mut reader).take(capacity);
+        while kept.read_buf(prefix).await? > 0 {}
+        tokio::io::copy_buf(&mut reader, &mut tokio::io::sink()).await.map(drop)
     }
 }
 
@@ -232,7 +237,7 @@ mod tests {
         let response = response.to_vec();
         tokio::spawn(async move { server.write_all(&response).await });
         let request = Request::get("http://a/").body(Bytes::new()).expect("a valid request");
-        let (head, body) = send(Box::new(client), &request).await?;
+        let (head, body) = send(Box::new(client), &request, &[]).await?;
         let mut prefix = Vec::new();
         let _ = body.read_prefix(&mut prefix).await;
         Ok((head, prefix))

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use axum::http::{Request, header};
 use h2::RecvStream;
 use hyper::body::Bytes;
+use hyper::http::{Request, header};
 use tokio::task::JoinSet;
 
 use super::exchange::{Connection, MAX_BODY_BYTES, ResponseHead};
@@ -54,13 +54,12 @@ pub(super) async fn send(
 }
 
 impl Body {
-    /// Appends the body to `prefix`, up to [`MAX_BODY_BYTES`]. If cancelled, keeps what has arrived.
+    /// Reads the body, and appends up to [`MAX_BODY_BYTES`] to `prefix`. If cancelled, keeps what has arrived.
     pub(super) async fn read_prefix(mut self, prefix: &mut Vec<u8>) -> io::Result<()> {
-        // The limit is less than the initial flow control window, so the window never needs an update.
-        while prefix.len() < MAX_BODY_BYTES
-            && let Some(chunk) = self.stream.data().await
-        {
-            prefix.extend(chunk.map_err(to_io_error)?.iter().take(MAX_BODY_BYTES - prefix.len()));
+        while let Some(chunk) = self.stream.data().await {
+            let chunk = chunk.map_err(to_io_error)?;
+            prefix.extend(chunk.iter().take(MAX_BODY_BYTES - prefix.len()));
+            self.stream.flow_control().release_capacity(chunk.len()).map_err(to_io_error)?;
         }
         Ok(())
     }

@@ -77,3 +77,35 @@ impl SignatureVerificationAlgorithm for OriginalMessageAdapter<'_> {
         self.algorithm.signature_alg_id()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::PublicKeyData as _;
+
+    use super::*;
+
+    #[test]
+    fn reads_a_certificate_and_survives_any_damage() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut params = rcgen::CertificateParams::new(["a".to_owned()]).expect("a valid name");
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
+        let certificate = params.self_signed(&key).expect("a certificate");
+        let certificate = certificate.der();
+        let fields = CertificateFields::parse(certificate).expect("a valid certificate");
+        assert_eq!(fields.issuer, fields.subject);
+        assert_eq!(fields.public_key_info, key.subject_public_key_info());
+        assert_eq!(fields.rsa_key_bits(), None);
+        assert_eq!(fields.ca_flag(), Some(&0xff));
+        for index in 0..certificate.len() {
+            assert!(CertificateFields::parse(&certificate[..index]).is_none());
+            for byte in [0, 1, 0x7f, 0x80, 0x83, 0xff] {
+                let mut damaged = certificate.to_vec();
+                damaged[index] = byte;
+                if let Some(fields) = CertificateFields::parse(&damaged) {
+                    fields.rsa_key_bits();
+                    fields.ca_flag();
+                }
+            }
+        }
+    }
+}

@@ -31,6 +31,8 @@ pub(super) struct CertificateFields<'a> {
     /// The `TBSCertificate`, which is the message that the issuer signed.
     pub(super) signed_part: &'a [u8],
     pub(super) issuer: &'a [u8],
+    validity: &'a [u8],
+    is_version_1: bool,
     pub(super) subject: &'a [u8],
     pub(super) public_key_info: &'a [u8],
 }
@@ -42,27 +44,62 @@ impl<'a> CertificateFields<'a> {
         let mut fields = elements(signed_part.contents)
             .map(|field| field.encoded)
             .skip_while(|field| field.starts_with(&[VERSION_TAG]));
-        // The serial number and the signature algorithm precede the issuer, and the validity follows it.
-        let issuer = fields.nth(2)?;
-        let subject = fields.nth(1)?;
-        Some(Self { signed_part: signed_part.encoded, issuer, subject, public_key_info: fields.next()? })
+        Some(Self {
+            signed_part: signed_part.encoded,
+            // The serial number and the signature algorithm precede the issuer.
+            issuer: fields.nth(2)?,
+            validity: fields.next()?,
+            is_version_1: !signed_part.contents.starts_with(&[VERSION_TAG]),
+            subject: fields.next()?,
+            public_key_info: fields.next()?,
+        })
+    }
+
+    /// Returns the contents of the value of the extension `oid`.
+    fn extension(&self, oid: &[u8]) -> Option<&'a [u8]> {
+        const EXTENSIONS_TAG: u8 = 0xa3;
+        let extensions = elements(elements(self.signed_part).next()?.contents)
+            .find(|field| field.encoded.starts_with(&[EXTENSIONS_TAG]))?;
+        let value = elements(elements(extensions.contents).next()?.contents).find_map(|extension| {
+            let mut parts = elements(extension.contents);
+            if parts.next()?.contents == oid { parts.last() } else { None }
+        })?;
+        Some(elements(value.contents).next()?.contents)
     }
 
     /// Returns the byte of the certificate that holds `cA` in the basic constraints, if there is one.
     pub(super) fn ca_flag(&self) -> Option<&'a u8> {
-        const EXTENSIONS_TAG: u8 = 0xa3;
         const BASIC_CONSTRAINTS_OID: &[u8] = &[0x55, 0x1d, 0x13];
         const BOOLEAN_TAG: u8 = 0x01;
-        let extensions = elements(elements(self.signed_part).next()?.contents)
-            .find(|field| field.encoded.starts_with(&[EXTENSIONS_TAG]))?;
-        let constraints = elements(elements(extensions.contents).next()?.contents).find_map(|extension| {
-            let mut parts = elements(extension.contents);
-            if parts.next()?.contents == BASIC_CONSTRAINTS_OID { parts.last() } else { None }
-        })?;
-        match elements(constraints.contents).next()?.contents {
+        match self.extension(BASIC_CONSTRAINTS_OID)? {
             [BOOLEAN_TAG, 1, flag, ..] => Some(flag),
             _ => None,
         }
+    }
+
+    /// Returns whether a trusted certificate may sign others. Version 1 cannot say so, and Go and OpenSSL accept
+    /// such a root.
+    pub(super) fn is_authority(&self) -> bool {
+        const KEY_USAGE_OID: &[u8] = &[0x55, 0x1d, 0x0f];
+        const KEY_CERT_SIGN: u8 = 0x04;
+        if self.is_version_1 {
+            return self.issuer == self.subject;
+        }
+        let usage = self.extension(KEY_USAGE_OID).and_then(|bits| bits.get(1));
+        self.ca_flag().is_some_and(|flag| *flag != 0) && usage.is_none_or(|usage| usage & KEY_CERT_SIGN != 0)
+    }
+
+    /// Returns whether the validity period includes `time`, which has the form `YYYYMMDDHHMMSSZ`.
+    pub(super) fn is_valid_at(&self, time: &[u8]) -> bool {
+        const UTC_TIME_TAG: u8 = 0x17;
+        let with_century = |time: Element<'_>| match time.encoded {
+            [UTC_TIME_TAG, _, b'0'..=b'4', ..] => [b"20", time.contents].concat(),
+            [UTC_TIME_TAG, ..] => [b"19", time.contents].concat(),
+            _ => time.contents.to_vec(),
+        };
+        let mut bounds =
+            elements(self.validity).flat_map(|period| elements(period.contents)).map(with_century);
+        bounds.next().is_some_and(|start| *start <= *time) && bounds.next().is_some_and(|end| *time <= *end)
     }
 
     /// Returns the size of the certificate's key, if that is an RSA key.
@@ -76,37 +113,5 @@ impl<'a> CertificateFields<'a> {
         let modulus = elements(elements(key).next()?.contents).next()?.contents;
         let start = modulus.iter().position(|byte| *byte != 0)?;
         Some((modulus.len() - start) * 8 - modulus[start].leading_zeros() as usize)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rcgen::PublicKeyData as _;
-
-    use super::*;
-
-    #[test]
-    fn reads_a_certificate_and_survives_any_damage() {
-        let key = rcgen::KeyPair::generate().expect("a key");
-        let mut params = rcgen::CertificateParams::new(["a".to_owned()]).expect("a valid name");
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
-        let certificate = params.self_signed(&key).expect("a certificate");
-        let certificate = certificate.der();
-        let fields = CertificateFields::parse(certificate).expect("a valid certificate");
-        assert_eq!(fields.issuer, fields.subject);
-        assert_eq!(fields.public_key_info, key.subject_public_key_info());
-        assert_eq!(fields.rsa_key_bits(), None);
-        assert_eq!(fields.ca_flag(), Some(&0xff));
-        for index in 0..certificate.len() {
-            assert!(CertificateFields::parse(&certificate[..index]).is_none());
-            for byte in [0, 1, 0x7f, 0x80, 0x83, 0xff] {
-                let mut damaged = certificate.to_vec();
-                damaged[index] = byte;
-                if let Some(fields) = CertificateFields::parse(&damaged) {
-                    fields.rsa_key_bits();
-                    fields.ca_flag();
-                }
-            }
-        }
     }
 }

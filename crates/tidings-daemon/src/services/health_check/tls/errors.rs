@@ -36,6 +36,33 @@ impl From<UnsupportedKey> for Error {
     }
 }
 
+/// The reason why a trusted certificate must not sign for a server.
+#[derive(Debug)]
+pub(super) enum UnusableRoot {
+    NotAnAuthority,
+    OutOfDate,
+}
+
+impl fmt::Display for UnusableRoot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotAnAuthority => {
+                "the trusted issuer is not a certificate authority: give it CA:TRUE and keyCertSign, or trust the \
+                 server's own certificate"
+            }
+            Self::OutOfDate => "the trusted issuer has expired or is not valid yet: renew its certificate",
+        })
+    }
+}
+
+impl std::error::Error for UnusableRoot {}
+
+impl From<UnusableRoot> for Error {
+    fn from(root: UnusableRoot) -> Self {
+        CertificateError::Other(OtherError(Arc::new(root))).into()
+    }
+}
+
 /// Returns the error for a failed handshake with `host_port`.
 pub(in crate::services::health_check) fn handshake_error(host_port: &str, error: &io::Error) -> CheckError {
     let detail = rustls_error(error).and_then(explain).unwrap_or_else(|| error.to_string());
@@ -75,7 +102,9 @@ fn explain(error: &Error) -> Option<String> {
 #[expect(clippy::wildcard_enum_match_arm, reason = "rustls's own message suits all other errors")]
 fn explain_certificate_error(error: &CertificateError) -> Option<String> {
     let explanation = match error {
-        CertificateError::Other(OtherError(error)) if error.is::<UnsupportedKey>() => {
+        CertificateError::Other(OtherError(error))
+            if error.is::<UnsupportedKey>() || error.is::<UnusableRoot>() =>
+        {
             return Some(error.to_string());
         }
         CertificateError::Other(OtherError(error))

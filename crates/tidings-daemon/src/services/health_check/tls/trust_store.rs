@@ -6,11 +6,13 @@ use std::sync::OnceLock;
 use std::{env, fs, io};
 
 use rustls::RootCertStore;
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tidings_api::certificates::{SYSTEM_CA_BUNDLE_PATHS, to_system_time};
 use tidings_api::user_input::read_pem_file;
 
+use super::der::CertificateFields;
+use super::errors::UnusableRoot;
 use crate::services::health_check::{CheckError, CheckErrorKind};
 
 const UNVERIFIABLE_REASON: &str = "its certificate can't be verified";
@@ -19,8 +21,6 @@ const SYSTEM_CA_DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
-    pub(super) roots: RootCertStore,
-    /// The complete certificates of `roots`, to recognise a server that presents one of them as its own.
     pub(super) certificates: Vec<CertificateDer<'static>>,
 }
 
@@ -45,14 +45,36 @@ impl TrustStore {
         certificates.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
         certificates.dedup();
         certificates.shrink_to_fit();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
-        if roots.is_empty() {
+        if certificates.is_empty() {
             let detail =
                 "this system has no trusted certificate authorities: set SSL_CERT_FILE to a PEM file";
             return Err(CheckError::new(UNVERIFIABLE_REASON, detail));
         }
-        Ok(Self { roots, certificates })
+        Ok(Self { certificates })
+    }
+
+    /// Returns the trusted certificates that are named as `issuers` and may sign at `now`, and why another may not.
+    /// webpki checks neither the validity nor the constraints of a trust anchor.
+    pub(super) fn roots_for(
+        &self,
+        issuers: &[&[u8]],
+        now: UnixTime,
+    ) -> (RootCertStore, Option<UnusableRoot>) {
+        let now =
+            humantime::format_rfc3339_seconds(to_system_time(now)).to_string().replace(['-', 'T', ':'], "");
+        let mut roots = RootCertStore::empty();
+        let mut unusable = None;
+        for certificate in &self.certificates {
+            match CertificateFields::parse(certificate).filter(|fields| issuers.contains(&fields.subject)) {
+                None => {}
+                Some(fields) if !fields.is_authority() => unusable = Some(UnusableRoot::NotAnAuthority),
+                Some(fields) if !fields.is_valid_at(now.as_bytes()) => {
+                    unusable = Some(UnusableRoot::OutOfDate)
+                }
+                Some(_) => _ = roots.add_parsable_certificates([certificate.clone()]),
+            }
+        }
+        (roots, unusable)
     }
 }
 

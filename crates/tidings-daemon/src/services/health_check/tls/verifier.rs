@@ -57,7 +57,7 @@ impl ServerCertVerifier for CertificateVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(TrustStore { roots, certificates }) = self.trust_store else {
+        let Some(store @ TrustStore { certificates }) = self.trust_store else {
             return Ok(ServerCertVerified::assertion());
         };
         if certificates.contains(end_entity) {
@@ -68,10 +68,19 @@ impl ServerCertVerifier for CertificateVerifier {
                 result => result?,
             }
         } else {
-            match verify_chain(end_entity, intermediates, roots, now, self.algorithms.all) {
+            let issuers: Vec<_> = once(end_entity)
+                .chain(intermediates)
+                .filter_map(|certificate| Some(CertificateFields::parse(certificate)?.issuer))
+                .collect();
+            let (roots, unusable_root) = store.roots_for(&issuers, now);
+            let unknown_issuer = unusable_root.map_or(CertificateError::UnknownIssuer.into(), Error::from);
+            match verify_chain(end_entity, intermediates, &roots, now, self.algorithms.all) {
+                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                    return Err(unknown_issuer);
+                }
                 // Unless its key is unusable, the authority merely has the same name as the real issuer.
                 Err(Error::InvalidCertificate(CertificateError::BadSignature)) => {
-                    let key = unsupported_issuer_key(end_entity, intermediates, certificates);
+                    let key = unsupported_issuer_key(&issuers, intermediates, certificates);
                     return Err(key.map_or(CertificateError::UnknownIssuer.into(), Error::from));
                 }
                 result => result?,
@@ -128,14 +137,10 @@ fn unsupported_rsa_key(certificate: &CertificateFields<'_>) -> Option<Unsupporte
 /// Looks for an issuer in the chain whose key has an unsupported size, which webpki reports as a bad
 /// signature.
 fn unsupported_issuer_key(
-    end_entity: &CertificateDer<'_>,
+    issuers: &[&[u8]],
     intermediates: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<UnsupportedKey> {
-    let issuers: Vec<_> = once(end_entity)
-        .chain(intermediates)
-        .filter_map(|certificate| Some(CertificateFields::parse(certificate)?.issuer))
-        .collect();
     intermediates
         .iter()
         .chain(trusted)

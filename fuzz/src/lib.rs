@@ -5,9 +5,11 @@
 //! could be parsed.
 
 mod cassandra;
+mod consul;
 mod datagram;
 mod encrypted_datagram;
 mod encrypted_stream;
+mod health_checks;
 mod input_mutator;
 mod key_files;
 mod node_harness;
@@ -23,9 +25,11 @@ mod format;
 use std::path::{Path, PathBuf};
 
 pub use cassandra::fuzz_cassandra;
+pub use consul::{fuzz_definitions, fuzz_filter};
 pub use datagram::fuzz_datagram;
 pub use encrypted_datagram::fuzz_sealed;
 pub use encrypted_stream::fuzz_sealed_stream;
+pub use health_checks::{fuzz_der, fuzz_http};
 pub use input_mutator::{InputShape, mutate};
 pub use key_files::fuzz_keys;
 pub use seed_corpus::generate_seeds;
@@ -45,7 +49,7 @@ pub struct FuzzTarget {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [FuzzTarget; 7] = [
+pub const TARGETS: [FuzzTarget; 11] = [
     FuzzTarget { name: "datagram", shape: InputShape::Message, run: fuzz_datagram },
     FuzzTarget { name: "stream", shape: InputShape::FramedMessages, run: fuzz_stream },
     FuzzTarget { name: "state", shape: InputShape::Unstructured, run: fuzz_state },
@@ -53,6 +57,10 @@ pub const TARGETS: [FuzzTarget; 7] = [
     FuzzTarget { name: "sealed_stream", shape: InputShape::Unstructured, run: fuzz_sealed_stream },
     FuzzTarget { name: "keys", shape: InputShape::Unstructured, run: fuzz_keys },
     FuzzTarget { name: "cassandra", shape: InputShape::Unstructured, run: fuzz_cassandra },
+    FuzzTarget { name: "definitions", shape: InputShape::Unstructured, run: fuzz_definitions },
+    FuzzTarget { name: "filter", shape: InputShape::Unstructured, run: fuzz_filter },
+    FuzzTarget { name: "http", shape: InputShape::Unstructured, run: fuzz_http },
+    FuzzTarget { name: "der", shape: InputShape::Unstructured, run: fuzz_der },
 ];
 
 impl FuzzTarget {

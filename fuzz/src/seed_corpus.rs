@@ -28,7 +28,9 @@ pub fn generate_seeds(target_name: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
         "sealed_stream" => Ok(vec![("records".to_owned(), encrypted_stream::valid_encrypted_stream())]),
         "keys" => Ok(keyring_seeds()),
         "cassandra" => Ok(cassandra::seed_corpus()),
-        _ => Ok(state_file_seeds()),
+        "state" => Ok(state_file_seeds()),
+        // The other targets read formats that are not ours, so their seeds never change.
+        _ => Ok(Vec::new()),
     }
 }
 

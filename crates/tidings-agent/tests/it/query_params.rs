@@ -6,16 +6,17 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use crate::harness::Agent;
+use crate::harness::{Agent, http_request};
 
 /// The parameters of all routes, and some that people guess. No value names what the paths below name.
 const PARAMS: &str = "again all answer by=random checks ephemeral force health=failing id=9 key=other live n=1 \
     node=bob owner=bob prefix=other raw reason=other service=other since=1m state=live tag=a=b topic=other \
-    ttl=1h wait=1ms zone=west passing cas=1 recurse _=1";
+    ttl=1h wait=1ms zone=west passing cas=1 recurse unknown=1 _=1";
 /// What `FILTERS` stands for in [`ROUTES`].
 const FILTERS: &str = "health id key live node owner passing prefix service since state tag topic zone";
 
-/// Each route, with the parameters that it applies, and those of the others that it refuses.
+/// Each route, with the parameters that it applies, and those of the others that it refuses. `ALL` stands for
+/// everything but the cache buster.
 const ROUTES: &str = "
     GET / | |
     GET /openapi.json | |
@@ -24,37 +25,37 @@ const ROUTES: &str = "
     GET /readyz | |
     GET /v1/status | | node owner
     GET /v1/maintenance | | node owner service id
-    PUT /v1/maintenance | reason | node owner service id cas
+    PUT /v1/maintenance | reason | ALL
     POST /v1/join | | node owner cas
     POST /v1/reload | | node owner cas
     GET /v1/members | all live passing node owner state health zone | FILTERS
     GET /v1/members/{name} | | node owner
-    DELETE /v1/members/{name} | | node owner cas
+    DELETE /v1/members/{name} | | node owner cas live passing state health tag zone
     GET /v1/members/{name}/history | since | FILTERS
     GET /v1/views | | FILTERS
     GET /v1/timeline | since node owner service | FILTERS
     GET /v1/exchanges | | node owner
-    POST /v1/trace/{key} | wait ttl ephemeral again | node owner key cas
+    POST /v1/trace/{key} | wait ttl ephemeral again | ALL
     GET /v1/kv | node owner prefix key live passing state health zone | FILTERS
     GET /v1/kv/{owner}/{key} | wait raw live passing | node owner key prefix recurse
-    PUT /v1/kv/{owner}/{key} | wait ttl ephemeral | node owner key prefix recurse cas
-    DELETE /v1/kv/{owner}/{key} | wait | node owner key prefix recurse cas ttl ephemeral
+    PUT /v1/kv/{owner}/{key} | wait ttl ephemeral | ALL
+    DELETE /v1/kv/{owner}/{key} | wait | ALL
     GET /v1/events | prefix key node owner | FILTERS
     GET /v1/topics | node owner prefix topic | FILTERS
-    GET /v1/topics/{topic} | since answer | FILTERS
+    GET /v1/topics/{topic} | since answer | FILTERS cas unknown
     POST /v1/topics/{topic} | | node owner topic service tag zone cas
-    POST /v1/topics/{topic}/query | wait | FILTERS cas
+    POST /v1/topics/{topic}/query | wait | ALL
     POST /v1/topics/{topic}/answers/{query} | | node owner topic cas
-    GET /v1/services | live passing health state service id tag node owner zone wait | FILTERS checks
-    GET /v1/services/{name} | live passing health state id tag node owner zone wait checks | FILTERS
-    GET /v1/route/{key} | n service live passing tag node owner zone | FILTERS
+    GET /v1/services | live passing health state service id tag node owner zone wait | FILTERS checks cas unknown
+    GET /v1/services/{name} | live passing health state id tag node owner zone wait checks | FILTERS cas unknown
+    GET /v1/route/{key} | n service live passing tag node owner zone | FILTERS cas unknown
     GET /v1/sd/prometheus | service live passing health state id tag node owner zone | FILTERS
-    GET /v1/services/{name}/pick | by live passing tag node owner zone | FILTERS
+    GET /v1/services/{name}/pick | by live passing tag node owner zone | FILTERS cas unknown
     GET /v1/services/{name}/{id} | | node owner service id
     PUT /v1/services/{name}/{id} | | node owner service id cas
-    DELETE /v1/services/{name}/{id} | | node owner service id cas
-    PUT /v1/services/{name}/{id}/maintenance | | node owner service id cas
-    POST /v1/services/{name}/{id}/drain | wait | node owner service id cas
+    DELETE /v1/services/{name}/{id} | | node owner service id cas live passing state health tag zone
+    PUT /v1/services/{name}/{id}/maintenance | | node owner service id cas live passing state health tag zone
+    POST /v1/services/{name}/{id}/drain | wait | ALL
     PUT /v1/services/{name}/{id}/load | | node owner service id cas
     GET /v1/keyring | node owner | FILTERS
     PUT /v1/keyring | | FILTERS cas
@@ -69,13 +70,13 @@ fn send(agent: &Agent, request: &str) -> impl Iterator<Item = String> + use<> {
     BufReader::new(stream).lines().map(Result::unwrap)
 }
 
-/// Only a request that reaches its handler gets the warning about the `marker`.
+/// Only a request that reaches its handler gets the warning about the cache buster `cb`.
 fn outcome(agent: &Agent, route: &str, param: &str) -> &'static str {
-    let request = format!("{}?{param}&marker=1", route.replace(['{', '}'], ""));
+    let request = format!("{}?{param}&cb=1", route.replace(['{', '}'], ""));
     let head: Vec<_> = send(agent, &request).take_while(|line| !line.is_empty()).collect();
     match head.iter().find_map(|line| line.strip_prefix("tidings-warning: ignored query parameters: ")) {
-        Some("marker") => "applied",
-        Some(names) if names == format!("{}, marker", name_of(param)) => "ignored",
+        Some("cb") => "applied",
+        Some(names) if names == format!("{}, cb", name_of(param)) => "ignored",
         None if head[0].contains(" 400 ") => "refused",
         _ => panic!("{request}: {head:?}"),
     }
@@ -105,7 +106,9 @@ fn every_parameter_is_applied_refused_or_warned_about_on_every_route() {
         for param in PARAMS.split(' ') {
             let expected = [(applied, "applied"), (refused, "refused")]
                 .into_iter()
-                .find(|(names, _)| names.split(' ').any(|name| name == name_of(param)))
+                .find(|(names, _)| {
+                    names.split(' ').any(|name| name == name_of(param) || name == "ALL" && param != "_=1")
+                })
                 .map_or("ignored", |(_, outcome)| outcome);
             assert_eq!(outcome(&agent, route, param), expected, "{route}?{param}");
             if route == "POST /v1/leave" && expected == "ignored" {
@@ -153,6 +156,8 @@ fn filters_select_what_they_name() {
         ("route/a?zone=west", "/name", ""),
         ("members?state=unreachable", "/name", ""),
         ("members?state=Departed", "/name", "bob"),
+        ("members?status=alive&stale", "/name", "ann"),
+        ("kv?state=all&keys", "/name", "ann bob"),
         ("members?live", "/name", "ann"),
         ("members?zone=east", "/name", "ann"),
         ("members?name=@self", "/name", "ann"),
@@ -208,7 +213,11 @@ fn a_refusal_names_the_fix_and_changes_nothing() {
         ("DELETE", "services/db/1?id=2", "but the path names"),
         ("DELETE", "services/db/1?dry-run", "cannot apply"),
         ("PUT", "kv/ann/color?tll=5s", "did you mean `ttl`"),
-        ("PUT", "kv/ann/color?expires=5s", "cannot apply"),
+        ("PUT", "maintenance?name=bob", "the agent of that node"),
+        ("POST", "reload?host=bob", "the agent of that node"),
+        ("PUT", "kv/ann/color?cas=", "cannot apply"),
+        ("DELETE", "kv/ann/color?dryRun=All", "cannot apply"),
+        ("PUT", "kv/ann/color?prevExist=false", "cannot apply"),
         ("PUT", "kv/ann/color?ttl=5", "invalid query parameter ttl"),
         ("GET", "services?node=ann&owner=bob", "two different values"),
         ("GET", "services?live=perhaps", "use true or false"),
@@ -222,4 +231,24 @@ fn a_refusal_names_the_fix_and_changes_nothing() {
     let response = ann.request("DELETE", "/v1/services/db/1?node=ann&%0D%0Ax=secret", b"");
     assert_eq!(response.status, 200);
     assert!(response.headers.contains("parameters: node, %0d%0ax\r\n"), "{}", response.headers);
+}
+
+#[test]
+fn a_crashed_node_has_no_passing_instance_and_no_live_key() {
+    let ann = Agent::start("ann", &[]);
+    let _cid = Agent::start_with_seed("cid", &ann, &[]);
+    let bob = Agent::start_with_seed("bob", &ann, &[]);
+    for agent in [&ann, &bob] {
+        agent.run_cli_ok(&["service", "register", "web", "--address", ":80"]);
+    }
+    ann.wait_for_live_members(3);
+    let path = "/v1/kv/bob/service/web/80?live&wait=1h";
+    let headers = ann.request("GET", path, b"").headers;
+    let etag = headers.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
+    drop(bob);
+    let headers = ["Host: localhost", &format!("If-None-Match: {etag}")];
+    assert_eq!(http_request(ann.api_address, &format!("GET {path} HTTP/1.1"), &headers, b"").status, 404);
+    ann.poll_json_until("/v1/services/web?health=passing", |list| {
+        list[0]["node"] == "ann" && list[1].is_null()
+    });
 }

@@ -22,6 +22,9 @@ use crate::http::extractors::{KeyPath, parse_query};
 use crate::http::kv_write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
 
+/// How often a blocking query with `live` looks at the owner. No event reports that a node is suspected.
+const LIVENESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The query parameters for reading a key, for example `?wait=30s&raw=true`.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ReadParams {
@@ -54,7 +57,7 @@ pub(super) async fn get_key(
     let owner =
         if key_path.is_owned_by(state.node.name()) { state.node.name().as_str() } else { &key_path.owner };
     let preconditions = Preconditions::from_headers(&headers)?;
-    let mut record = match wait_for_key_change(&state, owner, &key_path.key, &preconditions, wait).await? {
+    let mut record = match wait_for_key_change(&state, owner, &key_path.key, &preconditions, &params).await? {
         WaitResult::Current(record) => record,
         WaitResult::ClientIsAhead(revision) => {
             let etag_header = [(header::ETAG, ETag(revision).to_header_value())];
@@ -143,8 +146,9 @@ async fn wait_for_key_change(
     owner: &str,
     key: &str,
     preconditions: &Preconditions,
-    wait: Duration,
+    params: &ReadParams,
 ) -> Result<WaitResult, Problem> {
+    let wait = params.wait.unwrap_or_default();
     let deadline = Instant::now() + wait;
     let mut subscription = None;
     let seen_revision = preconditions.latest_known_revision().filter(|_| !wait.is_zero());
@@ -155,7 +159,8 @@ async fn wait_for_key_change(
             None => ReplicaProgress::UpToDate,
         };
         let record = state.node.get(owner, key).await?;
-        let is_unchanged = match &record {
+        let is_hidden = params.live && !is_responsive(&state.node, owner).await?;
+        let is_unchanged = match record.as_ref().filter(|_| !is_hidden) {
             Some(record) => preconditions.is_not_modified(record.stamp()),
             None => preconditions.lacks_if_none_match(),
         };
@@ -177,11 +182,13 @@ async fn wait_for_key_change(
             // The key may have changed before the watch started, so it is read once more.
             continue;
         };
+        let wake_at =
+            if params.live { deadline.min(Instant::now() + LIVENESS_POLL_INTERVAL) } else { deadline };
         tokio::select! {
             biased;
             problem = state.wait_for_shutdown() => return Err(problem),
             // After a change, and when the time is up, the key is read again.
-            _ = timeout_at(deadline, changes.next()) => {}
+            _ = timeout_at(wake_at, changes.next()) => {}
         }
     }
 }

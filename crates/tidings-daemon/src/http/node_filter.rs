@@ -6,7 +6,10 @@ use tidings_api::json_bodies::MemberStateBody;
 
 use crate::http::problem_details::{Problem, ProblemKind};
 
-const STATES: [&str; 5] = ["live", "suspected", "unreachable", "departed", "forgotten"];
+const STATES: [&str; 6] = ["any", "live", "suspected", "unreachable", "departed", "forgotten"];
+/// The names that Serf and Consul use.
+const STATE_SYNONYMS: [(&str, &str); 4] =
+    [("alive", "live"), ("failed", "unreachable"), ("left", "departed"), ("all", "any")];
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct NodeFilter {
@@ -33,14 +36,15 @@ impl NodeFilter {
     }
 
     pub(super) fn asks_for(&self, state: &str) -> bool {
-        self.state.as_ref().is_some_and(|wanted| wanted.trim().eq_ignore_ascii_case(state))
+        let wanted = self.state.as_deref().unwrap_or("any").trim().to_ascii_lowercase();
+        wanted == state || STATE_SYNONYMS.contains(&(&wanted, state))
     }
 
     pub(super) fn matches(&self, state: MemberStateBody, answers: bool, zone: Option<&str>) -> bool {
         let is_suspected = state == MemberStateBody::Live && !answers;
         let wanted_zone =
             self.zone.as_deref().map(str::trim).filter(|zone| !zone.eq_ignore_ascii_case("any"));
-        (self.state.is_none() || self.asks_for(state.as_str()) || is_suspected && self.asks_for("suspected"))
+        (self.asks_for("any") || self.asks_for(state.as_str()) || is_suspected && self.asks_for("suspected"))
             && (wanted_zone.is_none() || wanted_zone == zone)
     }
 }

@@ -32,7 +32,24 @@ const FILTERS: [&str; 15] = [
     "topic", "type", "zone",
 ];
 /// The parameters that make a write conditional.
-const CONDITIONS: [&str; 6] = ["cas", "dry_run", "if_absent", "if_match", "if_none_match", "if_version"];
+const CONDITIONS: [&str; 6] = ["cas", "dry_run", "dryrun", "if_absent", "if_match", "if_none_match"];
+/// Common cache busters, and options of other systems that do not change which data a client gets.
+const HARMLESS: [&str; 14] = [
+    "_",
+    "_t",
+    "cache_bust",
+    "cachebuster",
+    "cached",
+    "cb",
+    "keys",
+    "nocache",
+    "pretty",
+    "stale",
+    "stats",
+    "t",
+    "timestamp",
+    "ts",
+];
 
 static RULES: LazyLock<Vec<QueryRules>> =
     LazyLock::new(|| route_table::all_routes().into_iter().map(QueryRules::new).collect());
@@ -89,8 +106,10 @@ fn rewrite_query(state: &AppState, request: &mut Request) -> Result<Vec<String>,
         // Go's clients write a bare flag with `=`, whereas `live=` usually comes from an unset variable.
         let is_bare = value.is_empty() && (!pair.contains('=') || name == "passing");
         let Some((param, kind)) = rules.find_param(&name) else {
-            let is_set = !value.trim().is_empty() || is_bare;
-            rules.check_ignorable(state, &targets, &name, is_set.then_some(value.trim()))?;
+            // An empty value asks for nothing, unless it stands for a condition of a write.
+            if !value.trim().is_empty() || is_bare || rules.is_strict_write() {
+                rules.check_ignorable(state, &targets, &name, value.trim())?;
+            }
             ignored.push(spelling.into_owned());
             continue;
         };
@@ -139,6 +158,10 @@ impl QueryRules {
         self.route.method == "get"
     }
 
+    fn is_strict_write(&self) -> bool {
+        self.route.is_strict && !self.is_read()
+    }
+
     /// Returns what `path` names, if this route serves the request.
     fn match_request(&self, method: &Method, path: &str) -> Option<Targets> {
         if !(method.as_str().eq_ignore_ascii_case(self.route.method)
@@ -164,7 +187,10 @@ impl QueryRules {
 
     fn meaning<'a>(&self, name: &'a str) -> &'a str {
         match (name, self.route.path.split('/').nth(2)) {
-            ("name", Some("members" | "leave")) => "node",
+            ("name", Some("members" | "leave" | "maintenance" | "reload" | "status")) => "node",
+            ("host" | "nodes", _) if !self.is_read() => "node",
+            // Scrape configurations name their jobs.
+            ("name", Some("sd")) => "job",
             ("name", Some("services")) => "service",
             ("name", Some("topics")) => "topic",
             _ => SYNONYMS.iter().find(|(synonym, _)| *synonym == name).map_or(name, |(_, meaning)| meaning),
@@ -177,21 +203,23 @@ impl QueryRules {
         Some((param, *kind))
     }
 
-    /// Fails if ignoring the parameter `name` would change the answer or the target. Without a `value`, it asks
-    /// for nothing.
+    /// Fails if ignoring the parameter `name` would change the answer or the target.
     fn check_ignorable(
         &self,
         state: &AppState,
         targets: &Targets,
         name: &str,
-        value: Option<&str>,
+        value: &str,
     ) -> Result<(), Problem> {
         let refuse = |detail, fix: &str| Err(Problem::new(ProblemKind::BadRequest, detail, fix));
-        let Route { scope, refused_params, .. } = self.route;
-        let Some(value) = value.filter(|_| scope != Scope::Probe) else { return Ok(()) };
+        let Route { scope, refused_params, is_strict, .. } = self.route;
+        if scope == Scope::Probe || HARMLESS.contains(&name) && !refused_params.contains(&name) {
+            return Ok(());
+        }
         let meaning = self.meaning(name);
         if let Some(target) = targets.get(meaning) {
-            if state.resolve_node(value) == state.resolve_node(target) {
+            let is_same_label = matches!(meaning, "service" | "id") && value.eq_ignore_ascii_case(target);
+            if is_same_label || state.resolve_node(value) == state.resolve_node(target) {
                 return Ok(());
             }
             let detail = format!("the query parameter `{name}` is {value:?}, but the path names {target:?}");
@@ -210,10 +238,15 @@ impl QueryRules {
         }
         let is_neutral = match meaning {
             "zone" => value.eq_ignore_ascii_case("any"),
-            "checks" | "dry_run" | "ephemeral" | "live" => parse_flag(value) == Some(false),
+            "checks" | "dry_run" | "ephemeral" | "keys" | "live" | "recurse" | "recursive" => {
+                parse_flag(value) == Some(false)
+            }
             _ => false,
         };
+        let is_unknown = !RULES.iter().any(|rules| rules.params.contains_key(name));
         let matters = refused_params.contains(&meaning)
+            || self.is_strict_write()
+            || is_strict && is_unknown && !value.is_empty()
             || scope == Scope::Cluster && FILTERS.contains(&meaning)
             || !self.is_read() && CONDITIONS.contains(&meaning);
         if matters && !is_neutral {

@@ -35,6 +35,7 @@ pub(super) struct Route {
     pub(super) scope: Scope,
     /// The parameters that the route can neither apply nor ignore, besides those that follow from its scope.
     pub(super) refused_params: &'static [&'static str],
+    pub(super) is_strict: bool,
     /// Whether the route supports `If-None-Match` and, for writes, `If-Match`.
     pub(super) supports_preconditions: bool,
     /// Whether a successful response has an `ETag` header.
@@ -85,6 +86,7 @@ pub(super) fn documentation_only_route(path: &'static str, summary: &'static str
         query_param_names: &[],
         scope: Scope::Local,
         refused_params: &[],
+        is_strict: false,
         supports_preconditions: false,
         has_etag: false,
         request_body: None,
@@ -155,6 +157,12 @@ impl Route {
 
     pub(super) fn scope(self, scope: Scope) -> Self {
         Self { scope, ..self }
+    }
+
+    /// Makes the route refuse unknown parameters, which may be guesses at a condition or a filter. This is for new
+    /// routes, and for those on which no release has ignored them.
+    pub(super) fn strict(self) -> Self {
+        Self { is_strict: true, ..self }
     }
 
     pub(super) fn refuses_params(self, refused_params: &'static [&'static str]) -> Self {

@@ -59,20 +59,6 @@ const MAX_CONCURRENT_JOINS: usize = 2;
 const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "health", "service", "id", "tag", "node", "zone", "wait"];
 /// The parameters with which other stores read many keys at once.
 const REFUSED_READ_PARAMS: &[&str] = &["keys", "prefix", "recurse", "recursive"];
-/// The parameters with which other stores write many keys, take locks, or give keys a lifetime. A route that has one
-/// of them applies it.
-const REFUSED_WRITE_PARAMS: &[&str] = &[
-    "acquire",
-    "ephemeral",
-    "expire",
-    "expires",
-    "lease",
-    "prefix",
-    "recurse",
-    "recursive",
-    "release",
-    "ttl",
-];
 
 /// Returns all routes except the web UI's assets.
 pub(super) fn all_routes() -> Vec<Route> {
@@ -120,7 +106,7 @@ fn agent_routes() -> Vec<Route> {
         )
         .query_params::<node_maintenance_handlers::MaintenanceParams>()
         .accepts_bytes()
-        .refuses_params(&["id", "service"])
+        .strict()
         .returns_json::<NodeMaintenanceBody>()
         .may_fail_with(&[InvalidService, RateLimited, InsufficientStorage, NodeLeaving]),
         post(
@@ -169,7 +155,7 @@ fn member_routes() -> Vec<Route> {
             member_handlers::remove_member,
             "Removes a node that is no longer live from the member list of every node",
         )
-        .returns_json::<RemovedNodeBody>()
+        .refuses_params(&["live", "state", "tag", "zone"]).returns_json::<RemovedNodeBody>()
         .may_fail_with(&[NoSuchNode, NodeStillLive]),
         get(
             "/v1/members/{name}/history",
@@ -212,6 +198,7 @@ fn kv_routes() -> Vec<Route> {
         .query_params::<propagation_trace::TraceParams>()
         .with_preconditions()
         .accepts_bytes()
+        .strict()
         .returns_json::<TraceBody>()
         .may_fail_with(KEY_WRITE_PROBLEM_KINDS),
         get("/v1/kv", list_keys, "Lists keys and their values, grouped by the node that they belong to")
@@ -239,7 +226,7 @@ fn kv_routes() -> Vec<Route> {
             .with_preconditions()
             .with_etag()
             .accepts_bytes()
-            .refuses_params(REFUSED_WRITE_PARAMS)
+            .strict()
             .returns_json::<WriteReceiptBody>()
             .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
             .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS),
@@ -249,7 +236,7 @@ fn kv_routes() -> Vec<Route> {
             .restrict_query_params(&["wait"])
             .with_preconditions()
             .with_etag()
-            .refuses_params(REFUSED_WRITE_PARAMS)
+            .strict()
             .returns_json::<WriteReceiptBody>()
             .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
             .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS)
@@ -283,6 +270,7 @@ fn topic_routes() -> Vec<Route> {
         )
         .query_params::<topic_handlers::SubscribeParams>()
         .scope(Scope::Cluster)
+        .strict()
         .returns_events::<DeliveryBody>()
         .may_fail_with(&[Overloaded]),
         post(
@@ -302,6 +290,7 @@ fn topic_routes() -> Vec<Route> {
         .query_params::<topic_handlers::TopicQueryParams>()
         .accepts_bytes()
         .scope(Scope::Cluster)
+        .strict()
         .returns_json::<QueryResultBody>()
         .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post(
@@ -324,6 +313,7 @@ fn service_routes() -> Vec<Route> {
             .with_etag()
             .scope(Scope::Cluster)
             .refuses_params(&["checks"])
+            .strict()
             .returns_json::<Vec<InstanceBody>>()
             .may_fail_with(&[InvalidService, Overloaded, NodeLeaving]),
         get(
@@ -336,6 +326,7 @@ fn service_routes() -> Vec<Route> {
         .with_preconditions()
         .with_etag()
         .scope(Scope::Cluster)
+        .strict()
         .returns_json::<Vec<InstanceWithHealthCheck>>()
         .may_fail_with(&[
             InvalidService,
@@ -355,6 +346,7 @@ fn service_routes() -> Vec<Route> {
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["n", "service", "live", "tag", "node", "zone"])
         .scope(Scope::Cluster)
+        .strict()
         .returns_json::<Vec<KeyAssigneeBody>>()
         .may_fail_with(&[InvalidService, AmbiguousService, NoSuchService, NodeLeaving]),
         get(
@@ -374,6 +366,7 @@ fn service_routes() -> Vec<Route> {
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["by", "live", "tag", "node", "zone"])
         .scope(Scope::Cluster)
+        .strict()
         .returns_json::<InstanceBody>()
         .may_fail_with(&[
             InvalidService,
@@ -408,6 +401,7 @@ fn instance_routes() -> Vec<Route> {
             service_handlers::deregister_instance,
             "Deregisters a service instance from this node",
         )
+        .refuses_params(&["live", "state", "tag", "zone"])
         .returns_json::<InstanceName>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         put(
@@ -416,6 +410,7 @@ fn instance_routes() -> Vec<Route> {
             "Turns maintenance mode on or off for a service instance; the body is `on` or `off`",
         )
         .accepts_bytes()
+        .refuses_params(&["live", "state", "tag", "zone"])
         .returns_json::<InstanceBody>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         post(
@@ -425,6 +420,7 @@ fn instance_routes() -> Vec<Route> {
              and waits for the other nodes to confirm",
         )
         .query_params::<instance_drain_handler::DrainParams>()
+        .strict()
         .returns_json::<DrainResultBody>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS),
         put(

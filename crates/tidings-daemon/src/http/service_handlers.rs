@@ -51,10 +51,11 @@ pub(super) struct ServiceParams {
     /// Whether to return only the instances that can receive requests now.
     #[schemars(with = "Option<bool>")]
     pub(super) live: bool,
-    /// Returns only the instances with this health: `passing`, `failing` or `maintenance`.
+    /// Returns only the instances with this health: `passing`, `failing` or `maintenance`. `passing` implies `live`,
+    /// because an unreachable node cannot report that its instances have failed.
     #[schemars(with = "Option<String>")]
     health: Option<Health>,
-    /// Returns only the instances with this ID.
+    /// Returns only the instances with this value in their field `id`.
     id: Option<String>,
     /// Returns only instances that have this tag, given as `KEY=VALUE`, or as `KEY` if the value is empty. May
     /// be repeated.
@@ -129,6 +130,7 @@ impl ServiceParams {
                 _ => return Err(bad_request(format!("unknown query parameter {name:?}"), "remove it")),
             }
         }
+        params.live |= params.health == Some(Health::Passing);
         Ok(params)
     }
 

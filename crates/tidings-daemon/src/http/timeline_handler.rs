@@ -54,7 +54,10 @@ pub(super) async fn get_timeline(
     let mut body = state.event_log.timeline().await.to_body(params.period()?.unwrap_or(DEFAULT_PERIOD));
     body.changes.retain(|change| {
         state.selects_node(params.node.as_deref(), &change.node)
-            && service.as_ref().is_none_or(|name| change.service.as_deref() == Some(name.label().as_str()))
+            && service.as_ref().is_none_or(|name| {
+                let mut names = change.service.iter().chain(&change.original_name);
+                names.any(|other| other.eq_ignore_ascii_case(name.as_str()))
+            })
     });
     Ok(Json(body))
 }

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::definition_files::ConfigDir;
-use super::repeat_blocking_query_until;
+use super::{consul_put, repeat_blocking_query_until};
 use crate::harness::Agent;
 use crate::harness::wait::wait_until;
 
@@ -28,6 +28,7 @@ fn the_exit_code_decides_and_the_end_of_the_output_is_kept() {
         ("seq 5000; echo why >&2; exit 2", "1m", "critical", "5000\nwhy\n"),
         ("seq 5000", "1m", "passing", "4999\n5000\n"),
         ("echo waiting; sleep 600", "3s", "critical", "timed out after 3s\nwaiting\n"),
+        ("echo fine; kill -9 $$", "1m", "critical", "(SIGKILL)\nfine\n"),
         ("exit 3", "1m", "critical", "exited with status 3"),
     ] {
         let (_agent, check) = run_script(script, timeout);
@@ -50,5 +51,18 @@ fn background_processes_end_at_the_timeout_or_with_the_agent() {
             agent.run_cli_ok(&["leave"]);
         }
         wait_until("the background process has ended", || !is_running());
+    }
+}
+
+/// With 494 further bytes, the end of the output begins inside the URL.
+#[test]
+fn a_password_in_the_output_is_not_gossiped() {
+    for padding in [1, 494] {
+        let (agent, _) =
+            run_script(&format!("printf 'https://app:hunter2@db/ %0{padding}d' 0; exit 2"), "1m");
+        consul_put(&agent, "agent/check/register", &json!({"Name": "ttl", "ServiceID": "web", "TTL": "1h"}));
+        consul_put(&agent, "agent/check/warn/ttl?note=https://app:hunter2@queue/", &Value::Null);
+        let keys = agent.poll_json_until("/v1/kv", |keys| keys.to_string().contains("@queue")).to_string();
+        assert!(keys.contains("@db") && !keys.contains("hunter2"), "{keys}");
     }
 }

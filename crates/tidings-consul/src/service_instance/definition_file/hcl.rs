@@ -235,7 +235,7 @@ mod tests {
             ("port = 0x1F90 passing = 010 id = 0x1F", json!({"port": 8080, "passing": 8, "id": "0x1F"})),
             (r#"a = "\x41\101\xc3\xa9\u00e9\U0001F600\v""#, json!({"a": "AAéé😀\u{b}"})),
             (r#"a = "${meta["x\n"]}\n""#, json!({"a": "${meta[\"x\\n\"]}\n"})),
-            ("a = <<-END\r\n  1\r\n\r\n  END\r\nb = <<X\n1\n X", json!({"a": "  1\n\n", "b": "1\n "})),
+            ("a = <<-END\r\n  1\r\n\r\n  END\r\nb = <<X\n1\n X", json!({"a": "1\n\n", "b": "1\n "})),
             // Consul refuses these, but release 0.1.2 loads them.
             (r#"s { a = "${" } ,, ttl = 10s b = "\/""#, json!({"s": {"a": "${"}, "ttl": "10s", "b": "/"})),
         ] {

@@ -92,6 +92,7 @@ async fn follow_redirects(
         let Some(location) = head.location.as_ref().filter(|_| should_follow) else {
             return Ok((head, body));
         };
+        tokio::spawn(timeout(BODY_READ_TIMEOUT, async { body.read_prefix(&mut Vec::new()).await }));
         request
             .apply_redirect(head.status, location)
             .map_err(|error| CheckError::new("it redirects to an invalid URL", error))?;

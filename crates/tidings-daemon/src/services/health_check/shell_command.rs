@@ -42,6 +42,11 @@ pub(super) async fn run_script_check(
     let mut output = OutputCapture::default();
     // The shell also runs a script that lacks a `#!` line.
     let result = run_shell("exec \"$0\" \"$@\"", args, time_limit, &mut output).await;
+    // A script that was killed could not explain its failure.
+    let result = result.and_then(|status| match status.code() {
+        Some(_) => Ok(status),
+        None => Err(CheckError::new(exit_reason(status), "")),
+    });
     let text = output.end(max_bytes);
     match result {
         Ok(status) if status.success() => Ok((Status::Passing, text)),

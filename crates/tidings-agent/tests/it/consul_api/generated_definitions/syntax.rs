@@ -125,8 +125,10 @@ impl Writer<'_> {
     }
 
     fn heredoc(&mut self) -> String {
-        let lines = String::from_iter((0..self.rng.u8(..3)).map(|_| self.pick(HEREDOC_LINES)));
         let (dash, indent) = self.rng.choice([("", ""), ("", " "), ("-", "  ")]).unwrap();
+        // With `<<-`, a line that lacks the indentation is a documented difference.
+        let margin = if dash.is_empty() { "" } else { indent };
+        let lines = String::from_iter((0..self.rng.u8(..3)).flat_map(|_| [margin, self.pick(HEREDOC_LINES)]));
         format!("<<{dash}END\n{lines}{indent}END\n")
     }
 }

@@ -156,10 +156,8 @@ impl<'a> Tokenizer<'a> {
         if !is_indented {
             return Ok([content, indent].concat());
         }
-        // The closing marker's indentation is removed only if every line has it.
-        let unindented: Option<String> =
-            content.split_inclusive('\n').map(|line| line.strip_prefix(indent)).collect();
-        Ok(unindented.unwrap_or_else(|| content.to_owned()))
+        // Unlike Consul, release 0.1.2 removes the indentation even if some lines lack it, and scripts depend on that.
+        Ok(content.split_inclusive('\n').map(|line| line.strip_prefix(indent).unwrap_or(line)).collect())
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use tidings_api::text_format::redact_url_credentials;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
@@ -13,7 +14,7 @@ use crate::services::health_check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
 /// The maximum number of bytes of the first output line that are included in the error's detail.
 const MAX_FIRST_LINE_BYTES: usize = 200;
 
-/// Keeps the first and the last [`MAX_OUTPUT_BYTES`] of a command's output. The rest is read too, because a full
+/// Keeps the beginning and the end of a command's output. The rest is read too, because a full
 /// pipe would block the command.
 #[derive(Default)]
 pub(super) struct OutputCapture {
@@ -50,21 +51,22 @@ impl OutputCapture {
             Ok(len) if len > 0 => {
                 self.head.extend(&buffer[..len.min(MAX_OUTPUT_BYTES - self.head.len())]);
                 self.tail.extend(&buffer[..len]);
-                self.tail.drain(..self.tail.len().saturating_sub(MAX_OUTPUT_BYTES));
+                self.tail.drain(..self.tail.len().saturating_sub(2 * MAX_OUTPUT_BYTES));
             }
             _ => self.stdout = None,
         }
     }
 
     pub(super) fn first_line(&self) -> String {
-        let text = String::from_utf8_lossy(&self.head);
+        let text = redact_url_credentials(&String::from_utf8_lossy(&self.head));
         let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
         truncate_to_bytes(line, MAX_FIRST_LINE_BYTES).replace(char::is_control, "")
     }
 
-    /// Returns the end of the output, in at most `max_bytes`.
+    /// Returns the end of the output, in at most `max_bytes`. Passwords are removed first, because a URL that has
+    /// been cut is no longer recognised.
     pub(super) fn end(&self, max_bytes: usize) -> String {
-        let text = String::from_utf8_lossy(&self.tail);
+        let text = redact_url_credentials(&String::from_utf8_lossy(&self.tail));
         let mut starts = text.len().saturating_sub(max_bytes)..text.len();
         starts.find_map(|start| text.get(start..)).unwrap_or_default().to_owned()
     }

@@ -249,6 +249,6 @@ fn a_hostname_cannot_forge_a_log_line() {
     let agent = dir.start_agent();
     let address = "x..\nFORGED\u{1b}[2J\r";
     consul_put(&agent, "agent/service/register", &json!({"Name": "w", "Port": 80, "Address": address}));
-    let log = wait_for_log(&dir.0.path().join("log"), &["FORGED"]);
+    let log = wait_for_log(&dir.0.path().join("log"), &["FORGED", "does not resolve; retrying"]);
     assert!(!log.contains("\nFORGED") && !log.contains(['\u{1b}', '\r']), "{log}");
 }

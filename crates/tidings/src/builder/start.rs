@@ -82,9 +82,7 @@ impl Builder {
 
     pub(super) async fn start_on_current_runtime(self) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
-        if let Some(error) = self.initial_state_error.clone() {
-            return Err(error.into());
-        }
+        self.initial_state_error.clone().map_or(Ok(()), Err)?;
         let are_neighbours = !self.neighbours.is_empty();
         let seeds = self.parse_seeds_or_neighbours()?;
         let has_seeds = !seeds.is_empty();
@@ -108,7 +106,6 @@ impl Builder {
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
             if has_seeds { seeds::wait_for_initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
-        let codec = MessageCodec::new(&config.cluster);
         let cluster = config.cluster.clone();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
         let mut core =
@@ -134,7 +131,7 @@ impl Builder {
         let (runtime, stop_cause) = NodeRuntime::current();
         let driver = Driver::new(DriverParams {
             core,
-            codec,
+            codec: MessageCodec::new(&cluster),
             sockets,
             clock,
             commands: command_receiver,
@@ -154,15 +151,8 @@ impl Builder {
             .with_request_handler(self.request_handler)
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
-        let node = Node::new(
-            name,
-            cluster,
-            shared_address,
-            commands,
-            weak_events,
-            runtime,
-            (self.network, rng_seed),
-        );
+        let simulation = (self.network, rng_seed);
+        let node = Node::new(name, cluster, shared_address, commands, weak_events, runtime, simulation);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),

@@ -69,7 +69,7 @@ impl TrustStore {
                 None => {}
                 Some(fields) if !fields.is_authority() => unusable = Some(UnusableRoot::NotAnAuthority),
                 Some(fields) if !fields.is_valid_at(now.as_bytes()) => {
-                    unusable = Some(UnusableRoot::OutOfDate)
+                    unusable = Some(UnusableRoot::OutOfDate);
                 }
                 Some(_) => _ = roots.add_parsable_certificates([certificate.clone()]),
             }

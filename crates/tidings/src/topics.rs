@@ -1,8 +1,8 @@
 //! Publish/subscribe, and queries that the subscribers of a topic answer.
 //!
-//! [`Node::publish`](crate::Node::publish) sends a message to every [`Subscription`] of a [`Topic`], on all
+//! [`Node::publish`] sends a message to every [`Subscription`] of a [`Topic`], on all
 //! nodes. Each subscription delivers one publisher's messages in order, and reports a [`Gap`] if it has
-//! missed some. [`Node::query`](crate::Node::query) sends a [`Query`] to the subscribers instead, and
+//! missed some. [`Node::query`] sends a [`Query`] to the subscribers instead, and
 //! collects their [`Answers`].
 
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
@@ -40,10 +40,10 @@ pub enum Delivery {
     Query(Query),
 }
 
-/// A reader of the messages on one topic. Created by [`Node::subscribe`](crate::Node::subscribe).
+/// A reader of the messages on one topic. Created by [`Node::subscribe`].
 ///
 /// Each publisher's messages arrive once and in order. A subscription does not keep the node running, so keep
-/// a [`Node`](crate::Node) as well.
+/// a [`Node`] as well.
 ///
 /// # Examples
 /// ```
@@ -177,7 +177,7 @@ impl Subscription {
     }
 
     /// Returns the position after the last delivered item, from which
-    /// [`Node::resume_subscription`](crate::Node::resume_subscription) can continue on any node.
+    /// [`Node::resume_subscription`] can continue on any node.
     ///
     /// The position is opaque, and takes about 16 bytes per publisher.
     #[must_use]

@@ -4,7 +4,6 @@
 //! the others can fetch. Only fetches that last long enough to report their progress compete for [`Places`],
 //! so nothing is limited on a fast network.
 
-mod capacity;
 mod places;
 #[cfg(test)]
 mod tests;

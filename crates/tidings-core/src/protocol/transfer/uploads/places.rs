@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::capacity::{Capacity, rate_of};
 use super::{MAX_PEERS, MAX_WAIT, MIN_WAIT, Speed};
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
@@ -19,8 +18,6 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 const GROWTH_PAUSE: Duration = Duration::from_secs(2);
 /// The share of its recent speed below which the fastest upload counts as slowed down by the others.
 const MIN_SPEED_SHARE: f64 = 0.8;
-/// The same once the receivers are known to be slow. TCP alone makes the speed of a slow link vary by half.
-const MIN_SPEED_SHARE_OF_SLOW_RECEIVERS: f64 = 0.4;
 /// How many times as fast as the fastest one all uploads must be to show that the receivers are the bottleneck.
 const MIN_SPEEDUP: f64 = 1.6;
 /// The time for which a place is reserved for a fetch that has not reported yet.
@@ -42,7 +39,6 @@ pub(super) struct Places {
     reviewed_at: Moment,
     shrunk_at: Option<Moment>,
     shrink_count: u32,
-    capacity: Capacity,
 }
 
 #[derive(Debug)]
@@ -67,8 +63,6 @@ struct Upload {
     turn_bytes: usize,
     /// The time and the `turn_bytes` from which the next review measures.
     mark: (Moment, usize),
-    /// The bytes per second in the last review, or else in the first report.
-    last_rate: f64,
     /// The speed that the peer has recently shown, in bytes per second.
     peak_rate: f64,
 }
@@ -87,7 +81,7 @@ impl Upload {
     fn take_rate(&mut self, now: Moment) -> f64 {
         let end = self.heard_at.max(now - REVIEW_INTERVAL / 2);
         let (start, start_bytes) = std::mem::replace(&mut self.mark, (end, self.turn_bytes));
-        rate_of(self.turn_bytes - start_bytes, end.since(start))
+        (self.turn_bytes - start_bytes) as f64 / end.since(start).max(REVIEW_INTERVAL / 4).as_secs_f64()
     }
 
     /// Estimates the seconds until the peer's turn ends. A peer whose turn is over ranks last.
@@ -145,9 +139,6 @@ impl Places {
         if self.uploads.len() >= MAX_PEERS || !self.has_place_for(peer, speed, now) {
             return Some(self.postpone(peer, speed, now));
         }
-        if self.is_empty() {
-            self.capacity = Capacity::new(now);
-        }
         self.waiting.remove(&peer);
         let upload = Upload {
             fetch,
@@ -157,7 +148,6 @@ impl Places {
             reported_bytes: 0,
             turn_bytes: 0,
             mark: (now, 0),
-            last_rate: 0.0,
             peak_rate: 0.0,
         };
         self.uploads.insert(peer, upload);
@@ -172,10 +162,6 @@ impl Places {
             self.reviewed_at = now;
         }
         let upload = self.uploads.get_mut(&peer)?;
-        if upload.state == UploadState::Starting {
-            upload.last_rate = rate_of(bytes, now.since(upload.heard_at));
-            self.capacity.on_first_report(bytes, upload.last_rate, now);
-        }
         upload.heard_at = now;
         upload.turn_bytes = upload.turn_bytes.saturating_add(bytes.saturating_sub(upload.reported_bytes));
         upload.reported_bytes = upload.reported_bytes.max(bytes);
@@ -254,30 +240,17 @@ impl Places {
             self.uploads.values_mut().filter(|upload| upload.state == UploadState::Placed).collect();
         let mut total_rate = 0.0;
         let mut best_rate = 0.0;
-        let mut best_steady_rate = 0.0;
         let mut best_peak_rate = 0.0;
         for upload in &mut placed {
             let rate = upload.take_rate(now);
             total_rate += rate;
             best_rate = rate.max(best_rate);
             best_peak_rate = upload.peak_rate.max(best_peak_rate);
-            // After a loss, a stream stalls and then delivers much at once, which is no real peak.
-            let steady_rate = f64::midpoint(rate, std::mem::replace(&mut upload.last_rate, rate));
-            best_steady_rate = steady_rate.max(best_steady_rate);
-            upload.peak_rate = steady_rate.max((7.0 * upload.peak_rate + steady_rate) / 8.0);
+            upload.peak_rate = rate.max((7.0 * upload.peak_rate + rate) / 8.0);
         }
-        self.capacity.on_rates(
-            total_rate,
-            best_steady_rate,
-            is_undisturbed && placed.len() == 1 && best_rate > 0.0,
-        );
-        let are_receivers_slow = self.capacity.exceeds_receivers();
-        let min_share = if are_receivers_slow { MIN_SPEED_SHARE_OF_SLOW_RECEIVERS } else { MIN_SPEED_SHARE };
-        if placed.len() < 2 || best_rate >= min_share * best_peak_rate {
+        if placed.len() < 2 || best_rate >= MIN_SPEED_SHARE * best_peak_rate {
             let may_grow = self.shrunk_at.is_none_or(|at| now.since(at) >= pause);
-            if may_grow && are_receivers_slow {
-                self.place_count = MAX_PEERS;
-            } else if may_grow && total_rate > MIN_SPEEDUP * best_peak_rate.max(best_rate) {
+            if may_grow && total_rate > MIN_SPEEDUP * best_peak_rate.max(best_rate) {
                 self.place_count = placed.len() * placed.len();
             } else if may_grow && is_undisturbed {
                 self.place_count = placed.len() + 1;

@@ -74,10 +74,3 @@ fn bad_first_measurement_is_corrected() {
     let served = serve(8_000, |tick| vec![if tick < 12 { 1_000 } else { 8_000 }; 8], 120);
     assert!(served[40..].iter().any(|peers| peers.len() == 1), "{served:?}");
 }
-
-/// Losses make a stream on a slow link stall and catch up by turns.
-#[test]
-fn uneven_speeds_of_slow_peers_do_not_cost_them_their_places() {
-    let served = serve(1_000_000, |tick| vec![if tick / 4 % 2 == 0 { 11_000 } else { 4_000 }; 8], 80);
-    assert!(served[28..].iter().all(|peers| peers.len() == 8), "{served:?}");
-}

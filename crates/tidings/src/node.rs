@@ -238,10 +238,6 @@ impl Node {
         self.shared.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    pub(crate) fn network(&self) -> Option<&Network> {
-        self.shared.network.as_ref()
-    }
-
     pub(crate) fn resumable_read<T: Send + 'static>(&self) -> ResumableRead<T> {
         ResumableRead::new(self.commands.downgrade())
     }

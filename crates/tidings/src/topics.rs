@@ -1,8 +1,8 @@
 //! Publish/subscribe, and queries that the subscribers of a topic answer.
 //!
-//! [`Node::publish`] sends a message to every [`Subscription`] of a [`Topic`], on all
+//! [`Node::publish`](crate::Node::publish) sends a message to every [`Subscription`] of a [`Topic`], on all
 //! nodes. Each subscription delivers one publisher's messages in order, and reports a [`Gap`] if it has
-//! missed some. [`Node::query`] sends a [`Query`] to the subscribers instead, and
+//! missed some. [`Node::query`](crate::Node::query) sends a [`Query`] to the subscribers instead, and
 //! collects their [`Answers`].
 
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
@@ -14,13 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidings_core::{Delivery as CoreDelivery, Gossiper, NodeId, Time, TopicReader};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::Clock;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::memory_network::Network;
-use crate::node::Node;
 use crate::reader_as_stream::impl_into_stream;
 use crate::resumable_read::ResumableRead;
 
@@ -40,10 +39,10 @@ pub enum Delivery {
     Query(Query),
 }
 
-/// A reader of the messages on one topic. Created by [`Node::subscribe`].
+/// A reader of the messages on one topic. Created by [`Node::subscribe`](crate::Node::subscribe).
 ///
 /// Each publisher's messages arrive once and in order. A subscription does not keep the node running, so keep
-/// a [`Node`] as well.
+/// a [`Node`](crate::Node) as well.
 ///
 /// # Examples
 /// ```
@@ -122,16 +121,19 @@ const MAX_FETCHES_PER_BACKLOG: usize = 16;
 const MAX_QUEUED_QUERIES: usize = 64;
 
 impl Subscription {
-    pub(crate) async fn new(node: &Node, topic: Topic, start: StartPosition) -> Result<Self, Error> {
-        let (inbox, wakeup) = node.call_driver(|reply| Command::Subscribe(topic, start, reply)).await??;
+    pub(crate) async fn new(
+        weak_commands: mpsc::WeakSender<Command>,
+        network: Option<Network>,
+        topic: Topic,
+        start: StartPosition,
+    ) -> Result<Self, Error> {
+        let (reply, response) = oneshot::channel();
+        let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
+        commands.send(Command::Subscribe(topic, start, reply)).await.map_err(|_| Error::Stopped)?;
+        drop(commands);
+        let (inbox, wakeup) = response.await.map_err(|_| Error::Stopped)??;
         let delivered_cursor = lock_inbox(&inbox).fetched_cursor.clone();
-        Ok(Self {
-            inbox,
-            delivered_cursor,
-            wakeup,
-            refill: node.resumable_read(),
-            network: node.network().cloned(),
-        })
+        Ok(Self { inbox, delivered_cursor, wakeup, refill: ResumableRead::new(weak_commands), network })
     }
 
     /// Waits for the next message, gap or query. Returns `None` once the node has stopped and the messages
@@ -177,7 +179,7 @@ impl Subscription {
     }
 
     /// Returns the position after the last delivered item, from which
-    /// [`Node::resume_subscription`] can continue on any node.
+    /// [`Node::resume_subscription`](crate::Node::resume_subscription) can continue on any node.
     ///
     /// The position is opaque, and takes about 16 bytes per publisher.
     #[must_use]

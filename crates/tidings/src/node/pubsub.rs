@@ -87,7 +87,13 @@ impl Node {
         max_age: Duration,
     ) -> Result<Subscription, Error> {
         let topic = Topic::new(topic.as_ref())?;
-        Subscription::new(self, topic, StartPosition::MaxAge(max_age)).await
+        Subscription::new(
+            self.commands.downgrade(),
+            self.shared.network.clone(),
+            topic,
+            StartPosition::MaxAge(max_age),
+        )
+        .await
     }
 
     /// Subscribes to `topic`, starting at the [position](Subscription::position) of an earlier subscription
@@ -105,7 +111,13 @@ impl Node {
         position: impl Into<Vec<u8>>,
     ) -> Result<Subscription, Error> {
         let topic = Topic::new(topic.as_ref())?;
-        Subscription::new(self, topic, StartPosition::ResumeFrom(position.into())).await
+        Subscription::new(
+            self.commands.downgrade(),
+            self.shared.network.clone(),
+            topic,
+            StartPosition::ResumeFrom(position.into()),
+        )
+        .await
     }
 
     /// Returns a summary of the known messages for each topic and publisher, sorted by topic and then by

@@ -85,7 +85,7 @@ async fn run_shell(
     };
     let status = deadline.run(exit).await?;
     if let Some(group) = group {
-        tokio::spawn(group.kill_at(deadline));
+        tokio::spawn(group.kill_after(deadline.remaining()));
     }
     output.read_remaining().await;
     Ok(status)

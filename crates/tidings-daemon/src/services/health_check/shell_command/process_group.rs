@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::process::Child;
-use tokio::time::sleep;
-
-use crate::services::health_check::CheckDeadline;
+use tokio::time::{Instant, sleep};
 
 /// How soon an empty group is noticed. After that its ID may be reused, and must not be signalled any more.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,13 +34,15 @@ impl ProcessGroup {
         Some(Self(group))
     }
 
-    /// Lets the command's background processes run until `deadline`.
-    pub(super) async fn kill_at(self, deadline: CheckDeadline) {
+    /// Lets the command's background processes run for `time_left`.
+    pub(super) async fn kill_after(self, time_left: Duration) {
+        let started_at = Instant::now();
         while test_kill_process_group(self.0).is_ok() {
-            if deadline.remaining().is_zero() {
+            let remaining = time_left.saturating_sub(started_at.elapsed());
+            if remaining.is_zero() {
                 return;
             }
-            sleep(deadline.remaining().min(POLL_INTERVAL)).await;
+            sleep(remaining.min(POLL_INTERVAL)).await;
         }
         running_groups().remove(&self.0);
     }

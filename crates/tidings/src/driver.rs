@@ -58,7 +58,7 @@ use crate::socket::{DatagramSocket, Sockets, StreamListener};
 use crate::status_builder::{DriverStateView, DriverStats};
 use crate::topics::Subscriptions;
 
-pub(crate) use self::command::Command;
+pub(crate) use self::command::{Command, ResumableRead};
 use self::join_probes::JoinProbe;
 use self::local_address::LocalAddressState;
 use self::persistence::{PeerSaveWaiters, PendingSave};

@@ -105,7 +105,6 @@ mod port_check;
 mod reader_as_stream;
 mod recent_message_drops;
 mod resource_reservations;
-mod resumable_read;
 mod runtime_stalls;
 mod seeds;
 #[cfg(feature = "serde")]

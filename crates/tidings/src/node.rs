@@ -40,15 +40,14 @@ use tidings_core::{Event, Gossiper, NodeName, Rng};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::driver::Command;
 use crate::driver::local_address::SharedAdvertisedAddress;
+use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
 use crate::instance_load_reports::LoadReports;
 use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
-use crate::resumable_read::ResumableRead;
 use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.

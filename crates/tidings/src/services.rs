@@ -14,9 +14,9 @@
 
 use std::sync::Arc;
 
+use crate::driver::ResumableRead;
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard};
-use crate::resumable_read::ResumableRead;
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,

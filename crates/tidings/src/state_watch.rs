@@ -10,11 +10,10 @@ use std::sync::Arc;
 use tidings_core::{Event, EventKind, Member, MemberState, NodeState, UnreachableCause, VersionedValue};
 use tokio::sync::mpsc;
 
-use crate::driver::Command;
+use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
 use crate::event_reader::Notice;
 use crate::reader_as_stream::impl_into_stream;
-use crate::resumable_read::ResumableRead;
 use crate::status_builder::DriverStateView;
 use crate::watch_queues::{QueueEnd, WatchQueue};
 

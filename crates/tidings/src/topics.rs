@@ -17,11 +17,10 @@ use tidings_core::{Delivery as CoreDelivery, Gossiper, NodeId, Time, TopicReader
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::Clock;
-use crate::driver::Command;
+use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
 use crate::memory_network::Network;
 use crate::reader_as_stream::impl_into_stream;
-use crate::resumable_read::ResumableRead;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 

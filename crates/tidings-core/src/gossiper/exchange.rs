@@ -202,14 +202,12 @@ impl Gossiper {
         let is_alone = self.cluster.live_members().is_empty() && !self.is_generation_accepted();
         // If this node may send a SYN of its own, the ACK must leave part of the allowance for it.
         let may_send_syn = syn.is_pull || is_alone;
-        let max_bytes = datagram_size.min(if may_send_syn {
-            reply_allowance - reply_allowance / 3
-        } else {
-            reply_allowance
-        });
+        let syn_allowance = if may_send_syn { reply_allowance / 3 } else { 0 };
+        let max_bytes = datagram_size.min(reply_allowance - syn_allowance);
         let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
         let (outdated, max_ack_bytes) =
             self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
+        let (health_notice, max_ack_bytes) = self.health_notice_handler().notice_for_ack(max_ack_bytes);
         let limits =
             AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams };
         let SynResponse {
@@ -244,7 +242,7 @@ impl Gossiper {
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
         }
-        self.send_datagram(from, exchange_id, Body::Ack(ack));
+        self.outbox.send_with_notice(&self.cluster, from, exchange_id, Body::Ack(ack), health_notice);
         let is_new_incarnation = || self.cluster.digest_entry(sender.id).generation < sender.head.generation;
         let should_pull = syn.is_pull && (is_new_incarnation() || self.config.mode == Mode::Push);
         if is_responder_behind && (should_pull || is_alone) {

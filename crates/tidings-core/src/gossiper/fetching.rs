@@ -26,6 +26,8 @@ use crate::wire::transfer_section::{FetchId, TransferSection};
 
 /// The number of peers that one search for further sources contacts.
 const PEERS_PER_SEARCH: usize = 3;
+/// How many nodes of the whole cluster ask a restarted owner in one round. Its uplink may be slow.
+const ASKERS_PER_ROUND: usize = 4;
 /// The number of gossip intervals for which a peer counts as a source after it last said so.
 const SOURCE_LIFETIME_INTERVALS: u32 = 20;
 /// The number of gossip intervals without progress after which a joining node stops waiting for the rest of a
@@ -65,6 +67,22 @@ impl Gossiper {
                     self.send_transfer_section(address, TransferSection::Progress(progress));
                 }
             }
+        }
+    }
+
+    /// Starts an exchange with a restarted owner whose health keys have arrived, but whose state is not being
+    /// fetched. A fetch begins only when a source offers the state, and random rounds are slow to find the only one.
+    pub(super) fn ask_restarted_owner(&mut self, now: Time) {
+        let unfetched = self.health.changes_ahead_of(&self.cluster).find(|change| {
+            change.generation > self.cluster.digest_entry(change.id).generation
+                && self.needs.subjects_to_fetch().all(|subject| subject != Subject::Owner(change.id))
+                && self.cluster.member_state(change.id) == Some(MemberState::Live)
+                && self.address_book.can_gossip_with(change.id)
+        });
+        if let Some(address) = unfetched.and_then(|change| self.routes().sendable_address(change.id))
+            && self.rng.random_below(self.cluster.live_members().len()) < ASKERS_PER_ROUND
+        {
+            self.begin_exchange(now, address, None);
         }
     }
 

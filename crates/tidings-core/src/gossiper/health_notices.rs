@@ -3,6 +3,7 @@
 //! See [`crate::protocol::health`] for the design. A notice travels on an empty ACK2, which earlier releases
 //! accept and ignore. Its exchange id is the token for its destination, and a response echoes that id.
 
+mod joining;
 mod schedule;
 #[cfg(test)]
 mod test_network;
@@ -21,7 +22,7 @@ use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::transfer::needs::Needs;
 use crate::state::cluster::Cluster;
-use crate::state::outbox::{Outbox, build_message};
+use crate::state::outbox::Outbox;
 use crate::types::config::Config;
 use crate::types::counter_plausibility;
 use crate::types::digest_entry::DigestEntry;
@@ -30,7 +31,6 @@ use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::Revision;
-use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::health_notice::{HealthNotice, MAX_NOTICE_DATAGRAM, NoticeBody, Page, PageRequest};
 use crate::wire::message::{Body, DeltaBatch};
 use crate::wire::transfer_section::TransferSection;
@@ -74,7 +74,7 @@ impl Gossiper {
             return self.receive_datagram(received, body, transfer);
         }
         let announced = self.health_notice_handler().missing_announced_versions(received.sender, &body);
-        let notice = notice.filter(|_| matches!(body, Body::Ack2(_)));
+        let notice = notice.filter(|_| matches!(body, Body::Ack(_) | Body::Ack2(_)));
         self.receive_datagram(received, body, transfer)?;
         for digest_entry in &announced {
             self.health_notice_handler().on_version_announced(received, digest_entry, false);
@@ -129,6 +129,7 @@ impl HealthNoticeHandler<'_> {
                     self.on_version_announced(received, revision, true);
                 }
             }
+            NoticeBody::Ahead(changes) => self.await_changes_to_join(received, &changes),
             NoticeBody::Request(request) => {
                 self.address_validator.validate_with_rumor_token(from, notice.echo, now.moment);
                 self.serve_pages(received, request);
@@ -169,6 +170,8 @@ impl HealthNoticeHandler<'_> {
                     self.address_validator.try_charge_rate_limit(received.source_address, 1, now);
                 is_within_limit.then_some(()).ok_or(RejectedMessageError::Flood)
             }
+            // The ACK that carried the notice has answered an exchange of this node.
+            NoticeBody::Ahead(_) => Ok(()),
             NoticeBody::Page(_) | NoticeBody::Preview { .. } | NoticeBody::Receipt(_) => {
                 let address = self.routes.sendable_address(received.sender.id);
                 let token = address.map(|address| self.address_validator.rumor_token(address, now));
@@ -192,8 +195,9 @@ impl HealthNoticeHandler<'_> {
         let reply_allowance =
             self.address_validator.max_response_bytes(from, received.datagram_len, now.moment);
         let max_bytes = reply_allowance.min(self.config.datagram).min(MAX_NOTICE_DATAGRAM);
+        let owner_address = self.health.owner_address(self.cluster, id);
         let view = &self.health.track(id, endpoint.replica(), now.moment).view;
-        let mut response = pages::respond(view, &request, now.moment, max_bytes);
+        let mut response = pages::respond(view, owner_address, &request, now.moment, max_bytes);
         if !is_validated {
             response.truncate(1);
         }
@@ -214,6 +218,9 @@ impl HealthNoticeHandler<'_> {
         }
         let limits = self.health_view_limits(2);
         let Some(owner) = self.health.owners.get_mut(&id) else { return Ok(()) };
+        if let Some(address) = page.owner_address {
+            owner.listed_address = Some((page.revision.generation, address));
+        }
         let next_cursor = owner.assembler.receive(&mut owner.view, received.sender.id, page, limits);
         self.on_notice_merged(received.now, id);
         if let Some(cursor) = next_cursor {
@@ -312,9 +319,13 @@ impl HealthNoticeHandler<'_> {
 
     fn send_notice(&mut self, to: SocketAddr, echo: u32, body: NoticeBody) {
         let token = self.address_validator.rumor_token(to, self.now);
-        let mut envelope =
-            Envelope::from(build_message(self.cluster, token, Body::Ack2(DeltaBatch::default())));
-        envelope.health_notice = Some(HealthNotice { echo, body: Box::new(body) });
-        self.outbox.transmits.push_back(NetworkAction::Datagram { to, envelope });
+        let notice = HealthNotice { echo, body: Box::new(body) };
+        self.outbox.send_with_notice(
+            self.cluster,
+            to,
+            token,
+            Body::Ack2(DeltaBatch::default()),
+            Some(notice),
+        );
     }
 }

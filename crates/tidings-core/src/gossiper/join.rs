@@ -10,7 +10,7 @@ use super::Gossiper;
 use super::exchange::sender_digest_entry;
 use super::over_limit_owners::is_replica_behind;
 use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::peers::join_progress::{JoinProgress, SEEDS_PER_ROUND};
+use crate::protocol::peers::join_progress::{JoinProgress, seeds_per_round};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::Bulk;
@@ -66,10 +66,10 @@ impl Gossiper {
     pub(super) fn search_for_joined_node(&mut self, now: Time) {
         let Some(round) = self.join_progress.begin_round(now.moment, &self.config) else { return };
         let seeds = [self.address_book.usable_seeds(), self.address_book.remembered_addresses()].concat();
+        let count = seeds_per_round(seeds.len());
         // Each new node starts at a different seed, so that together they cover a long list quickly.
-        let offset =
-            usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
-        for index in 0..seeds.len().min(SEEDS_PER_ROUND) {
+        let offset = usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * count;
+        for index in 0..count {
             let seed = seeds[(offset + index) % seeds.len()];
             // A SYN to a known live node is much shorter than one to a bare address.
             let is_at_seed = |id: &NodeId| self.routes().sendable_address(*id) == Some(seed);
@@ -121,14 +121,11 @@ impl JoinTracker<'_> {
         let source = (sender.id, sender.head.generation);
         let was_founding = self.join_progress.is_founding();
         let is_enough_to_join = if let Some(join_status) = ack.newcomer {
-            let seed_count =
-                self.address_book.usable_seeds().len() + self.address_book.remembered_addresses().len();
             self.join_progress.on_unjoined_peer_answer(
                 source,
                 join_status,
                 exchange.sent_at,
                 now.moment,
-                seed_count,
                 self.config,
             )
         } else {
@@ -163,7 +160,7 @@ impl JoinTracker<'_> {
     /// Marks this node as joined once it has caught up with one of the peers that it is syncing from. Owners
     /// whose state exceeds this node's limits do not block the join.
     pub(super) fn join_if_caught_up(&mut self) {
-        if self.needs.has_reached_join_targets() {
+        if self.needs.has_reached_join_targets() && !self.needs.is_polling_doubted_owner(self.cluster) {
             self.mark_joined();
         }
     }

@@ -145,6 +145,10 @@ impl Gossiper {
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
         if certificate.head.generation > endpoint.generation() {
             self.send_death_certificate_to_its_node(id, &certificate);
+            // Otherwise this node has missed a whole incarnation, and no peer is left to report the failure.
+            if self.detection_rules(now.moment).is_unsuspected(id) {
+                self.detection_handler(now).owe_probe(id, now.moment);
+            }
             return;
         }
         let member_state = self.cluster.member_state(id);

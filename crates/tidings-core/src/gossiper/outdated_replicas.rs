@@ -74,6 +74,7 @@ impl Gossiper {
         for id in probe_targets {
             self.detection_handler(now).owe_probe(id, now.moment);
         }
+        self.ask_restarted_owner(now);
     }
 
     /// Records a response from owner `id`. Call it before the owner's count of missed responses is reset,
@@ -107,7 +108,8 @@ impl Gossiper {
             if (is_unanswered || self.needs.is_doubted(held.id)) && !self.has_health_up_to(&held) {
                 self.needs.on_missing_version(held, now.moment);
             }
-            if self.health_revision(held.id).is_some_and(|(generation, _)| generation < held.generation) {
+            let trusted = self.health.trusted_revision(&self.cluster, held.id);
+            if trusted.is_some_and(|(generation, _)| generation < held.generation) {
                 self.needs.on_missing_generation(held, now.moment + self.config.interval);
             }
             if let Some(address) = self.routes().sendable_address(peer)
@@ -146,7 +148,7 @@ impl Gossiper {
     }
 
     fn has_health_up_to(&self, digest_entry: &DigestEntry) -> bool {
-        self.health_revision(digest_entry.id) >= digest_entry.known_revision()
+        self.health.trusted_revision(&self.cluster, digest_entry.id) >= digest_entry.known_revision()
     }
 
     /// Compares this node's replica of a message's sender with `digest_entry`, which the sender gave for its

@@ -10,7 +10,8 @@ use crate::state::cluster::Cluster;
 use crate::state::event::{Event, EventKind};
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, WallClock};
-use crate::wire::envelope::NetworkAction;
+use crate::wire::envelope::{Envelope, NetworkAction};
+use crate::wire::health_notice::HealthNotice;
 use crate::wire::message::{Body, Message, Sender};
 
 /// The output that waits for the driver to poll it, and the follow-up work to do at the end of the current
@@ -51,8 +52,20 @@ impl Outbox {
         exchange_id: u32,
         body: Body,
     ) {
-        let message = build_message(cluster, exchange_id, body);
-        self.transmits.push_back(NetworkAction::Datagram { to: destination, envelope: message.into() });
+        self.send_with_notice(cluster, destination, exchange_id, body, None);
+    }
+
+    /// Queues a datagram like [`send_datagram`](Self::send_datagram), with a health notice attached.
+    pub(crate) fn send_with_notice(
+        &mut self,
+        cluster: &Cluster,
+        destination: SocketAddr,
+        exchange_id: u32,
+        body: Body,
+        health_notice: Option<HealthNotice>,
+    ) {
+        let envelope = Envelope { health_notice, ..build_message(cluster, exchange_id, body).into() };
+        self.transmits.push_back(NetworkAction::Datagram { to: destination, envelope });
     }
 
     /// Queues an event about the node `id` for the application. Does nothing if that node is unknown.

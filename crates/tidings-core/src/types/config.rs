@@ -16,6 +16,8 @@ use crate::types::config::rumor_spread::RumorSpread;
 use crate::types::key_value::Value;
 use crate::types::state_size::StateSize;
 
+const DEFAULT_PATIENCE: u32 = 2;
+
 const HOUR: Duration = Duration::from_secs(3_600);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
 
@@ -301,7 +303,7 @@ impl Config {
             datagram: 1_200,
             heads: 8,
             threshold: 8.0,
-            patience: 2,
+            patience: DEFAULT_PATIENCE,
             crash_watch: false,
             max_value: Value::MAX_LEN,
             max_keys: 16_384,
@@ -339,6 +341,12 @@ impl Config {
         self.interval * self.patience
     }
 
+    /// Returns the silence that does not count against a node. Phi and the timeouts for silence tolerate a pause of
+    /// the default patience by themselves, so this is the rest.
+    pub(crate) fn excused_silence(&self) -> Duration {
+        self.interval * self.patience.saturating_sub(DEFAULT_PATIENCE)
+    }
+
     /// Returns how overdue a gossip round must be for the node to conclude that its process was paused.
     pub(crate) fn pause_detection_threshold(&self) -> Duration {
         (self.interval / 2).max(Duration::from_millis(100))
@@ -351,7 +359,8 @@ impl Config {
 
     /// Returns `forget_after`, raised to at least sixty gossip intervals so that a node is always marked as
     /// unreachable before it is forgotten.
-    pub(crate) fn effective_forget_after(&self) -> Duration {
+    #[must_use]
+    pub fn effective_forget_after(&self) -> Duration {
         self.forget_after.max(60 * self.interval)
     }
 

@@ -1,7 +1,12 @@
 //! The section that carries health keys ahead of their owner's other writes, and its encoding.
 
-use super::field_codecs::{read_digest_entry, write_digest_entry};
-use super::{Reader, WireError, Writer, read_entry, size, write_entry};
+use std::net::SocketAddr;
+
+use super::field_codecs::{read_address, read_digest_entry, write_address, write_digest_entry};
+use super::{
+    Reader, SectionReader, TAG_HEALTH_AHEAD, TAG_HEALTH_NOTICE, TAG_OWNER_ADDRESS, WireError, Writer,
+    read_entry, size, write_entry,
+};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Entry, Key, Value};
 use crate::types::version::Version;
@@ -16,6 +21,8 @@ pub(crate) const MAX_OFFERED_OWNERS: usize = 12;
 /// The maximum size of a datagram with a page or a preview, without its entries and its cursor's key.
 pub(crate) const PAGE_OVERHEAD: usize =
     size::MESSAGE_OVERHEAD + size::MAX_DIGEST_ENTRY_LEN + 2 * size::MAX_VARINT_LEN + 4;
+/// The maximum size of the section with [`Page::owner_address`].
+pub(crate) const OWNER_ADDRESS_SECTION_LEN: usize = size::SECTION_OVERHEAD + 19;
 
 const KIND_OFFER: u8 = 1;
 const KIND_REQUEST: u8 = 2;
@@ -37,6 +44,9 @@ pub struct HealthNotice {
 pub(crate) enum NoticeBody {
     /// The sender has the health keys of these owners up to these revisions, which its digest does not show.
     Offer(Vec<DigestEntry>),
+    /// The sender's lookups have changes of these owners that its replicas lack. This is the only notice that
+    /// travels on an ACK, so that a node cannot join without it.
+    Ahead(Vec<DigestEntry>),
     Request(PageRequest),
     Page(Page),
     /// An owner's most recently written health keys, ahead of the pages that lead up to them.
@@ -71,6 +81,9 @@ pub(crate) struct Page {
     /// Whether the value of the last entry continues on the next page.
     pub is_value_cut: bool,
     pub end: PageEnd,
+    /// The owner's address, if the page is of a later generation than the requester has. It has a section of its
+    /// own, which earlier releases skip.
+    pub owner_address: Option<SocketAddr>,
 }
 
 /// What follows a page.
@@ -92,6 +105,13 @@ pub(crate) struct Cursor {
     pub key: Option<Key>,
     /// How many bytes of that key's value are listed, or zero if the whole value is.
     pub offset: usize,
+}
+
+impl HealthNotice {
+    /// Creates the notice for an ACK, unless there are no `revisions`.
+    pub(crate) fn ahead(revisions: Vec<DigestEntry>) -> Option<Self> {
+        (!revisions.is_empty()).then(|| Self { echo: 0, body: Box::new(NoticeBody::Ahead(revisions)) })
+    }
 }
 
 impl Cursor {
@@ -117,10 +137,33 @@ impl Page {
     }
 }
 
-pub(super) fn write_notice(out: &mut Writer, notice: &HealthNotice) {
+pub(super) fn write_sections(out: &mut Writer, notice: &HealthNotice) {
+    if let NoticeBody::Ahead(revisions) = &*notice.body {
+        return out.write_section(TAG_HEALTH_AHEAD, |out| super::write_digest_entries(out, revisions));
+    }
+    out.write_section(TAG_HEALTH_NOTICE, |out| write_notice(out, notice));
+    if let NoticeBody::Page(Page { owner_address: Some(address), .. }) = *notice.body {
+        out.write_section(TAG_OWNER_ADDRESS, |out| write_address(out, address));
+    }
+}
+
+pub(super) fn read_sections(sections: &mut SectionReader<'_>) -> Result<Option<HealthNotice>, WireError> {
+    let mut notice = sections.read_optional(TAG_HEALTH_NOTICE, read_notice)?;
+    if let Some(NoticeBody::Page(page)) = notice.as_mut().map(|notice| &mut *notice.body) {
+        page.owner_address = sections.read_optional(TAG_OWNER_ADDRESS, read_address)?;
+    }
+    Ok(notice)
+}
+
+pub(super) fn read_ack_section(sections: &mut SectionReader<'_>) -> Result<Option<HealthNotice>, WireError> {
+    let revisions = sections.read_optional_list(TAG_HEALTH_AHEAD, super::read_digest_entries)?;
+    Ok(HealthNotice::ahead(revisions))
+}
+
+fn write_notice(out: &mut Writer, notice: &HealthNotice) {
     out.write_u32(notice.echo);
     match &*notice.body {
-        NoticeBody::Offer(revisions) => {
+        NoticeBody::Offer(revisions) | NoticeBody::Ahead(revisions) => {
             out.write_u8(KIND_OFFER);
             super::write_digest_entries(out, revisions);
         }
@@ -153,7 +196,7 @@ pub(super) fn write_notice(out: &mut Writer, notice: &HealthNotice) {
     }
 }
 
-pub(super) fn read_notice(reader: &mut Reader<'_>) -> Result<HealthNotice, WireError> {
+fn read_notice(reader: &mut Reader<'_>) -> Result<HealthNotice, WireError> {
     if reader.len() > MAX_NOTICE_DATAGRAM {
         return Err(WireError::Malformed("an oversized health notice"));
     }
@@ -194,7 +237,8 @@ fn read_page(reader: &mut Reader<'_>) -> Result<Page, WireError> {
         2 => PageEnd::MoreOnRequest,
         _ => return Err(WireError::Malformed("an unknown kind of page")),
     };
-    let page = Page { revision, gc, start, entries: read_entries(reader)?, is_value_cut, end };
+    let page =
+        Page { revision, gc, start, entries: read_entries(reader)?, is_value_cut, end, owner_address: None };
     let is_too_long = |(key, entry): &(Key, Entry)| {
         entry
             .value

@@ -109,8 +109,10 @@ const TAG_ACCEPTS_COMPRESSION: u8 = 33;
 const TAG_COMPRESSED_BATCH: u8 = 34;
 const TAG_HEALTH_NOTICE: u8 = 35;
 const TAG_TRANSFER: u8 = 36;
+const TAG_OWNER_ADDRESS: u8 = 37;
+const TAG_HEALTH_AHEAD: u8 = 38;
 /// The highest section tag that this release knows. Later releases add their tags above this value.
-const MAX_KNOWN_TAG: u8 = TAG_TRANSFER;
+const MAX_KNOWN_TAG: u8 = TAG_HEALTH_AHEAD;
 
 /// The reason why received bytes could not be decoded as a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -363,7 +365,7 @@ fn write_envelope(out: &mut Writer, envelope: &Envelope) {
         write_flag_section(out, TAG_ACCEPTS_COMPRESSION, envelope.accepts_compression);
     }
     if let Some(notice) = &envelope.health_notice {
-        out.write_section(TAG_HEALTH_NOTICE, |out| health_notice::write_notice(out, notice));
+        health_notice::write_sections(out, notice);
     }
     write_transfer_section(out, envelope.transfer.as_deref());
 }
@@ -599,8 +601,10 @@ fn read_envelope(
             envelope.transfer = transfer;
             envelope.is_compressed = true;
         } else {
-            envelope.health_notice = sections.read_optional(TAG_HEALTH_NOTICE, health_notice::read_notice)?;
+            envelope.health_notice = health_notice::read_sections(&mut sections)?;
         }
+    } else if kind == KIND_ACK {
+        envelope.health_notice = health_notice::read_ack_section(&mut sections)?;
     }
     if !envelope.is_compressed && envelope.health_notice.is_none() {
         envelope.transfer = read_transfer_section(&mut sections, &envelope.message.body)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_core::{Config, ExtendedConfig, TopicOverflow};
 use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
 
-use crate::{MINUTE, SECOND, config, start_cluster, value_text};
+use crate::{MINUTE, SECOND, config, durable_config, start_cluster, value_text};
 
 const WEB: &str = "service/web/1";
 const OWNER: NodeIndex = NodeIndex(0);
@@ -155,5 +155,46 @@ fn health_waits_in_order_without_notices() {
         sim.delete(OWNER, WEB);
         let delay = sim.run_until(10 * MINUTE, |sim| lookup(sim).is_none()).expect("the backlog drains");
         assert!(delay > 20 * SECOND, "{delay:?}");
+    }
+}
+
+#[test]
+fn health_of_a_restarted_owner_is_trusted_only_at_the_same_address() {
+    for moves in [false, true] {
+        let mut sim = start(Simulation::new(1), &durable_config(), OBSERVER, 256);
+        write_large_values(&mut sim);
+        let address = if moves { ([10, 9, 9, 9], 7_000).into() } else { sim.address(OWNER) };
+        sim.forward_address(address, OWNER);
+        sim.restart_advertising(OWNER, address);
+        sim.run(6 * SECOND);
+        let is_stale =
+            |sim: &Simulation| sim.core(OBSERVER).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER));
+        let has_state = |sim: &Simulation| {
+            sim.member(OBSERVER, OWNER).unwrap().generation == sim.core(OWNER).generation()
+        };
+        assert!(!has_state(&sim));
+        let is_over = |sim: &Simulation| has_state(sim) || is_stale(sim) != moves;
+        sim.run_until(3 * MINUTE, is_over).expect("the state arrives");
+        assert!(has_state(&sim) && !is_stale(&sim), "moves: {moves}");
+    }
+}
+
+#[test]
+fn joiner_has_the_withdrawal_that_its_seed_knows() {
+    for seed in 0..5 {
+        let mut sim = Simulation::new(seed);
+        start_cluster(&mut sim, 3, &config());
+        sim.set(OWNER, WEB, "passing");
+        sim.run(5 * SECOND);
+        sim.network.limit_bandwidth(Links::FromAny([OWNER].into()), NonZeroU32::new(32_000).unwrap());
+        write_large_values(&mut sim);
+        sim.set(OWNER, WEB, "maintenance");
+        sim.run(8 * SECOND);
+        assert_eq!(lookup(&sim).unwrap(), "maintenance");
+        let joiner = sim.start("joiner", config(), &[OBSERVER]);
+        sim.run_until(5 * SECOND, |sim| sim.core(joiner).has_joined()).expect("the node joins");
+        assert_eq!(value_text(&sim, joiner, OWNER, WEB).unwrap(), "passing", "there is no backlog");
+        assert_eq!(sim.core(joiner).lookup_value(sim.name(OWNER), WEB).unwrap().1.value, "maintenance");
+        assert!(!sim.core(joiner).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER)));
     }
 }

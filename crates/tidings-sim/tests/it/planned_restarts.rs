@@ -130,3 +130,32 @@ fn copy_that_keeps_trying_to_start_is_reported_until_it_stops() {
     sim.run(MINUTE);
     assert_eq!(reports(&sim), [[], []]);
 }
+
+#[test]
+fn large_patience_holds_and_then_ends() {
+    for (count, stopped_count) in [(2, 1), (5, 1), (3, 2), (40, 1)] {
+        let mut sim = Simulation::new(6);
+        let nodes = start_cluster(&mut sim, count, &Config { patience: 60, ..durable_config() });
+        sim.run(70 * SECOND);
+        for &node in &nodes[1..=stopped_count] {
+            stop_for_restart(&mut sim, node);
+        }
+        let is_dropped = |sim: &Simulation| {
+            member_state(sim, nodes[0], nodes[1]) != Some(MemberState::Live)
+                || sim.core(nodes[0]).unresponsive_nodes(sim.moment()).excludes(sim.name(nodes[1]))
+        };
+        let elapsed = sim.run_until(70 * SECOND, is_dropped).expect("the patience ends");
+        assert!(elapsed >= 58 * SECOND, "{elapsed:?} among {count} nodes");
+    }
+}
+
+#[test]
+fn crashed_members_do_not_delay_a_restart_of_all_live_ones() {
+    let mut sim = Simulation::new(7);
+    let seeds: Vec<_> = (0..60).map(NodeIndex).collect();
+    let nodes = ["ann", "bob", "cid"].map(|name| sim.start(name, durable_config(), &seeds));
+    let has_met = |sim: &Simulation| nodes.iter().all(|&node| crate::live_member_count(sim, node) > 1);
+    sim.run_until(MINUTE, has_met).expect("the nodes meet");
+    let have_joined = |sim: &Simulation| nodes.iter().all(|&node| sim.core(node).has_joined());
+    sim.run_until(7 * SECOND, have_joined).expect("the search ends");
+}

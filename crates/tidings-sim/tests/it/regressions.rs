@@ -113,5 +113,6 @@ regression_tests! {
     often_relayed_heartbeat_is_no_proof: "often-relayed-heartbeat-is-no-proof";
     overload_of_a_large_cluster_ends_with_its_cause: "overload-of-a-large-cluster-ends-with-its-cause";
     restart_of_a_rejected_owner_is_noticed: "restart-of-a-rejected-owner-is-noticed";
+    restarted_helper_is_asked_again: "restarted-helper-is-asked-again";
     paused_node_hears_nothing_from_its_disk: "paused-node-hears-nothing-from-its-disk";
 }

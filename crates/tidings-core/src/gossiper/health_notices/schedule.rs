@@ -150,8 +150,11 @@ impl HealthNoticeHandler<'_> {
     /// Records a response about owner `id`, and schedules offers if it has changed a key.
     pub(super) fn on_notice_merged(&mut self, now: Time, id: NodeId) {
         self.needs.on_health_response(id);
-        if let Some(revision) = self.health_revision(id) {
-            self.needs.on_health_revision(id, revision);
+        if let Some(trusted) = self.health.trusted_revision(self.cluster, id) {
+            self.needs.on_health_revision(id, trusted);
+            if let Some((generation, max)) = self.health_revision(id).filter(|shown| *shown > trusted) {
+                self.needs.on_missing_generation(DigestEntry { id, generation, max }, now.moment);
+            }
         }
         if self.health.collect_changes(id)
             && let Some(owner) = self.health.owners.get_mut(&id)
@@ -180,7 +183,8 @@ impl HealthNoticeHandler<'_> {
         let max_requests = self.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
         let mut request_count = 0;
         for id in self.needs.due_health_polls(now) {
-            let held = self.health_revision(id).unwrap_or_default();
+            // A joining node can use the pages only once it has the owner's replica.
+            let Some(held) = self.health_revision(id) else { continue };
             let next_due_at = now + self.health_poll_delay(id);
             let is_lagging = self.is_health_view_ahead(id);
             if let Some(peer) = self.needs.step_health_poll(id, held, is_lagging, next_due_at) {

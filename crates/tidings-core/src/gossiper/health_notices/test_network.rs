@@ -132,7 +132,9 @@ impl Network {
             }
             self.rng.shuffle(&mut datagrams);
             for mut datagram in datagrams {
-                if datagram.envelope.health_notice.is_some() {
+                if datagram.envelope.health_notice.is_some()
+                    && !matches!(datagram.envelope.message.body, Body::Ack(_))
+                {
                     assert!(encoded_len(&datagram.envelope) <= MAX_NOTICE_DATAGRAM);
                     self.notices.push(datagram.clone());
                     if self.rng.random_below(100) < self.loss_percent {

@@ -46,6 +46,7 @@ fn forged_page(network: &Network, key: &str, version: u64) -> NoticeBody {
         entries: vec![(Key::new(key).unwrap(), Entry::new(Some(Value::from("forged")), max))],
         is_value_cut: false,
         end: PageEnd::Complete,
+        owner_address: None,
     })
 }
 

@@ -86,17 +86,15 @@ impl FailureDetection<'_> {
     /// [`ISOLATION_TIMEOUT_INTERVALS`]. Nodes that recovered recently are exempt (flap damping). An overloaded
     /// node waits, because it has not searched for peers that are still running.
     fn mark_all_unreachable_if_isolated(&mut self) {
-        let interval = self.config.interval;
+        let timeout = ISOLATION_TIMEOUT_INTERVALS * self.config.interval + self.config.excused_silence();
         let time_without_messages = self.now.moment.since(self.detector.recent_contacts.last_message_at());
-        if time_without_messages < ISOLATION_TIMEOUT_INTERVALS * interval
+        if time_without_messages < timeout
             || self.detector.are_verdicts_suspended(self.now.moment)
             || self.detector.local_health.backoff_level() > 0
         {
             return;
         }
-        if self.rules().isolation_duration() < ISOLATION_TIMEOUT_INTERVALS * interval
-            && !self.rules().are_all_peers_silent()
-        {
+        if self.rules().isolation_duration() < timeout && !self.rules().are_all_peers_silent() {
             return;
         }
         let last_message_at = self.detector.recent_contacts.last_message_at();

@@ -61,6 +61,7 @@ impl FailureDetection<'_> {
         let local_stalls = &self.detector.local_stalls;
         self.cluster.schedule_liveness_check(id, |history| {
             (history.time_when_silence_reaches_phi(threshold, expected_interval)
+                + self.config.excused_silence()
                 + local_stalls.paused_since(history.last_contact_at))
             .min(latest_check_at)
             .max(suspended_until)

@@ -68,7 +68,8 @@ impl<'a> DetectionRules<'a> {
     pub(crate) fn silence_phi(&self, id: NodeId) -> f64 {
         self.cluster.endpoint(id).map_or(0.0, |endpoint| {
             let history = &endpoint.heartbeat_history;
-            history.silence_phi(self.now_without_pauses(history), self.expected_heartbeat_interval())
+            let silent_until = self.now_without_pauses(history) - self.config.excused_silence();
+            history.silence_phi(silent_until, self.expected_heartbeat_interval())
         })
     }
 
@@ -123,6 +124,7 @@ impl<'a> DetectionRules<'a> {
             self.heartbeat_interval_at_rate(self.cluster.live_members().len(), lowest_rate);
         let threshold_reached_at = (history
             .time_when_silence_reaches_phi(self.config.threshold, longest_interval)
+            + self.config.excused_silence()
             + self.detector.local_stalls.paused_since(history.last_contact_at))
         .max(self.detector.verdicts_suspended_until);
         let verdict_at = self

@@ -72,8 +72,9 @@ impl FailureDetection<'_> {
         } else if suspicion.own_failed_probes < failed_probes_before_backoff {
             retry_at
         } else if failed_probes_before_backoff > 1 && suspicion.latest_failure_at < patience_ends_at {
-            // The evidence only counts once a probe has also failed after the patience.
-            retry_at.max(patience_ends_at)
+            // The evidence only counts once a probe has also failed after the patience, and expires unless
+            // probes keep failing until then.
+            retry_at.max(patience_ends_at.min(now + SLOW_PROBE_INTERVALS * interval))
         } else {
             retry_at.max(now + SLOW_PROBE_INTERVALS * interval)
         };

@@ -73,6 +73,17 @@ impl FailureDetection<'_> {
         }
     }
 
+    /// Makes the next failed probes repeat the requests that `helper` has forgotten in its restart.
+    pub(super) fn ask_restarted_helper_again(&mut self, helper: NodeId) {
+        for id in self.detector.troubled.locally_suspected().clone() {
+            if let Some(suspicion) = self.suspicion_mut(id)
+                && suspicion.asked_helpers.contains(&helper)
+            {
+                suspicion.pending_helpers.insert(helper);
+            }
+        }
+    }
+
     /// Answers an indirect probe request from existing knowledge if possible: the suspect is already
     /// unreachable or departed here, or this node had contact with it after the first failed probe. Returns
     /// whether the request needs no probe, which is also the case for an unknown suspect.

@@ -12,7 +12,7 @@ use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
 use crate::state::event::{EventKind, UnreachableCause};
 use crate::state::outbox::AliveReport;
 use crate::state::suspicion::Suspicion;
-use crate::state::trouble::Trouble;
+use crate::state::trouble::{Outage, Trouble};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -178,15 +178,18 @@ impl FailureDetection<'_> {
             self.cluster.live_members().len()
                 + self.detector.unknown_nodes_in_last_message.max(MIN_ASSUMED_UNKNOWN_NODES),
         );
+        let silent_until = now - self.config.excused_silence();
         let phi = self
             .cluster
             .endpoint(id)
-            .map_or(0.0, |endpoint| endpoint.heartbeat_history.silence_phi(now, expected_interval));
+            .map_or(0.0, |endpoint| endpoint.heartbeat_history.silence_phi(silent_until, expected_interval));
         let threshold = self.config.threshold;
         if phi < threshold || now < self.detector.discovering_members_until {
             self.cluster.set_member_state(id, MemberState::Live);
             if let Some(endpoint) = self.cluster.endpoint_mut(id).filter(|_| phi < threshold) {
-                endpoint.heartbeat_history.set_initial_arrival_age(now.since(endpoint.heartbeat_authored_at));
+                endpoint
+                    .heartbeat_history
+                    .set_initial_arrival_age(silent_until.since(endpoint.heartbeat_authored_at));
             }
             self.schedule_silence_check(id);
             self.emit_event(id, EventKind::Live);
@@ -223,6 +226,7 @@ impl FailureDetection<'_> {
         if !has_failed_since || member_state != Some(MemberState::Live) {
             self.drop_suspicion(id);
         }
+        self.ask_restarted_helper_again(id);
         // Flap damping applies to one incarnation.
         self.update_trouble(id, |trouble| trouble.recovery = None);
         match member_state {
@@ -237,7 +241,12 @@ impl FailureDetection<'_> {
                     self.owe_probe(id, self.now.moment);
                 }
             }
-            Some(MemberState::Unreachable) if is_unreachable => self.set_unreachable(id, self.now.moment),
+            Some(MemberState::Unreachable) if is_unreachable => {
+                // The peer may merely await proof, so the end of this outage must not start flap damping.
+                let outage = Outage::new(self.now.moment, self.now.moment);
+                self.stop_monitoring(id, MemberState::Unreachable);
+                self.update_trouble(id, |trouble| trouble.outage = Some(outage));
+            }
             Some(MemberState::Unreachable) => self.on_restart_during_outage(id, alive_at),
             Some(MemberState::Departed) | None => self.decide_initial_member_state(id, is_unreachable),
         }

@@ -187,8 +187,7 @@ impl DetectionRules<'_> {
         }
         Some(VerdictInput {
             phi_threshold: self.config.threshold,
-            silence_phi: history
-                .silence_phi(self.now_without_pauses(history), self.expected_heartbeat_interval()),
+            silence_phi: self.silence_phi(id),
             last_contact_at: history.last_contact_at,
             failed_probes: self.failed_probes(id),
             are_verdicts_suspended: self.detector.are_verdicts_suspended(self.now)

@@ -1,17 +1,22 @@
 //! Builds the response to a request for health keys. The responder keeps no state about the requester.
 
+use std::net::SocketAddr;
+
 use super::view::HealthView;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Entry, Key, Value};
 use crate::types::time::Moment;
 use crate::types::version::Version;
-use crate::wire::health_notice::{Cursor, NoticeBody, PAGE_OVERHEAD, Page, PageEnd, PageRequest};
+use crate::wire::health_notice::{
+    Cursor, NoticeBody, OWNER_ADDRESS_SECTION_LEN, PAGE_OVERHEAD, Page, PageEnd, PageRequest,
+};
 use crate::wire::size;
 
 /// Returns the pages that `request` asks for, followed by a preview if they do not complete the listing. Each
 /// fits a datagram of `max_bytes`.
 pub(crate) fn respond(
     view: &HealthView,
+    owner_address: Option<SocketAddr>,
     request: &PageRequest,
     now: Moment,
     max_bytes: usize,
@@ -22,11 +27,20 @@ pub(crate) fn respond(
         (generation, view.gc_version()) > (request.revision.generation, request.revision.max);
     let base_version = if needs_all_keys { Version(0) } else { request.revision.max };
     let mut start = request.cursor.clone().unwrap_or(Cursor::after_version(base_version));
+    let owner_address = owner_address.filter(|_| generation > request.revision.generation);
+    let max_bytes = max_bytes.saturating_sub(owner_address.map_or(0, |_| OWNER_ADDRESS_SECTION_LEN));
     let mut response = Vec::new();
     for number in 1..=request.page_count {
         let end = if number < request.page_count { PageEnd::MoreSent } else { PageEnd::MoreOnRequest };
-        let mut page =
-            Page { revision, gc: view.gc_version(), start, entries: Vec::new(), is_value_cut: false, end };
+        let mut page = Page {
+            revision,
+            gc: view.gc_version(),
+            start,
+            entries: Vec::new(),
+            is_value_cut: false,
+            end,
+            owner_address,
+        };
         if fill_page(&mut page, view, now, max_bytes) {
             response.push(NoticeBody::Page(Page { end: PageEnd::Complete, ..page }));
             return response;

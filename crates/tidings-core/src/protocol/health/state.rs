@@ -1,15 +1,17 @@
 //! The data that a node keeps for health notices. All tables hold known nodes only.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use super::listing::PageAssembler;
 use super::view::HealthView;
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
+use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::Key;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
-use crate::types::version::Revision;
+use crate::types::version::{Generation, Revision};
 
 /// A node's state of the exchange of health notices.
 #[derive(Debug, Default)]
@@ -33,6 +35,8 @@ pub(crate) struct HealthState {
 pub(crate) struct TrackedOwner {
     pub view: HealthView,
     pub assembler: PageAssembler,
+    /// The address that a page gave for a generation of the owner.
+    pub listed_address: Option<(Generation, SocketAddr)>,
     /// When a notice about this owner was last requested, received or served.
     pub used_at: Moment,
     pub next_offer_at: Moment,
@@ -53,12 +57,44 @@ impl HealthState {
         }
     }
 
+    /// Returns the address of owner `id` in the generation whose health keys lookups show, if it is known.
+    pub(crate) fn owner_address(&self, cluster: &Cluster, id: NodeId) -> Option<SocketAddr> {
+        let endpoint = cluster.endpoint(id)?;
+        let (generation, _) = self.revision(cluster, id)?;
+        if generation == endpoint.generation() {
+            return Some(endpoint.address());
+        }
+        let (listed_generation, address) = self.owners.get(&id)?.listed_address?;
+        (listed_generation == generation).then_some(address)
+    }
+
+    /// Returns the revision up to which lookups are right about owner `id`. They take its IP address from the
+    /// replica, so the view of a later generation counts only if the owner is known not to have moved.
+    pub(crate) fn trusted_revision(&self, cluster: &Cluster, id: NodeId) -> Option<Revision> {
+        let endpoint = cluster.endpoint(id)?;
+        if self.owner_address(cluster, id).is_some_and(|address| address.ip() == endpoint.address().ip()) {
+            self.revision(cluster, id)
+        } else {
+            Some((endpoint.generation(), endpoint.max_version()))
+        }
+    }
+
+    /// Returns each owner's last change of a health key, if the replica has not reached that change.
+    pub(crate) fn changes_ahead_of(&self, cluster: &Cluster) -> impl Iterator<Item = DigestEntry> {
+        let last_changes = self.owners.iter().map(|(&id, owner)| {
+            let store = owner.view.store();
+            DigestEntry { id, generation: store.generation(), max: store.max_version() }
+        });
+        last_changes.filter(|change| cluster.compare_digest_entry(change).is_lt())
+    }
+
     /// Returns the state for owner `id`, whose view starts as a copy of the health keys in its `replica`. Call
     /// [`collect_changes`](Self::collect_changes) afterwards.
     pub(crate) fn track(&mut self, id: NodeId, replica: &Replica, now: Moment) -> &mut TrackedOwner {
         let owner = self.owners.entry(id).or_insert_with(|| TrackedOwner {
             view: HealthView::from_replica(replica),
             assembler: PageAssembler::default(),
+            listed_address: None,
             used_at: now,
             next_offer_at: now,
             quick_offers: 0,

@@ -13,14 +13,14 @@ use crate::types::time::Moment;
 use crate::types::version::Generation;
 use crate::wire::message::JoinStatus;
 
-/// The number of seeds that a new node contacts in each round of its search for a joined node.
-pub(crate) const SEEDS_PER_ROUND: usize = 8;
+/// The minimum and maximum number of seeds that a new node contacts in each round of its search for a joined node.
+const SEEDS_PER_ROUND: (usize, usize) = (8, 26);
 /// The number of times that a new node contacts each seed, while looking for a node that has already joined,
 /// before it considers the seed down.
 const TRIES_PER_SEED: usize = 3;
-/// The maximum number of rounds that a new node spends on trying all its seeds. If there are too many seeds
-/// for this many rounds, it contacts only some of them.
-const MAX_SEARCH_ROUNDS: usize = 16;
+/// The number of rounds that a new node spends on trying all its seeds. A long list does not prolong the search,
+/// because it mostly consists of crashed members.
+const SEARCH_ROUNDS: usize = 5;
 /// The minimum duration of the search for a joined node, regardless of the gossip interval.
 const MIN_SEARCH_DURATION: Duration = Duration::from_secs(2);
 /// After a member of an existing cluster has responded, new nodes do not start a cluster of their own for
@@ -78,6 +78,12 @@ struct InitialSync {
     peers: Vec<InitialSyncPeer>,
 }
 
+/// Returns how many of `seed_count` seeds a new node contacts in each round of its search for a joined node.
+pub(crate) fn seeds_per_round(seed_count: usize) -> usize {
+    let (min, max) = SEEDS_PER_ROUND;
+    (TRIES_PER_SEED * seed_count).div_ceil(SEARCH_ROUNDS).clamp(min, max).min(seed_count)
+}
+
 impl JoinProgress {
     pub(crate) fn has_joined(&self) -> bool {
         self.has_joined
@@ -113,7 +119,7 @@ impl JoinProgress {
     }
 
     /// Records a response from a peer that has not joined either. Returns whether this node has finished
-    /// searching its `seed_count` seeds without finding a joined node. In that case, fetching this peer's
+    /// searching its seeds without finding a joined node. In that case, fetching this peer's
     /// state is enough to join.
     pub(crate) fn on_unjoined_peer_answer(
         &mut self,
@@ -121,7 +127,7 @@ impl JoinProgress {
         peer_status: JoinStatus,
         syn_sent_at: Moment,
         now: Moment,
-        seed_count: usize,
+
         config: &Config,
     ) -> bool {
         self.forget_source_if_restarted(source, now);
@@ -136,8 +142,7 @@ impl JoinProgress {
         self.search.was_answered_this_round = true;
         let search_started_at = *self.search.started_at.get_or_insert(now);
         // The search must outlast the patience, because a joined node may be paused for that long.
-        let rounds_for_seeds = (TRIES_PER_SEED * seed_count).div_ceil(SEEDS_PER_ROUND).min(MAX_SEARCH_ROUNDS);
-        let required_rounds = rounds_for_seeds.max(config.patience as usize + TRIES_PER_SEED);
+        let required_rounds = SEARCH_ROUNDS.max(config.patience as usize + TRIES_PER_SEED);
         let is_search_over = self.search.answered_round_count >= required_rounds
             && now.since(search_started_at) >= MIN_SEARCH_DURATION
             && self.time_since_joined_peer(now, config).is_none();

@@ -120,7 +120,7 @@ impl Needs {
             need.drop_reached_targets(owner, cluster, now);
             if cluster.endpoint(owner).is_none() {
                 need.lag = None;
-                need.health_poll = None;
+                need.health_poll.take_if(|_| has_joined);
                 need.partial_state = None;
                 need.doubt.take_if(|_| has_joined);
                 need.rejection.take_if(|rejection| !rejection.is_recent(now));

@@ -46,6 +46,7 @@ fn page() -> Page {
         ],
         is_value_cut: false,
         end: PageEnd::Complete,
+        owner_address: None,
     }
 }
 

@@ -183,3 +183,15 @@ fn dropped_node_is_probed_again_if_news_overtakes_a_lost_probe() {
     observer.detection().record_failed_probe(peer, sent_at);
     assert_eq!(observer.probes_within(Duration::ZERO), [peer].into());
 }
+
+#[test]
+fn incarnation_that_was_introduced_as_unreachable_is_not_flap_damped() {
+    let (mut observer, peer) = after_verdict(5 * SECOND);
+    observer.detection().evaluate_restarted_node(peer, true);
+    observer.wait(millis(17));
+    observer.get_answer(peer, millis(2));
+    assert_eq!(observer.judge(peer), Live);
+    observer.wait(SECOND);
+    observer.lose_first_peer();
+    assert_eq!(observer.judge(peer), Unreachable);
+}

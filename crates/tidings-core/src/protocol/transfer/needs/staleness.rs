@@ -87,11 +87,36 @@ impl Needs {
     /// Records a peer's report that it cannot fetch `missing_entry`. The owner may still be unknown here if
     /// this node is joining.
     pub(crate) fn on_peer_cannot_fetch(&mut self, cluster: &Cluster, missing_entry: DigestEntry) {
-        let has_capacity = cluster.endpoint(missing_entry.id).is_some()
-            || self.count(|need| need.doubt.is_some()) < UNKNOWN_OWNER_TRACKING_LIMIT;
-        if has_capacity && !matches!(self.doubt(missing_entry.id), Some(ReplicaLag::CatchingUp { .. })) {
+        if self.can_doubt(cluster, missing_entry.id)
+            && !matches!(self.doubt(missing_entry.id), Some(ReplicaLag::CatchingUp { .. }))
+        {
             self.set_doubt(missing_entry.id, ReplicaLag::ReportedByPeer { missing: missing_entry });
         }
+    }
+
+    /// Records that a peer's lookups have the change `missing`, which this joining node lacks. Returns whether
+    /// the owner is now doubted.
+    pub(crate) fn on_health_change_missed(&mut self, cluster: &Cluster, missing: DigestEntry) -> bool {
+        let is_catching_up = matches!(self.doubt(missing.id), Some(ReplicaLag::CatchingUp { .. }));
+        if !is_catching_up && self.can_doubt(cluster, missing.id) {
+            self.set_doubt(missing.id, ReplicaLag::CatchingUp { missing });
+        }
+        self.is_doubted(missing.id)
+    }
+
+    /// Returns whether this node is still asking for health keys without which it has to doubt an owner.
+    pub(crate) fn is_polling_doubted_owner(&self, cluster: &Cluster) -> bool {
+        self.by_owner.iter().any(|(&id, need)| {
+            matches!(need.doubt, Some(ReplicaLag::CatchingUp { .. }))
+                && need.health_poll.is_some()
+                && cluster.endpoint(id).is_some()
+                && !self.is_rejected_locally(id)
+        })
+    }
+
+    fn can_doubt(&self, cluster: &Cluster, id: NodeId) -> bool {
+        cluster.endpoint(id).is_some()
+            || self.count(|need| need.doubt.is_some()) < UNKNOWN_OWNER_TRACKING_LIMIT
     }
 
     /// Stops tracking the owner `id`, because the owner itself has stated a version that this node already

@@ -71,6 +71,12 @@ pub struct MemberStatus {
 }
 
 impl Membership {
+    /// Returns whether the local node has joined its cluster, even if it is stopping by now.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        self.has_joined
+    }
+
     /// Builds the snapshot from all `members`, including the local node.
     ///
     /// `descriptions` supplies the zone and weight of each node. `has_joined` says whether the local node has

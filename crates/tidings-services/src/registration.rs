@@ -80,6 +80,10 @@ pub struct Registration {
     #[doc(hidden)]
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub consul: Option<serde_json::Value>,
+    /// How an agent recognises the process that it has drained, so that the key alone can restore the drain.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained_process: Option<serde_json::Value>,
 }
 
 /// The health of a service instance, as reported by its node.
@@ -148,6 +152,7 @@ impl Registration {
             reason: None,
             checked: None,
             consul: None,
+            drained_process: None,
         }
     }
 

@@ -19,6 +19,8 @@ mod protocol_tuning;
 
 mod simulation_settings;
 
+pub(crate) mod starting_node;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -29,15 +31,14 @@ use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
 use crate::change_request_handler::ChangeRequestHandler;
-use crate::cluster_queries;
 use crate::error::Error;
 use crate::key_file::KeySource;
 use crate::memory_network::Network;
-use crate::net;
-use crate::seeds;
+use crate::seeds::SavedAnswers;
 use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
+use crate::{cluster_queries, net, seeds};
 
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).
 ///
@@ -85,6 +86,7 @@ pub struct Builder {
     advertise: Vec<SocketAddr>,
     seeds: Vec<String>,
     neighbours: Vec<String>,
+    saved_seed_addresses: SavedAnswers,
     /// Whether the node must meet another node before it counts as joined.
     expects_other_nodes: bool,
     data_dir: Option<PathBuf>,
@@ -126,6 +128,7 @@ impl Builder {
             advertise: Vec::new(),
             seeds: Vec::new(),
             neighbours: Vec::new(),
+            saved_seed_addresses: SavedAnswers::new(),
             expects_other_nodes: false,
             data_dir: None,
             renamed_from: None,

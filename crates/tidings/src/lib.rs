@@ -127,6 +127,8 @@ pub use tidings_core::{
 
 pub use builder::Builder;
 #[doc(hidden)]
+pub use builder::starting_node::StartingNode;
+#[doc(hidden)]
 pub use compat::*;
 #[doc(hidden)]
 pub use disk::fsync;

@@ -325,7 +325,16 @@ impl LiveSnapshot {
                     keys.remove_mut(key);
                 });
             }
-            EventKind::Joined | EventKind::Restarted => self.update_node(core, &event.node, |_| {}),
+            EventKind::Joined => self.update_node(core, &event.node, |_| {}),
+            // A program that starts the same way writes the same versions again. That causes no event, although
+            // the lifetimes are new.
+            EventKind::Restarted => self.update_node(core, &event.node, |keys| {
+                for key in keys.clone().keys() {
+                    if let Some((_, current)) = core.value(&event.node, key) {
+                        keys.insert_mut(key.clone(), CachedValue::new(current));
+                    }
+                }
+            }),
             EventKind::Live | EventKind::Unreachable { .. } | EventKind::Departed => {
                 self.update_node(core, &event.node, |_| {});
                 if event.kind == EventKind::Live {

@@ -10,6 +10,7 @@ pub(crate) mod join_attempt;
 pub(crate) mod join_status;
 mod system_dns_config;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -105,7 +106,19 @@ pub(crate) struct ResolvedSeeds {
     pub has_looked_up_all_seeds: bool,
 }
 
+/// The addresses that each seed had in the node's previous run.
+pub(crate) type SavedAnswers = BTreeMap<String, Vec<SocketAddr>>;
+
 impl ResolvedSeeds {
+    fn fill_in(&mut self, mut saved_answers: SavedAnswers) {
+        for (seed, addresses) in &mut self.seeds {
+            if let Some(saved) = saved_answers.remove(seed) {
+                *addresses = saved;
+            }
+        }
+        self.has_looked_up_all_seeds |= self.seeds.iter().all(|(_, addresses)| !addresses.is_empty());
+    }
+
     /// Returns the seeds as they were configured, without their addresses.
     pub(crate) fn configured_seeds(&self) -> Vec<Seed> {
         self.seeds.iter().map(|(seed, _)| Seed(seed.clone())).collect()
@@ -164,6 +177,8 @@ impl ContactPoints {
 
 /// The maximum number of addresses that are used from all seeds together.
 const MAX_SEED_ADDRESSES: usize = 1_024;
+/// How long DNS may be silent about a seed before its saved addresses are used.
+const SAVED_ANSWER_DELAY: Duration = Duration::from_millis(200);
 /// How long a starting node waits for the first seed to resolve.
 const FIRST_SEED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer a starting node waits for the remaining seeds to resolve.
@@ -202,11 +217,12 @@ pub(crate) async fn wait_for_initial_addresses(
 /// Spawns a task that resolves `seeds` repeatedly, until the returned receiver is dropped.
 pub(crate) fn spawn_resolver(
     seeds: Vec<Seed>,
+    saved_answers: SavedAnswers,
     isolation: &NoLivePeersFlag,
 ) -> watch::Receiver<ResolvedSeeds> {
     let (sender, receiver) = watch::channel(unresolved_seeds(&seeds));
     if !seeds.is_empty() {
-        tokio::spawn(run_resolver(seeds, sender, isolation.clone(), resolve));
+        tokio::spawn(run_resolver(seeds, saved_answers, sender, isolation.clone(), resolve));
     }
     receiver
 }
@@ -266,6 +282,7 @@ pub(crate) async fn resolve_once(
 /// When a lookup fails, a name keeps its previous addresses, unless the failure says that the name has none.
 async fn run_resolver<R>(
     seeds: Vec<Seed>,
+    mut saved_answers: SavedAnswers,
     resolved: watch::Sender<ResolvedSeeds>,
     isolation: NoLivePeersFlag,
     resolve: impl Fn(String) -> R,
@@ -282,6 +299,7 @@ async fn run_resolver<R>(
         })
         .collect();
     let mut lookups = JoinSet::new();
+    let saved_answers_apply_at = Instant::now() + SAVED_ANSWER_DELAY;
     let has_hostnames = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
     loop {
         if !has_hostnames && resolved.borrow().has_looked_up_all_seeds {
@@ -306,6 +324,9 @@ async fn run_resolver<R>(
         tokio::select! {
             Some(Ok((index, result))) = lookups.join_next() => {
                 schedules[index].record_result(&seeds[index], &result, isolation.get());
+                if result.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
+                    saved_answers.remove(&seeds[index].0);
+                }
                 let is_complete = schedules.iter().all(|schedule| schedule.next_lookup_at.is_some());
                 resolved.send_if_modified(|current| {
                     let previous = current.clone();
@@ -318,6 +339,9 @@ async fn run_resolver<R>(
                     current.has_looked_up_all_seeds |= is_complete;
                     *current != previous
                 });
+            }
+            () = sleep_until(saved_answers_apply_at), if !saved_answers.is_empty() => {
+                resolved.send_modify(|current| current.fill_in(std::mem::take(&mut saved_answers)));
             }
             () = sleep_until(next_lookup_at) => {}
             () = resolved.closed() => return,
@@ -504,7 +528,7 @@ mod tests {
             }
         };
         let (sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
-        tokio::spawn(run_resolver(seeds, sender, NoLivePeersFlag::default(), resolve));
+        tokio::spawn(run_resolver(seeds, SavedAnswers::new(), sender, NoLivePeersFlag::default(), resolve));
         let started_at = Instant::now();
         assert!(!wait_for_initial_addresses(&mut resolved).await.is_empty());
         assert!(started_at.elapsed() < Duration::from_secs(1), "a silent name delays nobody");
@@ -535,7 +559,7 @@ mod tests {
         };
         let seeds = vec![Seed::new("all:1").unwrap()];
         let (sender, resolved) = watch::channel(unresolved_seeds(&seeds));
-        tokio::spawn(run_resolver(seeds, sender, isolation.clone(), resolve));
+        tokio::spawn(run_resolver(seeds, SavedAnswers::new(), sender, isolation.clone(), resolve));
         tokio::time::sleep(Duration::from_secs(8)).await;
         isolation.set(false);
         tokio::time::sleep(Duration::from_secs(70)).await;
@@ -556,7 +580,7 @@ mod tests {
             let (sender, resolved) = watch::channel(unresolved_seeds(&seeds));
             let isolation = NoLivePeersFlag::default();
             isolation.set(false);
-            let mut task = tokio::spawn(run_resolver(seeds, sender, isolation, resolve));
+            let mut task = tokio::spawn(run_resolver(seeds, SavedAnswers::new(), sender, isolation, resolve));
             assert!(
                 timeout(MAX_RESOLVE_INTERVAL + MIN_RESOLVE_INTERVAL, &mut task).await.is_err(),
                 "it lasts as long as the receiver"
@@ -630,5 +654,25 @@ mod tests {
         assert_eq!(default_listen_address(&mut resolved, false).await, loopback, "a diagnosis must not wait");
         sender.send_replace(unresolved_seeds(&[Seed::new("127.0.0.1:1").unwrap()]));
         assert_eq!(default_listen_address(&mut resolved, true).await, loopback);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn saved_answer_only_bridges_the_silence_of_dns() {
+        let [saved, fresh] = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 1)));
+        for (delay_ms, first) in [(100, fresh), (5_000, saved)] {
+            let seeds = vec![Seed::new("seed.test:1").unwrap()];
+            let (sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
+            let resolve = move |_| async move {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                Ok(vec![fresh])
+            };
+            let saved_answers = [("seed.test:1".to_owned(), vec![saved])].into();
+            tokio::spawn(run_resolver(seeds, saved_answers, sender, NoLivePeersFlag::default(), resolve));
+            let started_at = Instant::now();
+            assert_eq!(wait_for_initial_addresses(&mut resolved).await, [first]);
+            assert!(started_at.elapsed() <= SAVED_ANSWER_DELAY);
+            tokio::time::sleep(Duration::from_millis(delay_ms + 200)).await;
+            assert_eq!(resolved.borrow().addresses(), [fresh]);
+        }
     }
 }

@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{ContestedName, Gossiper, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
-use tidings_services::ContactHistory;
-use tidings_services::NodeDescription;
+use tidings_services::{ContactHistory, NodeDescription};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -387,21 +386,27 @@ impl DriverStateView<'_> {
         Some(format!("{names} {verb} not responding: check that {subject_runs}, and check {network}"))
     }
 
+    /// Returns the members from before this node's restart of which it has learned nothing since.
+    pub(crate) fn missing_members(&self) -> Vec<NodeName> {
+        let remembered = self.stats.missing_previous_members.iter();
+        let mut missing: BTreeSet<_> =
+            remembered.filter(|name| self.core.address_and_generation(name).is_none()).collect();
+        if !missing.is_empty() {
+            for forgotten in self.core.forgotten_nodes(self.now.moment) {
+                missing.remove(&forgotten.name);
+            }
+        }
+        missing.into_iter().cloned().collect()
+    }
+
     /// Returns a warning about members from before this node's restart that are unknown now, for example
     /// because they did not come back after a power cut.
     fn missing_nodes_warning(&self) -> Option<String> {
-        if self.stats.missing_previous_members.is_empty()
-            || self.core.heartbeat().0 < ROUNDS_BEFORE_MISSING_NODES_WARNING
-        {
+        if self.core.heartbeat().0 < ROUNDS_BEFORE_MISSING_NODES_WARNING {
             return None;
         }
-        let now = self.now.moment;
-        let known_names: BTreeSet<_> = self.core.members(now).into_iter().map(|member| member.name).collect();
-        let forgotten_names: BTreeSet<_> =
-            self.core.forgotten_nodes(now).into_iter().map(|forgotten| forgotten.name).collect();
-        let is_missing = |name: &&NodeName| !known_names.contains(*name) && !forgotten_names.contains(*name);
-        let missing: Vec<_> =
-            self.stats.missing_previous_members.iter().filter(is_missing).map(ToString::to_string).collect();
+        let missing: Vec<_> = self.missing_members().iter().map(ToString::to_string).collect();
+        let known_count: usize = self.core.member_counts().iter().map(|(_, count)| count).sum();
         (!missing.is_empty()).then(|| {
             format!(
                 "{} {} in the cluster before this node restarted, but {} now missing: check that {}",
@@ -409,7 +414,7 @@ impl DriverStateView<'_> {
                 if missing.len() == 1 { "was" } else { "were" },
                 if missing.len() == 1 { "is" } else { "are" },
                 // If this node knows no other node, it is most likely the one that is cut off.
-                if known_names.len() > 1 {
+                if known_count > 1 {
                     "each missing node is running, or remove the nodes that were shut down permanently"
                 } else {
                     "this machine can reach the other nodes, or remove those that were shut down permanently"

@@ -8,18 +8,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
+use tidings_services::{Label, Registration};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::initial_state::{write_initial_keys, write_initial_state};
+use super::starting_node::StartingNode;
 use super::{Builder, bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
 use crate::disk::{Disk, RecoveredState};
 use crate::doctor::{self, Diagnosis};
 use crate::driver::local_address::LocalAddressState;
 use crate::driver::{Driver, DriverParams};
-use crate::encryption;
 use crate::error::Error;
-use crate::event_reader;
 use crate::fault_injection::FaultInjector;
 use crate::key_file::KeySource;
 use crate::node::Node;
@@ -29,6 +29,7 @@ use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::socket::{self, DatagramSocket, Sockets};
 use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
+use crate::{encryption, event_reader};
 
 /// The number of commands that can be queued for the driver. Further callers wait for space.
 const COMMAND_QUEUE_CAPACITY: usize = 256;
@@ -81,13 +82,28 @@ impl Builder {
     }
 
     pub(super) async fn start_on_current_runtime(self) -> Result<Node, Error> {
+        self.start_with_instances(|_| Vec::new()).await
+    }
+
+    /// Sets what the seeds' names resolved to in the previous run, for use while DNS is silent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn saved_seed_addresses(self, saved_seed_addresses: seeds::SavedAnswers) -> Self {
+        Self { saved_seed_addresses, ..self }
+    }
+
+    /// Starts the node on the current runtime, with the further instances that `restore` returns.
+    #[doc(hidden)]
+    pub async fn start_with_instances(
+        mut self,
+        restore: impl FnOnce(&StartingNode<'_>) -> Vec<(Label, Label, Registration)>,
+    ) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
         self.initial_state_error.clone().map_or(Ok(()), Err)?;
-        let are_neighbours = !self.neighbours.is_empty();
         let seeds = self.parse_seeds_or_neighbours()?;
         let has_seeds = !seeds.is_empty();
         let isolation = NoLivePeersFlag::default();
-        let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation);
+        let mut resolved_seeds = seeds::spawn_resolver(seeds, self.saved_seed_addresses.clone(), &isolation);
         let (listen, sockets) = self.open_sockets(&mut resolved_seeds).await?;
         let bind_error = |source| Error::Bind { address: listen, source };
         let bound_address = sockets.0.local_addr().map_err(bind_error)?;
@@ -107,18 +123,20 @@ impl Builder {
         let seed_addresses =
             if has_seeds { seeds::wait_for_initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
         let cluster = config.cluster.clone();
+        let has_intact_state = saved_state.is_some() && damage.is_empty();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
         let mut core =
             Gossiper::with_extended_config(config, self.extended_config, identity, rng_seed, clock.now())?;
-        if !are_neighbours {
+        if self.neighbours.is_empty() {
             core.handle_remembered_peers(peer_addresses.clone());
         }
         let contact_points = ContactPoints {
-            are_neighbours,
+            are_neighbours: !self.neighbours.is_empty(),
             resolved: has_seeds.then_some(resolved_seeds),
             is_node_isolated: isolation,
         };
         contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
+        self.initial_instances.extend(restore(&StartingNode { core: &core, has_intact_state }));
         let description =
             write_initial_state(&mut core, clock.now(), &self.node_description, &self.initial_instances)?;
         for (keys, lifetime) in self.initial_key_batches {

@@ -360,7 +360,11 @@ impl Driver {
         let resolved_seeds = if seeds.is_empty() {
             None
         } else {
-            Some(seeds::spawn_resolver(seeds, &self.contact_points.is_node_isolated))
+            Some(seeds::spawn_resolver(
+                seeds,
+                seeds::SavedAnswers::new(),
+                &self.contact_points.is_node_isolated,
+            ))
         };
         self.stats.seeds.clone_from(&resolved_seeds);
         let addresses =

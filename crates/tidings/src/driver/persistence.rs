@@ -9,19 +9,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{MemberState, PersistMark, SavePayload, SaveRequest};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::WriteReplySender;
 use super::keyring_manager::publish_own_description;
-use super::{Driver, SavedPeers, join_task_if_running, respond};
+use super::{Driver, SavedPeers, WriteReplySender, join_task_if_running, respond};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::status_builder::DriverStats;
-use tidings_core::Gossiper;
-use tidings_core::Version;
+use tidings_core::{Gossiper, MemberState, PersistMark, SavePayload, SaveRequest, Version};
 use tokio::task::JoinHandle;
 
 /// How long a save of the node's state may take before it counts as overdue. Writes that need not be durable
@@ -315,6 +312,9 @@ impl StateSaver<'_> {
         self.stats
             .missing_previous_members
             .retain(|name| members.binary_search(name).is_err() && !gone_names.contains(name));
+        if self.core.has_joined() && has_outlasted_absent_members(self.core) {
+            self.stats.missing_previous_members.clear();
+        }
         members.extend(self.stats.missing_previous_members.iter().cloned());
         members.sort_unstable();
         let peers = (self.core.peer_addresses(MAX_SAVED_PEERS), members);
@@ -366,4 +366,10 @@ impl StateSaver<'_> {
             );
         }
     }
+}
+
+/// Returns whether the node has run for so long that it would have forgotten a member that was absent all along.
+fn has_outlasted_absent_members(core: &Gossiper) -> bool {
+    let rounds = u32::try_from(core.heartbeat().0).unwrap_or(u32::MAX);
+    core.config().interval.saturating_mul(rounds) >= core.config().effective_forget_after()
 }

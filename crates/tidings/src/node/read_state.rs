@@ -116,6 +116,19 @@ impl Node {
         self.inspect_state(|view| view.core.unresponsive_nodes(view.now.moment)).await
     }
 
+    /// Returns the members that this node remembers from before its restart, but whose state it has not received
+    /// since, sorted by name. Their keys are unknown rather than absent. A member stays missing until it returns,
+    /// is [removed](Self::remove), or has been absent for [`forget_after`](crate::Builder::forget_after).
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn missing_members(&self) -> Result<Vec<NodeName>, Error> {
+        self.inspect_state(|view| view.missing_members()).await
+    }
+
     /// Returns the forgotten nodes for which this node still holds a death certificate, sorted by name. A
     /// node is forgotten after a long absence, or when it is [removed](Self::remove).
     ///

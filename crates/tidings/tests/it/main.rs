@@ -21,6 +21,7 @@ mod node_maintenance;
 mod prefix_replacement;
 mod pubsub;
 mod rate_limit;
+mod reader_agreement;
 mod restarts;
 mod service_discovery;
 mod service_drain;

@@ -146,3 +146,22 @@ async fn cluster_without_seeds_that_restarts_at_once_joins_with_all_its_state() 
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn remembered_member_is_missing_until_it_is_forgotten() {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let bob = builder("bob", &network).seeds(["ann", "cid"]).data_dir(dir.path()).forget_after(10 * MINUTE);
+    let ann = builder("ann", &network).start().await.unwrap();
+    let first_run = bob.clone().start().await.unwrap();
+    first_run.joined().await.unwrap();
+    first_run.stop_for_restart().await.unwrap();
+    ann.stop().await;
+
+    let _cid = builder("cid", &network).start().await.unwrap();
+    let bob = bob.rng_seed(1).start().await.unwrap();
+    tokio::time::sleep(9 * MINUTE).await;
+    assert_eq!(bob.missing_members().await.unwrap(), [ann.name().clone()]);
+    tokio::time::sleep(2 * MINUTE).await;
+    assert!(bob.missing_members().await.unwrap().is_empty());
+}

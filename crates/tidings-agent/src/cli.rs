@@ -244,6 +244,11 @@ pub(crate) enum Command {
     ///
     /// Prints which settings changed, and which need a restart. Fails if a file is invalid.
     Reload(ClientArgs),
+    /// Restart the running agent, without taking its services out of lookups
+    ///
+    /// The agent needs a data directory. It checks its configuration, and then replaces itself with the installed
+    /// program, keeping its process ID. The command returns once the agent responds again.
+    Restart(ClientArgs),
     /// Leave the cluster gracefully and stop the agent
     Leave {
         #[command(flatten)]

@@ -19,6 +19,9 @@ pub(crate) enum ConfigCommand {
     /// Accepts the same flags as `tidings agent`, but does not start an agent. Exits with code 2 if the
     /// configuration is invalid.
     Show {
+        /// Also fail for an invalid HCL file of Consul's, which the agent would skip
+        #[arg(long)]
+        strict: bool,
         #[command(flatten)]
         flags: AgentFlags,
         #[command(flatten)]
@@ -28,7 +31,7 @@ pub(crate) enum ConfigCommand {
 
 /// Runs `tidings config show`. Prints the settings, and then returns an error if they are invalid.
 pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
-    let ConfigCommand::Show { flags, output_args: OutputArgs { output: format } } = command;
+    let ConfigCommand::Show { strict, flags, output_args: OutputArgs { output: format } } = command;
     let resolved = ResolvedConfig::resolve(flags)?;
     resolved.print_warnings();
     for warning in resolved.config.unreadable_file_warnings() {
@@ -37,5 +40,5 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     show::print_settings(&resolved, *format)?;
     // Validation comes last, so that the table is also shown for an invalid configuration.
     resolved.config.validate()?;
-    resolved.config.check_consul_definitions()
+    resolved.config.check_consul_definitions(*strict)
 }

@@ -18,7 +18,10 @@ use crate::shell_completion;
 const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     (
         "Cluster",
-        &["agent", "members", "status", "wait", "join", "leave", "remove", "keyring", "config", "reload"],
+        &[
+            "agent", "members", "status", "wait", "join", "leave", "remove", "keyring", "config", "reload",
+            "restart",
+        ],
     ),
     ("Keys", &["get", "set", "delete", "state", "watch"]),
     ("Services", &["service", "services", "maintenance", "pick", "route"]),
@@ -42,6 +45,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ),
     ("join", ["tidings join 10.0.0.7", "tidings join 10.0.0.7 api-2.example.org:8434"]),
     ("reload", ["tidings reload", "tidings reload -o json"]),
+    ("restart", ["tidings restart", "tidings restart --api 127.0.0.1:8445"]),
     ("leave", ["tidings leave", "tidings leave --api 127.0.0.1:8445"]),
     ("remove", ["tidings remove api-3", "tidings remove api-3.eu.example.org -o json"]),
     ("keyring generate", ["tidings keyring generate > keys", "tidings keyring generate >> keys"]),

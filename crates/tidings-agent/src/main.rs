@@ -10,8 +10,8 @@ use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
 use tidings_cli::{
     join_command, key_and_status_commands, keyring_command, maintenance_command, member_commands,
-    pubsub_commands, reload_command, service_commands, timeline_command, trace_write_command, wait_command,
-    watch_command, why_and_views_commands,
+    pubsub_commands, reload_command, restart_command, service_commands, timeline_command,
+    trace_write_command, wait_command, watch_command, why_and_views_commands,
 };
 use tidings_daemon::process;
 
@@ -93,6 +93,7 @@ fn run_command(command: Command) -> ExitCode {
         Command::Remove { node, client_args } => member_commands::run_remove(&node, &client_args),
         Command::Join(args) => join_command::run(&args),
         Command::Reload(client_args) => reload_command::run(&client_args),
+        Command::Restart(client_args) => restart_command::run(&client_args),
         Command::Leave { client_args } => key_and_status_commands::run_leave(&client_args),
         Command::Wait(args) => wait_command::run(&args),
         #[cfg(feature = "cassandra")]

@@ -1,4 +1,4 @@
-//! The JSON bodies of the routes that make a running agent join a cluster or reload its configuration.
+//! The JSON bodies of the routes that make a running agent join a cluster, reload its configuration or restart.
 
 use std::net::SocketAddr;
 
@@ -40,6 +40,14 @@ pub struct JoinAttemptBody {
     /// What to do about a failure. Absent if the join succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
+}
+
+/// The confirmation that the agent is restarting.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RestartBody {
+    pub name: String,
+    /// The generation that is ending. The agent is back once its status shows another one.
+    pub generation: u64,
 }
 
 /// The result of reloading the configuration.

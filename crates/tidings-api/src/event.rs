@@ -51,6 +51,9 @@ pub struct EventBody {
     /// In a `gap` event, the number of changes that the client missed, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missed: Option<u64>,
+    /// In a `synced` event, the members from before the agent's restart whose keys are unknown rather than absent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 impl EventBody {
@@ -116,6 +119,7 @@ impl EventBody {
             end: None,
             remembered_for_ms: None,
             missed: None,
+            missing: Vec::new(),
         }
     }
 }

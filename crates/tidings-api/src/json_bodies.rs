@@ -468,6 +468,9 @@ pub struct StatusBody {
     /// agent tracks these nodes only while some client requests the status at least every ten seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unanswered: Vec<OneWayNodeBody>,
+    /// The members from before the agent's restart whose state has not arrived since.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
     /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not
     /// affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -700,6 +703,7 @@ impl StatusBody {
             notes,
             seeds,
             unanswered: Vec::new(),
+            missing: Vec::new(),
             loopback: None,
             maintenance: false,
         }

@@ -65,7 +65,16 @@ pub struct PublishReceiptBody {
     pub node: String,
     /// The sequence number of the message. Messages are numbered per node and topic.
     pub seq: u64,
+    /// Whether the agent is out of contact with its cluster. Other nodes then get the message only if contact
+    /// resumes while the message is retained.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_off: bool,
 }
+
+/// The name of the event that tells a subscriber that its agent is out of contact with the cluster.
+pub const CUT_OFF_EVENT: &str = "cut-off";
+/// The name of the event that follows once the agent is in contact again.
+pub const IN_CONTACT_EVENT: &str = "in-contact";
 
 /// An item in a subscriber's stream: a query, a message, or a notice of missed messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -25,6 +25,9 @@ trait WatchSource {
     /// Fetches the current list.
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError>;
 
+    /// Returns whether the list would show the member `name` even while that member is down.
+    fn includes_absent_member(&self, name: &str) -> bool;
+
     /// Blocks until the list may no longer have this `fingerprint`. Spurious wakeups are allowed.
     fn wait_for_change(&self, client: &AgentClient, fingerprint: &str);
 }
@@ -121,6 +124,12 @@ fn fetch_complete_list(
 ) -> Result<Snapshot, FetchError> {
     let status = fetch_status_if_ready(client)?;
     join_tracker.check(&status).map_err(FetchError::Incomplete)?;
+    if status.missing.iter().any(|name| source.includes_absent_member(name)) {
+        return Err(FetchError::Incomplete(
+            "a member has been missing since the agent restarted, so its keys are unknown; run `tidings status` \
+             to see which, and start or remove it",
+        ));
+    }
     let snapshot = source.fetch(client)?;
     // The agent may have restarted, or begun to leave, between the two requests.
     if fetch_status_if_ready(client)?.generation != status.generation {

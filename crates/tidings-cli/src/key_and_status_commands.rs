@@ -23,10 +23,9 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
-use crate::loopback_warning;
 use crate::member_commands::MemberCounts;
 use crate::output::{self, Column, OutputFormat};
-use crate::{key_search, service_health, suspicion_table};
+use crate::{key_search, loopback_warning, service_health, suspicion_table};
 
 /// The arguments of `tidings state`.
 #[derive(Debug, Args)]
@@ -97,7 +96,6 @@ pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
     let prefix = args.key.as_deref().or(args.prefix.as_deref());
     let node = args.node.as_ref().or(args.owner.as_ref());
     if let (Some(prefix), None) = (prefix, node) {
-        key_search::warn_if_not_joined(&client);
         key_search::warn_if_key_names_node(&client, "state", prefix);
     }
     let path = format!("/v1/kv?live={}&prefix={}", args.live, percent_encode(prefix.unwrap_or_default()));
@@ -110,7 +108,12 @@ pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
                 response.map_err(|error| key_search::explain_unknown_node(&client, node, error))?;
             body
         }
-        None => client.get(&path)?,
+        None => {
+            // A person sees the warning, whereas a program would take the list for complete.
+            let is_for_person = matches!(format, OutputFormat::Table | OutputFormat::Wide);
+            key_search::warn_if_incomplete(&client);
+            client.get(&format!("{path}&partial={is_for_person}"))?
+        }
     };
     if let Some(key) = &args.key {
         body = key_search::retain_key(&body, key)?;
@@ -586,14 +589,13 @@ mod tests {
             unencrypted: vec!["api-2".to_owned()],
             notes: vec![],
             seeds: vec![],
+            missing: Vec::new(),
             unanswered: vec![],
             loopback: None,
             maintenance: false,
         };
-        assert_eq!(
-            format_status_table(&status, "none registered", false).lines().next(),
-            Some("this node is healthy")
-        );
+        let healthy_table = format_status_table(&status, "none registered", false);
+        assert_eq!(healthy_table.lines().next(), Some("this node is healthy"));
         status.warnings.push("something is odd: mend it".to_owned());
         status.notes.push("something is worth a look".to_owned());
         status.api_socket = Some("unix:/run/t.sock".to_owned());

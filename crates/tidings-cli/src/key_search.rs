@@ -24,21 +24,37 @@ pub(crate) fn retain_key(body: &str, key: &str) -> Result<String, CliError> {
     Ok(Value::Array(nodes).to_string())
 }
 
-/// Warns if the agent has not joined its cluster, because a search would then miss the keys of
-/// other nodes.
-pub(crate) fn warn_if_not_joined(client: &AgentClient) {
-    let status = client.get("/v1/status").ok().and_then(|body| serde_json::from_str::<Value>(&body).ok());
-    if status.is_some_and(|status| status["joined"] == false) {
+/// Warns if a search of all nodes misses keys, because the agent does not have them.
+pub(crate) fn warn_if_incomplete(client: &AgentClient) {
+    let status =
+        client.get("/v1/status").ok().and_then(|body| serde_json::from_str::<StatusBody>(&body).ok());
+    if let Some(status) = status {
+        warn_of_gaps(status.joined != Some(false), &status.missing);
+    }
+}
+
+pub(crate) fn warn_of_gaps(has_joined: bool, missing: &[String]) {
+    if !has_joined {
         print_warning("the keys of other nodes may be missing: this node has not joined its cluster yet");
+    } else if !missing.is_empty() {
+        let names = format_truncated_list(missing, MAX_LISTED_OWNERS);
+        print_warning(&format!(
+            "the keys of {names} are unknown since the agent restarted: see `tidings status`"
+        ));
     }
 }
 
 /// Returns the full name of the node that `--owner` names, and warns if the agent knows no such node.
 pub(crate) fn resolve_owner(client: &AgentClient, owner: &str) -> Result<String, CliError> {
+    let status = client
+        .get("/v1/status")
+        .map_err(CliError::from)
+        .and_then(|body| output::parse_response::<StatusBody>(&body));
     if owner == "@self" {
-        return Ok(output::parse_response::<StatusBody>(&client.get("/v1/status")?)?.name);
+        return Ok(status?.name);
     }
-    Ok(find_member(client, owner).unwrap_or_else(|| {
+    let missing = status.map(|status| status.missing).unwrap_or_default();
+    Ok(find_member(client, owner, &missing).unwrap_or_else(|| {
         print_warning(&format!("no node named {owner} is known yet: `tidings members` lists the nodes"));
         owner.to_owned()
     }))
@@ -54,7 +70,7 @@ pub(crate) fn warn_if_key_names_node(client: &AgentClient, command: &str, key: &
 /// Returns advice to use `--owner` if `key` has the form `NODE/KEY` with another node's name.
 pub(crate) fn owner_flag_hint(client: &AgentClient, key: &str) -> Option<String> {
     let (name, rest) = key.split_once('/')?;
-    let owner = find_member(client, name)?;
+    let owner = find_member(client, name, &[])?;
     let is_own_node = resolve_owner(client, "@self").is_ok_and(|own_name| own_name == owner);
     let arguments = format!("{} --owner {}", shell_quote(rest), shell_quote(&owner));
     (!is_own_node).then(|| format!("if you mean the key {rest:?} of node {name}, write `{arguments}`"))
@@ -62,10 +78,10 @@ pub(crate) fn owner_flag_hint(client: &AgentClient, key: &str) -> Option<String>
 
 /// Returns the full name of the member with this full or short name. Errors are ignored, because the callers
 /// report them with their next request.
-fn find_member(client: &AgentClient, name: &str) -> Option<String> {
+fn find_member(client: &AgentClient, name: &str, missing: &[String]) -> Option<String> {
     NodeName::new(name).ok()?;
     let members: Vec<MemberBody> = serde_json::from_str(&client.get("/v1/members").ok()?).ok()?;
-    let names = || members.iter().map(|member| member.name.as_str());
+    let names = || members.iter().map(|member| &member.name).chain(missing).map(String::as_str);
     names().find(|member| *member == name).or_else(|| expand_short_name(name, names())).map(str::to_owned)
 }
 

@@ -19,6 +19,7 @@ pub mod member_filter;
 pub mod output;
 pub mod pubsub_commands;
 pub mod reload_command;
+pub mod restart_command;
 pub mod service_commands;
 mod service_health;
 mod suspicion_table;

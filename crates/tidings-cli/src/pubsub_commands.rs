@@ -14,7 +14,7 @@ use clap::{Args, value_parser};
 use tidings::Value;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{ProblemBody, ValueBody};
-use tidings_api::likely_mistakes::parse_duration_arg;
+use tidings_api::likely_mistakes::{parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timestamps::elapsed_since;
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};
@@ -127,7 +127,9 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
             Some(message) if message != "-" => message.into_bytes(),
             _ => read_value_from_stdin()?,
         };
-        return print_receipt(&client.post_bytes(&topic_url_path(&topic), &message)?, &client_args);
+        let receipt = client.post_bytes(&topic_url_path(&topic), &message)?;
+        warn_if_newly_cut_off(&receipt, &mut false)?;
+        return print_receipt(&receipt, &client_args);
     }
     if matches!(client_args.output_args.output, OutputFormat::Json | OutputFormat::Jsonl) {
         return publish_lines(&client, &topic, |receipt| print_receipt(receipt, &client_args));
@@ -160,6 +162,7 @@ fn publish_lines(
         // The note is best effort, because stderr may be closed.
         let _ = writeln!(io::stderr(), "{note}");
     };
+    let mut was_cut_off = false;
     let mut stdin = io::stdin().lock();
     loop {
         let mut line = Vec::new();
@@ -180,8 +183,17 @@ fn publish_lines(
             return Err(CliError::new(ExitKind::Failed, message, "publish shorter lines"));
         }
         let receipt = client.post_bytes_patiently(&topic_url_path(topic), message, &mut report_wait)?;
+        warn_if_newly_cut_off(&receipt, &mut was_cut_off)?;
         on_receipt(&receipt)?;
     }
+}
+
+fn warn_if_newly_cut_off(receipt: &str, was_cut_off: &mut bool) -> Result<(), CliError> {
+    let PublishReceiptBody { cut_off, .. } = output::parse_response(receipt)?;
+    if !std::mem::replace(was_cut_off, cut_off) && cut_off {
+        print_warning("the agent is cut off from its cluster, so other nodes may not get the message");
+    }
+    Ok(())
 }
 
 fn print_receipt(body: &str, client_args: &ClientArgs) -> Result<(), CliError> {

@@ -11,7 +11,7 @@ use crate::key_and_status_commands::new_client;
 use crate::output;
 
 /// How long to wait for the agent. It waits up to 35 seconds for its files, possibly after another reload.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Runs `tidings reload`.
 pub fn run(client_args: &ClientArgs) -> Result<(), CliError> {

@@ -12,7 +12,7 @@ use crate::client::{AgentClient, RequestError};
 
 /// The text in the `reason` field of a drained service instance. Nodes gossip and compare this text, so it is
 /// reworded only for display.
-const DRAINED_REASON: &str = "it was drained";
+pub(crate) const DRAINED_REASON: &str = "it was drained";
 
 /// How long `tidings status` waits for the list of instances. The timeout is short, so that a slow service
 /// lookup does not hold up the rest of the status.

@@ -13,7 +13,9 @@ use clap::Args;
 use tidings_api::error::CliError;
 use tidings_api::event::EventBody;
 use tidings_api::json_bodies::MemberBody;
+use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::escape_for_terminal;
+use tidings_api::topics::{CUT_OFF_EVENT, IN_CONTACT_EVENT};
 
 use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};
 use crate::key_and_status_commands::{format_value_preview, new_client};
@@ -54,7 +56,7 @@ pub(crate) struct KeyFilter {
 
 impl KeyFilter {
     fn matches(&self, event: &EventBody) -> bool {
-        let is_about_stream = event.kind == "gap" || event.kind == "synced";
+        let is_about_stream = ["gap", "partial", "synced"].contains(&event.kind.as_str());
         // Setting a key to the value that it already had is not a change.
         let is_unchanged = self.only_changes && event.changed == Some(false);
         !is_unchanged && (is_about_stream || self.owner.as_ref().is_none_or(|owner| *owner == event.node))
@@ -74,10 +76,13 @@ pub fn run(args: &WatchArgs) -> Result<(), CliError> {
     if let Some(command) = exec {
         return exec_handler::watch_keys(command, &client, &filter);
     }
-    let path = format!("/v1/events?prefix={}", percent_encode(prefix));
+    let path = format!("/v1/events?partial&prefix={}", percent_encode(prefix));
     let mut phase = None;
     follow_events(&client, &path, |json| {
         let event: EventBody = output::parse_response(json)?;
+        if event.kind == "partial" || event.kind == "synced" {
+            key_search::warn_of_gaps(event.kind == "synced", &event.missing);
+        }
         match client_args.output_args.output {
             _ if !filter.matches(&event) => {}
             OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut phase)?,
@@ -116,7 +121,8 @@ fn print_event(
     }
     match phase {
         _ if event.kind == "gap" => Ok(()),
-        _ if event.kind == "synced" => {
+        Some(StreamPhase::Changes) if event.kind == "synced" => output::print_line(&format_event(event)),
+        _ if event.kind == "synced" || event.kind == "partial" => {
             *phase = Some(StreamPhase::Changes);
             output::print_line("changes:")
         }
@@ -155,7 +161,7 @@ pub(crate) fn follow_events(
 /// Passes the events in `stream` to `on_event` and updates `last_event_id`. Returns `Continue` when the
 /// stream ends, or `Break` if `on_event` does.
 ///
-/// Events with an `event:` name carry information about the stream itself, so only their ID is used.
+/// Events with an `event:` name carry information about the stream itself, and are not passed on.
 fn read_sse_events(
     mut stream: impl BufRead,
     last_event_id: &mut String,
@@ -175,6 +181,13 @@ fn read_sse_events(
                 _ => {}
             }
             continue;
+        }
+        match event_name.as_deref() {
+            Some(CUT_OFF_EVENT) => {
+                print_warning("the agent is cut off from its cluster, so messages may be missing");
+            }
+            Some(IN_CONTACT_EVENT) => print_warning("the agent is in contact with its cluster again"),
+            Some(_) | None => {}
         }
         // Only a blank line completes an event. The agent resends an incomplete event after the reconnect.
         if let (None, Some(json)) = (event_name.take(), data.take())

@@ -144,6 +144,14 @@ pub(crate) fn parse_check(
     Ok((check, options))
 }
 
+/// Returns why this agent cannot run the kind of check that `fields` define, if it cannot.
+pub(crate) fn unsupported_reason(fields: &JsonFields, scripts: ScriptPolicy) -> Option<String> {
+    let target = TARGET_FIELDS.into_iter().find(|name| fields.has_non_empty_field(&name.to_lowercase()));
+    let unknown_target = target.filter(|name| !["HTTP", "TCP", "GRPC", "Args"].contains(name));
+    let error = reject_scripts_and_aliases(fields, scripts).err().or(unknown_target.map(unsupported_kind))?;
+    Some(error.reason().trim_start_matches("Invalid check: ").to_owned())
+}
+
 fn invalid_check(reason: &str) -> RequestError {
     RequestError::bad_request(format!("Invalid check: {reason}"))
 }

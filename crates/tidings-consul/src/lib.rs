@@ -29,6 +29,7 @@ pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
 pub use request::{AgentCommand, ApiRequest, ReadRequest, WriteRequest};
 pub use response::{LatestCheckOutputs, ReadResponse};
 pub use service_catalog::{Directory, Host, ServiceEndpoint, WatchScope};
+pub use service_instance::definition_file::directory::DefinitionDirectory;
 pub use service_instance::definition_file::{
     DefinitionError, DefinitionOptions, Definitions, parse_definition_files,
 };

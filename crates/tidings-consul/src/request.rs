@@ -360,6 +360,18 @@ fn parse_read_route(
 }
 
 impl ReadRequest {
+    /// Returns the node that the request is about, if it is about a single one.
+    #[must_use]
+    pub fn node_name(&self) -> Option<&str> {
+        let (ReadEndpoint::CatalogNode(name)
+        | ReadEndpoint::CatalogNodeServices(name)
+        | ReadEndpoint::HealthChecks(HealthCheckSelector::ByNode(name))) = &self.endpoint
+        else {
+            return None;
+        };
+        Some(name)
+    }
+
     fn from_query_params(
         endpoint: ReadEndpoint,
         scope: Option<WatchScope>,

@@ -17,12 +17,12 @@ use crate::check_parser::{ScriptPolicy, parse_check};
 use crate::error::RequestError;
 use crate::health_check::{Check, CheckKind, Status, truncate_output};
 use crate::json_fields::JsonFields;
-use crate::name_conversion;
-use crate::unknown_fields;
 use crate::warnings::Warnings;
+use crate::{name_conversion, unknown_fields};
 use saved::SavedInstance;
 
 pub(crate) mod definition_file;
+mod inheritance;
 mod parser;
 mod saved;
 
@@ -110,6 +110,15 @@ pub struct Instance {
     unfit: Option<String>,
     /// The IDs of the checks that definition files give the instance. `None` unless a file defines it.
     file_check_ids: Option<Vec<String>>,
+    sources: SourceFiles,
+}
+
+/// The names of the files that define an instance and its checks. Earlier releases did not save them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+struct SourceFiles {
+    service: Option<String>,
+    /// The file of each check, by check ID.
+    checks: BTreeMap<String, String>,
 }
 
 /// The default text that explains an instance's maintenance mode when the user gave no reason. Consul clients
@@ -173,6 +182,7 @@ impl Instance {
             check_options: BTreeMap::new(),
             unfit: None,
             file_check_ids: None,
+            sources: SourceFiles::default(),
         };
         for (index, definition) in check_definitions.into_iter().enumerate() {
             let suffix = if has_single_check { String::new() } else { format!(":{}", index + 1) };
@@ -182,35 +192,6 @@ impl Instance {
             instance.upsert_check(check, options);
         }
         Ok(instance)
-    }
-
-    /// Carries state over from `previous`, the instance with the same ID that this registration replaces.
-    ///
-    /// The maintenance reason is kept. A health check that both instances define keeps its latest result.
-    /// Checks that only `previous` defines are kept too, unless `replace_checks` is true.
-    pub fn inherit_state_from(&mut self, previous: &Self, replace_checks: bool) {
-        self.service.reason.clone_from(&previous.service.reason);
-        for check in &previous.checks {
-            if self.find_check(&check.id).is_some() {
-                self.inherit_check_result(check);
-            } else if !replace_checks {
-                self.upsert_check(check.clone(), previous.check_options(&check.id).clone());
-            }
-        }
-        self.reconcile_file_checks(previous);
-        // A script may run only as long as a file defines it, so the instance stays tied to that file.
-        if self.file_check_ids.is_none()
-            && self.check_options.values().any(|options| options.script.is_some())
-        {
-            self.file_check_ids.clone_from(&previous.file_check_ids);
-        }
-    }
-
-    /// Copies the latest result of `previous` to this instance's check with the same ID, if there is one.
-    pub fn inherit_check_result(&mut self, previous: &Check) {
-        if let Some(check) = self.checks.iter_mut().find(|check| check.id == previous.id) {
-            check.inherit_result_from(Some(previous));
-        }
     }
 
     /// Adds a check, replacing any existing check with the same ID.
@@ -262,7 +243,7 @@ impl Instance {
     /// stands for the instance's only TTL check, if the check with that ID is of another kind.
     #[must_use]
     pub fn heartbeat_target(&self, check_id: &str) -> Option<&Check> {
-        let check = self.find_check(check_id)?;
+        let check = self.find_check(check_id).filter(|_| !self.is_unsupported_check(check_id))?;
         if check.is_ttl() {
             return Some(check);
         }
@@ -324,6 +305,9 @@ impl Instance {
         output: &str,
         now_ms: u64,
     ) -> Option<bool> {
+        if self.is_unsupported_check(check_id) {
+            return Some(false);
+        }
         let max_bytes = self.check_options(check_id).max_output_bytes.unwrap_or(usize::MAX);
         let check = self.checks.iter_mut().find(|check| check.id == check_id)?;
         if output.len() > max_bytes {

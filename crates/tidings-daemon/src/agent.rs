@@ -4,56 +4,64 @@
 //! Consul servers around it. SIGHUP reloads the configuration. SIGTERM and SIGINT make the node leave the
 //! cluster or stop for a restart, after which the process exits.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use tidings::{Builder, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::ReadyBody;
 use tidings_api::listen_address::ApiAddress;
-use tidings_consul::Instance;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::config::reload_request::ReloadRequest;
+use crate::config::reload_request::{ReloadRequest, RestartRequest};
 use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
-use crate::dns::{DnsServer, DnsSockets};
+use crate::dns::DnsServer;
 use crate::http::access_control::AccessControl;
 use crate::http::app_state::{AppConfig, AppState};
 use crate::http::event_log::EventLog;
 use crate::http::propagation_settings::GossipTiming;
-use crate::http::{self, ConnectionTracker, StartupGate};
+use crate::http::{self, StartupGate};
 use crate::limits;
 use crate::log::LogHandle;
 use crate::loopback::{self, GossipAddressSettings};
 use crate::runtime::build_runtime;
-use crate::services::{ServiceCatalog, ServiceRegistry, StartupInstances};
+use crate::services::{ServiceCatalog, ServiceRegistry};
 use config_reload::ConfigReloader;
-use shutdown::{HttpServerTask, RunningAgent};
-use signals::{SignalAction, Signals, StopSignal};
+use http_listener_setup::ClientSockets;
+use saved_addresses::SavedAddresses;
+use shutdown::{HttpServerTask, RunningAgent, StopCause};
+use signals::{SignalAction, Signals};
 
 mod address_monitor;
 mod config_reload;
 mod data_dir_lock;
 mod http_listener_setup;
+mod node_startup;
+mod saved_addresses;
 mod shutdown;
 mod signals;
 mod systemd;
 
+/// What the process does once the agent has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AfterStop {
+    Exit,
+    StartAgain,
+}
+
 /// Runs the agent until its node leaves the cluster or stops.
-pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
+pub(crate) fn run(flags: &AgentFlags) -> Result<AfterStop, CliError> {
     let settings = ResolvedConfig::resolve(flags)?;
     let log_handle = LogHandle::init(&settings.config.log_level, settings.config.log_format);
     settings.print_warnings();
     limits::raise_open_file_limit();
-    let builder = node_builder(&settings.config)?;
-    let consul_definitions = ConsulDefinitions::read(&settings.config, BTreeMap::new())?;
+    let builder = unresolved_node_builder(&settings.config)?;
+    let consul_definitions = ConsulDefinitions::read(&settings.config)?;
     for warning in consul_definitions.warnings() {
         tracing::warn!("{warning}");
     }
@@ -97,79 +105,6 @@ pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
     CliError::new(exit_kind, error.to_string(), suggested_fix)
 }
 
-/// Starts the node, and returns it with the service instances to register at startup.
-///
-/// While another process holds the node's name or the data directory, this function retries until `deadline`.
-async fn start_node(
-    builder: Builder,
-    config: &AgentConfig,
-    consul_definitions: &[Instance],
-    deadline: Instant,
-) -> Result<(Node, StartupInstances), CliError> {
-    if let Some(dir) = &config.data_dir {
-        while let Err(error) = data_dir_lock::acquire(dir).await {
-            if Instant::now() >= deadline {
-                return Err(node_error_to_cli_error(&error));
-            }
-            tracing::info!("another process is using the data directory: waiting for that process to exit");
-        }
-    }
-    let mut is_state_full = false;
-    loop {
-        let mut builder = match &config.advertise_address {
-            Some(advertise) => builder.clone().advertise_one_of(advertise.wait_until_resolved().await?),
-            None => builder.clone(),
-        };
-        // Read the saved instances again for each attempt: their heartbeats expire while the agent waits, and
-        // an agent of an earlier release may have changed the files.
-        let mut startup_instances =
-            StartupInstances::load(&config.services, config.data_dir.as_deref()).await;
-        startup_instances.remove_undefined_consul_instances(consul_definitions);
-        startup_instances.load_restart_record(config.gossip_interval * config.patience_intervals);
-        if !config.serves_consul() {
-            startup_instances.suspend_consul_checks();
-        }
-        if is_state_full {
-            startup_instances.defer_publishing();
-        }
-        for instance in startup_instances.initially_published_instances() {
-            let register_result = builder.try_register(
-                instance.service.as_str(),
-                instance.id.as_str(),
-                startup_instances.initial_registration(instance),
-            );
-            builder = register_result.map_err(|error| node_error_to_cli_error(&error))?;
-        }
-        match builder.start().await {
-            Ok(node) => {
-                if let Some(advertise) = config.advertise_address.clone() {
-                    tokio::spawn(advertise.track_address_changes(node.clone()));
-                }
-                return Ok((node, startup_instances));
-            }
-            // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
-            // key the node was about to refuse.
-            Err(tidings::Error::Write(_)) if !is_state_full => {
-                is_state_full = true;
-                continue;
-            }
-            Err(tidings::Error::NameTaken { there: other_address, .. }) if Instant::now() < deadline => {
-                tracing::info!(
-                    there = %other_address,
-                    "another process is using this node's name: waiting for that process to exit"
-                );
-            }
-            Err(tidings::Error::DataDirInUse { .. }) if Instant::now() < deadline => {
-                tracing::info!(
-                    "another process is using the data directory: waiting for that process to exit"
-                );
-            }
-            Err(error) => return Err(node_error_to_cli_error(&error)),
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
 /// Runs `startup` to completion, or returns `None` if a shutdown signal arrives first.
 ///
 /// Startup can take long, because it waits for DNS names, networks and other processes.
@@ -183,28 +118,49 @@ async fn run_unless_shutdown<T>(startup: impl Future<Output = T>, signals: &mut 
     }
 }
 
-/// Handles reload signals and requests until a shutdown signal arrives or the node stops.
-///
-/// Returns the shutdown signal, or `None` if the node has stopped without one.
+/// Handles reload signals and requests until the agent has to stop.
 async fn handle_signals(
     signals: &mut Signals,
     mut reload_requests: mpsc::Receiver<ReloadRequest>,
+    mut restart_requests: mpsc::Receiver<RestartRequest>,
     reloader: &mut ConfigReloader<'_>,
-) -> Option<StopSignal> {
+) -> StopCause {
     loop {
         let request = tokio::select! {
             action = signals.next_action() => match action {
-                SignalAction::Shutdown(signal) => return Some(signal),
+                SignalAction::Shutdown(signal) => return StopCause::Signal(signal),
                 SignalAction::Reload => None,
             },
             Some(request) = reload_requests.recv() => Some(request),
-            () = reloader.node.stopped() => return None,
+            Some(request) = restart_requests.recv() => match handle_restart(request, signals, reloader).await {
+                Some(cause) => return cause,
+                None => continue,
+            },
+            () = reloader.node.stopped() => return StopCause::NodeStopped,
         };
         tokio::select! {
             () = reloader.reload(request) => {}
-            signal = signals.wait_for_shutdown() => return Some(signal),
+            signal = signals.wait_for_shutdown() => return StopCause::Signal(signal),
         }
     }
+}
+
+/// Accepts or refuses a restart. Returns `None` if the agent keeps running.
+async fn handle_restart(
+    request: RestartRequest,
+    signals: &mut Signals,
+    reloader: &ConfigReloader<'_>,
+) -> Option<StopCause> {
+    let result = tokio::select! {
+        biased;
+        signal = signals.wait_for_shutdown() => return Some(StopCause::Signal(signal)),
+        _ = reloader.state.wait_for_shutdown() => return None,
+        result = reloader.check_restart() => result,
+    };
+    let cause = result.is_ok().then_some(StopCause::RestartRequest);
+    // The client may have disconnected.
+    let _ = request.send(result);
+    cause
 }
 
 /// Starts the node and all servers, runs until a signal arrives or the node stops, and then shuts down.
@@ -214,40 +170,36 @@ async fn run_node_and_servers(
     consul_definitions: ConsulDefinitions,
     flags: &AgentFlags,
     log_handle: LogHandle,
-) -> Result<(), CliError> {
+) -> Result<AfterStop, CliError> {
     let config = &settings.config;
-    let name_conflict_deadline = Instant::now() + config.name_conflict_timeout;
-    let mut signals = Signals::new()?;
+    let deadline = Instant::now() + config.name_conflict_timeout;
+    let mut signals = Signals::new(config.leaves_on_interrupt)?;
     let supervisor_notifier = systemd::spawn_notifier();
     // Bind the listeners first. Once the node gossips, other nodes rely on it, so startup should no longer
     // fail.
-    let bind_result = run_unless_shutdown(http_listener_setup::bind_listeners(&settings), &mut signals).await;
-    let Some((listeners, api_address, access)) = bind_result.transpose()? else { return Ok(()) };
-    let dns_sockets = config.dns_address.map(DnsSockets::bind).transpose()?;
+    let bind_result = run_unless_shutdown(ClientSockets::bind(&settings, deadline), &mut signals).await;
+    let Some(sockets) = bind_result.transpose()? else { return Ok(AfterStop::Exit) };
+    let ClientSockets { listeners, api_address, access, connections, dns_sockets, .. } = sockets;
     let startup_gate = StartupGate::new();
-    let connections = ConnectionTracker::new();
-    #[cfg(feature = "consul")]
-    let consul_listener = consul::ConsulListener::bind(config, &connections).await?;
     let builder = http_listener_setup::advertise_api_address(builder, &api_address);
-    let node_startup = start_node(builder, config, &consul_definitions.instances, name_conflict_deadline);
+    let node_startup = node_startup::start_node(builder, config, &consul_definitions.directory, deadline);
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
         never = startup_gate.serve(&listeners, &connections, &access) => match never {},
     };
-    let Some((node, startup_instances)) = start_result.transpose()? else { return Ok(()) };
-    let registry = ServiceRegistry::start(node.clone(), startup_instances)
-        .await
-        .map_err(|error| node_error_to_cli_error(&error))?;
+    let Some((node, startup_instances)) = start_result.transpose()? else { return Ok(AfterStop::Exit) };
+    let to_cli_error = |error| node_error_to_cli_error(&error);
+    let registry = ServiceRegistry::start(node.clone(), startup_instances).await.map_err(to_cli_error)?;
+    SavedAddresses::save(&node, config).await;
     #[cfg(feature = "cassandra")]
     crate::cassandra::start_observer(&node, config).await;
     let catalog = ServiceCatalog::new(node.clone());
-    let event_log = EventLog::spawn(&node, config.data_dir.as_deref())
-        .await
-        .map_err(|error| node_error_to_cli_error(&error))?;
+    let event_log = EventLog::spawn(&node, config.data_dir.as_deref()).await.map_err(to_cli_error)?;
     let app_config = build_app_config(&settings, api_address, access, &registry, &catalog);
     let (reload_sender, reload_requests) = mpsc::channel(1);
+    let (restart_sender, restart_requests) = mpsc::channel(1);
     let state = AppState::new(node.clone(), Arc::clone(&event_log), app_config);
-    let state = Arc::new(state.with_reload_sender(reload_sender.clone()));
+    let state = Arc::new(state.with_main_loop(reload_sender.clone(), restart_sender));
 
     state.report_consul_definitions(&consul_definitions).await;
     let routes = http::router(Router::new(), Arc::clone(&state));
@@ -257,11 +209,12 @@ async fn run_node_and_servers(
     let listen_addresses = [("api", state.api_address().tcp_address), ("dns", config.dns_address)];
     tokio::spawn(address_monitor::warn_about_lost_addresses(node.clone(), listen_addresses));
     #[cfg(feature = "consul")]
-    let consul_address = consul_listener.address();
+    let consul_address = sockets.consul_listener.address();
     #[cfg(not(feature = "consul"))]
     let consul_address = None;
     #[cfg(feature = "consul")]
-    let consul_api = consul_listener.serve(&state, &consul_definitions.instances, reload_sender).await;
+    let consul_api =
+        sockets.consul_listener.serve(&state, &consul_definitions.directory, reload_sender).await;
     announce_ready(&node, &state, config, dns_sockets.as_ref().map(|dns| dns.address), consul_address);
     if let Some(sockets) = dns_sockets {
         let dns_server = DnsServer {
@@ -282,12 +235,14 @@ async fn run_node_and_servers(
         flags,
         log_handle,
         running_config: settings.config,
-        consul_hcl_files: consul_definitions.hcl_files,
         #[cfg(feature = "consul")]
         consul_api,
     };
-    let signal = handle_signals(&mut signals, reload_requests, &mut reloader).await;
-    RunningAgent { state: &state, http_server }.shut_down(signal, &reloader.running_config).await
+    let cause = handle_signals(&mut signals, reload_requests, restart_requests, &mut reloader).await;
+    RunningAgent { state: &state, http_server }.shut_down(cause, &reloader.running_config).await?;
+    // A supervisor's request to stop overrides the restart.
+    let starts_again = matches!(cause, StopCause::RestartRequest) && !signals.has_pending_shutdown();
+    Ok(if starts_again { AfterStop::StartAgain } else { AfterStop::Exit })
 }
 
 /// Collects the settings and shared handles that the HTTP handlers need.
@@ -317,6 +272,13 @@ fn build_app_config(
 
 /// Validates `config`, and returns a node builder with its settings.
 pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
+    let builder = unresolved_node_builder(config)?;
+    let Some(advertise) = &config.advertise_address else { return Ok(builder) };
+    Ok(builder.advertise_one_of(advertise.resolve()?))
+}
+
+/// Does the same as [`node_builder`], but leaves out `advertise`, which may need DNS.
+fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     let mut builder = Node::builder(config.validate()?)
         .without_blocked_runtime_warning()
         .cluster(&config.cluster_name)
@@ -349,9 +311,6 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     }
     if let Some(listen) = config.gossip_listen_address {
         builder = builder.listen(listen);
-    }
-    if let Some(advertise) = &config.advertise_address {
-        builder = builder.advertise_one_of(advertise.resolve()?);
     }
     if let Some(former_name) = &config.previous_node_name {
         builder = builder.renamed_from(former_name);

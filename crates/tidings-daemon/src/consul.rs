@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
-use tidings_consul::{Instance, RequestError};
+use tidings_consul::{DefinitionDirectory, RequestError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::AgentConfig;
@@ -121,7 +121,7 @@ impl ConsulListener {
     pub(crate) async fn serve(
         self,
         state: &Arc<AppState>,
-        definitions: &[Instance],
+        definitions: &DefinitionDirectory,
         reload_sender: mpsc::Sender<ReloadRequest>,
     ) -> Option<Arc<ConsulApi>> {
         let BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir } = self.0?;

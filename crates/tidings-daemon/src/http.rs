@@ -23,6 +23,7 @@ mod auth_exempt_paths;
 mod auth_middleware;
 pub(crate) mod cluster_join_logging;
 mod cluster_views_cache;
+mod completeness;
 mod connection_limit;
 #[cfg(feature = "consul")]
 pub(crate) mod consul_server;
@@ -55,6 +56,7 @@ pub(crate) mod propagation_trace;
 mod query_rules;
 mod reload_handler;
 mod request_limits;
+mod restart_handler;
 mod route_builder;
 mod route_table;
 mod server;
@@ -82,6 +84,7 @@ pub async fn serve(
 /// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.
 pub fn router(extra_routes: Router<Arc<AppState>>, state: Arc<AppState>) -> Router {
     route_table::router(state.is_ui_enabled)
+        .layer(middleware::from_fn_with_state(Arc::clone(&state), completeness::apply))
         .layer(middleware::from_fn_with_state(Arc::clone(&state), query_rules::apply))
         .merge(extra_routes)
         .fallback(route_not_found)

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tidings_api::error::{CliError, ExitKind};
 
-use crate::agent;
 use crate::config::AgentFlags;
-use crate::log;
+use crate::{agent, log};
 
 mod container_init;
+mod restart;
 
 /// How long printing the final error may block on stderr before the process exits anyway.
 const ERROR_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,8 +30,12 @@ pub fn run(flags: &AgentFlags) -> ExitCode {
             ),
         }
     }
-    let result = agent::run(flags);
+    let program = restart::program_path();
+    let mut result = agent::run(flags);
     let is_log_flushed = log::flush_before_exit();
+    if matches!(result, Ok(agent::AfterStop::StartAgain)) {
+        result = Err(restart::exec(&program));
+    }
     let Err(CliError::Message { exit_kind, message, fix }) = result else {
         return ExitCode::SUCCESS;
     };

@@ -16,6 +16,7 @@ use crate::harness::wait::sleep_between_polls;
 use crate::harness::{Agent, HttpResponse, http_request};
 use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
 
+mod definition_edits;
 mod definition_files;
 mod definition_forms;
 mod dns;

@@ -386,9 +386,9 @@ fn gap_event_is_delayed_until_the_agent_has_joined() {
     let silent_seed = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let seed = silent_seed.local_addr().expect("it has one").to_string();
     let ann = Agent::start("ann", &["--seed", &seed, "--ready-alone-after", "never"]);
-    let expected_snapshot = ["joined ann", "live ann", "synced ann"];
+    let expected_snapshot = ["joined ann", "live ann"];
     assert_eq!(
-        EventStream::open(&ann, "", None).next_event_summaries(3),
+        EventStream::open(&ann, "", None).next_event_summaries(2),
         expected_snapshot,
         "a new reader has nothing to lose"
     );

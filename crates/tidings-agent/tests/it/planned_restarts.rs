@@ -1,5 +1,9 @@
 //! Tests the stop for a restart, what the next start restores, and what an agent answers until it has joined.
 
+mod carried_state;
+mod requests;
+mod unknown_state;
+
 use std::fs;
 
 use serde_json::{Value, json};

@@ -11,7 +11,7 @@ use crate::harness::{Agent, http_request};
 /// The parameters of all routes, and some that people guess. No value names what the paths below name.
 const PARAMS: &str = "again all answer by=random checks ephemeral force health=failing id=9 key=other live n=1 \
     node=bob owner=bob prefix=other raw reason=other service=other since=1m state=live tag=a=b topic=other \
-    ttl=1h wait=1ms zone=west passing cas=1 recurse unknown=1 _=1";
+    ttl=1h wait=1ms zone=west partial passing cas=1 recurse unknown=1 _=1";
 /// What `FILTERS` stands for in [`ROUTES`].
 const FILTERS: &str = "health id key live node owner passing prefix service since state tag topic zone";
 
@@ -28,6 +28,7 @@ const ROUTES: &str = "
     PUT /v1/maintenance | reason | ALL
     POST /v1/join | | node owner cas
     POST /v1/reload | | node owner cas
+    POST /v1/restart | | ALL
     GET /v1/members | all live passing node owner state health zone | FILTERS
     GET /v1/members/{name} | | node owner
     DELETE /v1/members/{name} | | node owner cas live passing state health tag zone
@@ -36,11 +37,11 @@ const ROUTES: &str = "
     GET /v1/timeline | since node owner service | FILTERS
     GET /v1/exchanges | | node owner
     POST /v1/trace/{key} | wait ttl ephemeral again | ALL
-    GET /v1/kv | node owner prefix key live passing state health zone | FILTERS
+    GET /v1/kv | partial node owner prefix key live passing state health zone | FILTERS
     GET /v1/kv/{owner}/{key} | wait raw live passing | node owner key prefix recurse
     PUT /v1/kv/{owner}/{key} | wait ttl ephemeral | ALL
     DELETE /v1/kv/{owner}/{key} | wait | ALL
-    GET /v1/events | prefix key node owner | FILTERS
+    GET /v1/events | partial prefix key node owner | FILTERS
     GET /v1/topics | node owner prefix topic | FILTERS
     GET /v1/topics/{topic} | since answer | FILTERS cas unknown
     POST /v1/topics/{topic} | | node owner topic service tag zone cas

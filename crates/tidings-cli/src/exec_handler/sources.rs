@@ -28,6 +28,10 @@ impl WatchSource for InstanceSource {
         Ok(Snapshot { json, fingerprint })
     }
 
+    fn includes_absent_member(&self, _name: &str) -> bool {
+        false
+    }
+
     fn wait_for_change(&self, client: &AgentClient, fingerprint: &str) {
         let client = client.with_timeout(BLOCKING_QUERY_WAIT + REQUEST_TIMEOUT);
         let path = format!("{}&wait={}s", self.path, BLOCKING_QUERY_WAIT.as_secs());
@@ -80,6 +84,10 @@ impl WatchSource for KeySource {
             }
         }
         Ok(Snapshot { json, fingerprint: hasher.finish().to_string() })
+    }
+
+    fn includes_absent_member(&self, name: &str) -> bool {
+        self.owner.as_ref().is_none_or(|owner| owner == name)
     }
 
     fn wait_for_change(&self, _client: &AgentClient, _fingerprint: &str) {

@@ -14,6 +14,7 @@ use tidings_api::text_format::{escape_for_terminal, format_truncated_list};
 use super::ConditionResult;
 use crate::client::{AgentClient, RequestError, percent_encode};
 use crate::output;
+use crate::service_health::DRAINED_REASON;
 
 const EXPECTED_STATE: &str = "own instances in all lookups";
 /// The maximum number of instances or nodes that a description names.
@@ -81,10 +82,14 @@ fn find_local_obstacle(client: &AgentClient) -> Result<Option<String>, CliError>
         let path = format!("/v1/services/{}?node=@self&checks=true", percent_encode(service));
         let checked: Vec<InstanceWithHealthCheck> = output::parse_response(&client.get(&path)?)?;
         for InstanceWithHealthCheck { instance, check } in checked {
-            // After a planned restart, an instance is live before its check has run.
-            let awaits_check = check.is_some_and(|check| check.what.is_some() && check.passed.is_none());
+            let name = format!("{}/{}", instance.service_name(), instance.id);
+            if instance.health == "maintenance" && instance.reason.as_deref() == Some(DRAINED_REASON) {
+                return Ok(Some(format!("{} is drained, and has not restarted", escape_for_terminal(&name))));
+            }
+            // An instance is still live before its first check after a restart, and after its first failures.
+            let awaits_check = check.is_some_and(|check| check.what.is_some() && check.passed != Some(true));
             if instance.health != "maintenance" && (!instance.live || awaits_check) {
-                pending.push(format!("{}/{}", instance.service_name(), instance.id));
+                pending.push(name);
             }
         }
     }

@@ -5,12 +5,15 @@
 //! would leave the instance passing for ever.
 
 mod agent_settings;
+pub(crate) mod directory;
 mod hcl;
+mod unsupported;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::Path;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::check_parser::ScriptPolicy;
 use crate::error::RequestError;
@@ -88,30 +91,7 @@ impl Definitions {
         files: &BTreeMap<String, String>,
         options: &DefinitionOptions,
     ) -> Result<Self, DefinitionError> {
-        let scripts = if options.allows_scripts { ScriptPolicy::Allow } else { ScriptPolicy::RefuseInFile };
-        let mut collected = Collected::default();
-        let mut standalone_checks = Vec::new();
-        for (file, text) in files {
-            let parser = FileParser { file, scripts };
-            let (mut document, warnings) = parser.parse_document(text)?;
-            collected.warnings.extend(warnings.into_vec().iter().map(|warning| format!("{file}: {warning}")));
-            for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
-                parser.add_service(definition, &mut collected)?;
-            }
-            for definition in parser.take_definitions(&mut document, "check", CHECK_KEYS)? {
-                standalone_checks.push((parser, definition));
-            }
-            let ignored = agent_settings::ignored_settings(&document, options);
-            collected.warnings.extend(ignored.iter().map(|warning| format!("{file}: {warning}")));
-        }
-        // A check may refer to a service in a later file.
-        for (parser, definition) in standalone_checks {
-            parser.add_standalone_check(&definition, &mut collected)?;
-        }
-        let Collected { mut instances, warnings, .. } = collected;
-        for instance in instances.values_mut() {
-            instance.file_check_ids = Some(instance.checks.iter().map(|check| check.id.clone()).collect());
-        }
+        let Collected { instances, warnings, .. } = Collected::parse(files, options, Tolerance::None)?;
         Ok(Self { instances: instances.into_values().collect(), warnings })
     }
 }
@@ -132,6 +112,54 @@ struct Collected<'a> {
     /// For each check ID, the ID of the instance that it was last given to, and the file that did so.
     check_owners: BTreeMap<String, (String, FileParser<'a>)>,
     warnings: Vec<String>,
+    /// A warning for each entry that is not in effect.
+    problems: Vec<String>,
+    /// The IDs of the services that are defined, but unsupported.
+    skipped_ids: BTreeSet<String>,
+    /// Stand-ins for the services that only checks refer to, by ID.
+    undefined: BTreeMap<String, Instance>,
+}
+
+/// Which entries only cause a warning.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tolerance {
+    None,
+    UnsupportedHcl,
+    /// Also the checks of unknown services in JSON files, because an unusable file may define those services.
+    MissingFiles,
+}
+
+impl<'a> Collected<'a> {
+    fn parse(
+        files: &'a BTreeMap<String, String>,
+        options: &DefinitionOptions,
+        tolerance: Tolerance,
+    ) -> Result<Self, DefinitionError> {
+        let scripts = if options.allows_scripts { ScriptPolicy::Allow } else { ScriptPolicy::RefuseInFile };
+        let mut collected = Self::default();
+        let mut standalone_checks = Vec::new();
+        for (file, text) in files {
+            let parser = FileParser { file, scripts, tolerance };
+            let (mut document, warnings) = parser.parse_document(text)?;
+            collected.warnings.extend(warnings.into_vec().iter().map(|warning| format!("{file}: {warning}")));
+            for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
+                parser.add_service(definition, &mut collected)?;
+            }
+            for definition in parser.take_definitions(&mut document, "check", CHECK_KEYS)? {
+                standalone_checks.push((parser, definition));
+            }
+            let ignored = agent_settings::ignored_settings(&document, options);
+            collected.warnings.extend(ignored.iter().map(|warning| format!("{file}: {warning}")));
+        }
+        // A check may refer to a service in a later file.
+        for (parser, definition) in standalone_checks {
+            parser.add_standalone_check(&definition, &mut collected)?;
+        }
+        for instance in collected.instances.values_mut() {
+            instance.finish_definition();
+        }
+        Ok(collected)
+    }
 }
 
 /// Parses one file, and names that file in its errors.
@@ -139,11 +167,16 @@ struct Collected<'a> {
 struct FileParser<'a> {
     file: &'a str,
     scripts: ScriptPolicy,
+    tolerance: Tolerance,
 }
 
 impl<'a> FileParser<'a> {
     fn is_hcl(self) -> bool {
         self.file.ends_with(".hcl")
+    }
+
+    fn skips_unsupported(self) -> bool {
+        self.is_hcl() && self.tolerance != Tolerance::None
     }
 
     fn parse_document(self, text: &str) -> Result<(JsonObject, Warnings), DefinitionError> {
@@ -238,6 +271,11 @@ impl<'a> FileParser<'a> {
         let subject = describe("service", &definition);
         let mut checks = self.take_definitions(&mut definition, "check", CHECK_KEYS)?;
         checks.retain(|check| !check.is_empty());
+        for check in &mut checks {
+            self.replace_unsupported_check(check, &subject, collected);
+        }
+        let id =
+            non_empty_string(&definition, "id").or(non_empty_string(&definition, "name")).map(str::to_owned);
         definition.insert("checks".to_owned(), checks.into());
         // Unlike a request, a file may leave out either weight.
         if let Some(Value::Object(weights)) = definition.get_mut("weights") {
@@ -248,15 +286,24 @@ impl<'a> FileParser<'a> {
             }
         }
         let mut warnings = Warnings::default();
-        let instance =
-            Instance::parse(Value::from(definition).to_string().as_bytes(), self.scripts, &mut warnings)
-                .map_err(|error| self.refusal(&subject, &error))?;
+        let body = Value::from(definition).to_string();
+        let mut instance = match Instance::parse(body.as_bytes(), self.scripts, &mut warnings) {
+            // This status stands for a feature that Tidings lacks.
+            Err(error) if error.status == 403 && self.skips_unsupported() => {
+                collected.skipped_ids.extend(id);
+                collected.skip(&self.refusal(&subject, &error));
+                return Ok(());
+            }
+            result => result.map_err(|error| self.refusal(&subject, &error))?,
+        };
+        instance.sources.service = Some(base_name(self.file));
         let registration = instance.clone().build_registration(Ok(instance.host().parse().ok()));
         registration
             .check()
             .map_err(|error| self.refusal(&subject, &RequestError::bad_request(error.to_string())))?;
         for check in &instance.checks {
             self.claim_check_id(&check.id, instance.id(), collected)?;
+            instance.sources.checks.insert(check.id.clone(), base_name(self.file));
         }
         collected.instances.insert(instance.id().to_owned(), instance);
         self.add_warnings(&subject, warnings, collected);
@@ -272,18 +319,32 @@ impl<'a> FileParser<'a> {
         let fix =
             "set service_id to the ID of a service in one of the directory's files, or remove the check";
         let Some(service_id) = non_empty_string(definition, "serviceid") else {
-            return Err(
-                self.error(format!("{subject} has no service_id, and node checks are not supported"), fix)
-            );
+            let error =
+                self.error(format!("{subject} has no service_id, and node checks are not supported"), fix);
+            collected.skip(&error);
+            return if self.skips_unsupported() { Ok(()) } else { Err(error) };
         };
-        let Some(instance) = collected.instances.get_mut(service_id) else {
-            return Err(self.error(format!("{subject} belongs to the unknown service {service_id:?}"), fix));
+        let mut check = definition.clone();
+        self.replace_unsupported_check(&mut check, &format!("service {service_id:?}"), collected);
+        let instance = if let Some(instance) = collected.instances.get_mut(service_id) {
+            instance
+        } else {
+            let error = self.error(format!("{subject} belongs to the unknown service {service_id:?}"), fix);
+            if self.tolerance != Tolerance::MissingFiles {
+                collected.skip(&error);
+                if !self.skips_unsupported() && !collected.skipped_ids.contains(service_id) {
+                    return Err(error);
+                }
+            }
+            let stand_in = Instance::from_register_body(json!({"name": service_id}).to_string().as_bytes());
+            collected.undefined.entry(service_id.to_owned()).or_insert(stand_in.map_err(|_| error)?)
         };
-        let body = Value::from(definition.clone()).to_string();
+        let body = Value::from(check).to_string();
         let mut warnings = Warnings::default();
         let check_id = instance
             .parse_and_add_check(body.as_bytes(), self.scripts, &mut warnings)
             .map_err(|error| self.refusal(&subject, &error))?;
+        instance.sources.checks.insert(check_id.clone(), base_name(self.file));
         if ["id", "checkid", "name"].iter().all(|key| non_empty_string(definition, key).is_none()) {
             return Err(self.error("a check has neither an id nor a name", "give the check an id"));
         }
@@ -372,6 +433,11 @@ fn unwrap_objects(value: &mut Value) {
     }
 }
 
+/// Returns the name of a file without its directory, which may be spelt differently after a restart.
+fn base_name(file: &str) -> String {
+    Path::new(file).file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
 fn normalize_key(key: &str) -> String {
     key.replace('_', "").to_lowercase()
 }
@@ -409,19 +475,20 @@ impl Instance {
         updated == *self
     }
 
-    /// Corrects the checks that an instance from a file has inherited from `previous`. Checks that were
-    /// removed from the files are dropped, whereas those that were added over HTTP stay.
-    pub(super) fn reconcile_file_checks(&mut self, previous: &Self) {
-        let Some(defined_ids) = self.file_check_ids.clone() else { return };
-        for id in previous.file_check_ids.iter().flatten().filter(|id| !defined_ids.contains(id)) {
-            self.remove_check(id);
-        }
-        // Reading a file is no sign of life from the instance, so it must not restart a TTL.
-        for check in &mut self.checks {
-            if let Some(previous_check) = previous.checks.iter().find(|existing| existing.id == check.id) {
-                check.heard = previous_check.heard;
-            }
-        }
+    /// Returns whether a definition file defines this instance.
+    #[must_use]
+    pub fn is_from_file(&self) -> bool {
+        self.file_check_ids.is_some()
+    }
+
+    pub(super) fn is_file_check(&self, check_id: &str) -> bool {
+        self.file_check_ids.iter().flatten().any(|id| id == check_id)
+    }
+
+    /// Marks the instance and all its checks as defined by files.
+    fn finish_definition(&mut self) {
+        self.file_check_ids = Some(self.checks.iter().map(|check| check.id.clone()).collect());
+        self.explain_unsupported_checks();
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConsulService, Instance};
+use super::{ConsulService, Instance, SourceFiles};
 use crate::check_options::CheckOptions;
 use crate::health_check::{Check, CheckKind, Status};
 
@@ -30,11 +30,13 @@ pub(super) struct SavedInstance {
     unfit: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file_check_ids: Option<Vec<String>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sources: Option<SourceFiles>,
 }
 
 impl From<Instance> for SavedInstance {
     fn from(instance: Instance) -> Self {
-        let Instance { service, mut checks, check_options, unfit, file_check_ids } = instance;
+        let Instance { service, mut checks, check_options, unfit, file_check_ids, sources } = instance;
         let mut extended_checks = BTreeMap::new();
         for check in &mut checks {
             if check_options.get(&check.id).is_some_and(CheckOptions::affects_probe) {
@@ -45,15 +47,24 @@ impl From<Instance> for SavedInstance {
                 PLACEHOLDER_TEXT.clone_into(&mut check.output);
             }
         }
-        Self { service, checks, extended_checks, check_options, unfit, file_check_ids }
+        let sources = file_check_ids.is_some().then_some(sources);
+        Self { service, checks, extended_checks, check_options, unfit, file_check_ids, sources }
     }
 }
 
 impl From<SavedInstance> for Instance {
     fn from(saved: SavedInstance) -> Self {
-        let SavedInstance { service, checks, mut extended_checks, check_options, unfit, file_check_ids } =
-            saved;
+        let SavedInstance {
+            service,
+            checks,
+            mut extended_checks,
+            check_options,
+            unfit,
+            file_check_ids,
+            sources,
+        } = saved;
         let checks = checks.into_iter().map(|check| extended_checks.remove(&check.id).unwrap_or(check));
-        Self { service, checks: checks.collect(), check_options, unfit, file_check_ids }
+        let sources = sources.unwrap_or_default();
+        Self { service, checks: checks.collect(), check_options, unfit, file_check_ids, sources }
     }
 }

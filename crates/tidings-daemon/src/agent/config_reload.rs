@@ -3,7 +3,6 @@
 //! The settings that can change at run time are applied to the running agent. Changes to other settings only
 //! cause a warning that a restart is needed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use tidings::Node;
 use tidings::diagnostics::Encryption;
 use tidings_api::agent_control::ReloadBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_consul::Instance;
+use tidings_consul::DefinitionDirectory;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -34,8 +33,6 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) log_handle: LogHandle,
     /// The settings that are currently in effect. Service definitions are tracked by the registry instead.
     pub(super) running_config: AgentConfig,
-    /// The text of the HCL files in `consul_config_dir` that are in effect, by path.
-    pub(super) consul_hcl_files: BTreeMap<String, String>,
     #[cfg(feature = "consul")]
     pub(super) consul_api: Option<Arc<crate::consul::ConsulApi>>,
 }
@@ -58,15 +55,12 @@ const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's
 /// blocking pool.
-async fn read_config_files(
-    flags: AgentFlags,
-    consul_hcl_files: BTreeMap<String, String>,
-) -> Result<ConfigFiles, CliError> {
+async fn read_config_files(flags: AgentFlags) -> Result<ConfigFiles, CliError> {
     let read_files = move || {
         let settings = ResolvedConfig::resolve(&flags)?;
         settings.config.validate()?;
         let access = AccessControl::load(&settings.config)?;
-        let consul_definitions = ConsulDefinitions::read(&settings.config, consul_hcl_files)?;
+        let consul_definitions = ConsulDefinitions::read(&settings.config)?;
         Ok(ConfigFiles { settings, access, consul_definitions })
     };
     let (sender, receiver) = oneshot::channel();
@@ -119,11 +113,22 @@ impl ConfigReloader<'_> {
         }
     }
 
+    /// Fails if a restart would lose the node's state, or if the agent could not start with its current files.
+    pub(super) async fn check_restart(&self) -> Result<(), CliError> {
+        let next_config = read_config_files(self.flags.clone()).await?.settings.config;
+        if self.running_config.data_dir.is_none() || next_config.data_dir.is_none() {
+            let message = "without a data directory, it would lose its keys and services";
+            let fix = "stop the agent with `tidings leave`, and start it with `data_dir` set";
+            return Err(CliError::new(ExitKind::Failed, message, fix));
+        }
+        Ok(())
+    }
+
     /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that
     /// the report is also accurate after an error.
     async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<(), CliError> {
         let ConfigFiles { settings, access, consul_definitions } =
-            read_config_files(self.flags.clone(), self.consul_hcl_files.clone()).await?;
+            read_config_files(self.flags.clone()).await?;
         let new_config = &settings.config;
         let to_cli_error = |error: tidings::Error| node_error_to_cli_error(&error);
         // The steps that are most likely to fail come first, so that the settings then stay as they are.
@@ -132,12 +137,11 @@ impl ConfigReloader<'_> {
             self.node.reload_keys_and_check_peers().await.map_err(to_cli_error)?;
         report.changed.extend(have_keys_changed.then(|| "key_file".to_owned()));
         report.warnings.extend(lockout_warning);
-        if self.apply_consul_definitions(&consul_definitions.instances).await? {
+        if self.apply_consul_definitions(&consul_definitions.directory).await? {
             report.changed.push("consul_config_dir".to_owned());
         }
         report.warnings.extend(consul_definitions.warnings().cloned());
         self.state.report_consul_definitions(&consul_definitions).await;
-        self.consul_hcl_files = consul_definitions.hcl_files;
         let (mut access_keys, mut other_keys): (Vec<_>, Vec<_>) = self
             .running_config
             .changed_settings(new_config)
@@ -169,12 +173,13 @@ impl ConfigReloader<'_> {
             Ok(has_changed) => report.changed.extend(has_changed.then(|| "service".to_owned())),
             Err(_) => report.changed.push("possibly some of the services".to_owned()),
         }
-        result.map(drop).map_err(to_cli_error)
+        result.map_err(to_cli_error)?;
+        consul_definitions.require_valid_files()
     }
 
     /// Applies Consul's service definitions if the Consul API is running. Returns whether any changed.
     #[cfg_attr(not(feature = "consul"), allow(unused_variables, clippy::unused_async))]
-    async fn apply_consul_definitions(&self, definitions: &[Instance]) -> Result<bool, CliError> {
+    async fn apply_consul_definitions(&self, definitions: &DefinitionDirectory) -> Result<bool, CliError> {
         #[cfg(feature = "consul")]
         if let Some(consul_api) = &self.consul_api {
             return consul_api.apply_definitions(definitions).await;

@@ -1,52 +1,91 @@
-//! Binds the listeners of the HTTP API at startup, and advertises their address to other nodes.
+//! Binds the sockets for clients at startup, and advertises the address of the HTTP API to other nodes.
 //!
 //! The server and its handlers are in [`crate::http`].
+
+use std::time::Duration;
 
 use tidings::Builder;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
+use tokio::time::{Instant, sleep};
 
 use crate::config::ResolvedConfig;
+#[cfg(feature = "consul")]
+use crate::consul::ConsulListener;
+use crate::dns::DnsSockets;
 use crate::http::access_control::AccessControl;
-use crate::http::{BindError, Listeners};
+use crate::http::{BindError, ConnectionTracker, Listeners};
 
-/// Loads the API's tokens and certificate, and binds its listeners.
-///
-/// Returns the listeners, the address they are bound to (with port 0 replaced by the actual port), and the
-/// access rules.
-pub(super) async fn bind_listeners(
-    settings: &ResolvedConfig,
-) -> Result<(Listeners, ApiAddress, AccessControl), CliError> {
-    // The files may be on a hung mount, and the calling task also handles signals.
-    let config = settings.config.clone();
-    let load_task = tokio::task::spawn_blocking(move || AccessControl::load(&config));
-    let access = load_task.await.expect("reading the files does not panic")?;
+/// How often a port is tried. The delay counts against the peers' patience.
+pub(super) const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The sockets on which the agent serves its clients.
+pub(super) struct ClientSockets {
+    pub(super) listeners: Listeners,
+    /// The address of `listeners`, with port 0 replaced by the actual port.
+    pub(super) api_address: ApiAddress,
+    pub(super) access: AccessControl,
+    pub(super) connections: ConnectionTracker,
+    pub(super) dns_sockets: Option<DnsSockets>,
+    #[cfg(feature = "consul")]
+    pub(super) consul_listener: ConsulListener,
+}
+
+impl ClientSockets {
+    /// Loads the API's tokens and certificate, and binds the sockets. Another process has until `deadline` to
+    /// release their addresses.
+    pub(super) async fn bind(settings: &ResolvedConfig, deadline: Instant) -> Result<Self, CliError> {
+        // The files may be on a hung mount, and the calling task also handles signals.
+        let config = settings.config.clone();
+        let load_task = tokio::task::spawn_blocking(move || AccessControl::load(&config));
+        let access = load_task.await.expect("reading the files does not panic")?;
+        let (listeners, bound_address) = bind_patiently(deadline, async || bind_api(settings).await).await?;
+        for warning in access.warnings(&bound_address) {
+            tracing::warn!("{warning}");
+        }
+        let config = &settings.config;
+        let dns_sockets =
+            bind_patiently(deadline, async || config.dns_address.map(DnsSockets::bind).transpose()).await?;
+        let connections = ConnectionTracker::new();
+        Ok(Self {
+            #[cfg(feature = "consul")]
+            consul_listener: bind_patiently(deadline, async || {
+                ConsulListener::bind(config, &connections).await
+            })
+            .await?,
+            listeners,
+            api_address: bound_address,
+            access,
+            connections,
+            dns_sockets,
+        })
+    }
+}
+
+async fn bind_api(settings: &ResolvedConfig) -> Result<(Listeners, ApiAddress), CliError> {
     let bind_result = match (
         Listeners::bind(&settings.config.api_address).await,
         &settings.api_address_from_file,
     ) {
         // `TIDINGS_API` may have been set to point the command line at another agent.
         (Err(BindError { address, error }), Some(fallback)) => {
-            tracing::warn!(
+Listeners::bind(fallback).await.inspect(|_| {
+tracing::warn!(
                 %error, "cannot serve the API on {address} (from TIDINGS_API), so the agent uses {fallback} \
                      (from the configuration file) instead; to override both, set TIDINGS_API_LISTEN"
             );
-            Listeners::bind(fallback).await
+})
         }
         (bind_result, _) => bind_result,
     };
-    let (listeners, bound_address) = bind_result.map_err(|BindError { address, error }| {
+    bind_result.map_err(|BindError { address, error }| {
         CliError::new(
             ExitKind::Failed,
             format!("cannot serve the API on {address} ({}): {error}", settings.describe_origin("api")),
             "choose another API address with --api (port 0 picks a free port), or stop the process that is \
              using this address",
         )
-    })?;
-    for warning in access.warnings(&bound_address) {
-        tracing::warn!("{warning}");
-    }
-    Ok((listeners, bound_address, access))
+    })
 }
 
 /// Makes the node advertise the TCP address of its API to other nodes, unless that is a loopback address.
@@ -54,5 +93,24 @@ pub(super) fn advertise_api_address(builder: Builder, api_address: &ApiAddress) 
     match api_address.tcp_address.filter(|address| !address.ip().is_loopback()) {
         Some(address) => builder.api_address(address),
         None => builder,
+    }
+}
+
+/// Repeats `bind` until it succeeds or `deadline` has passed, because a previous agent may still hold the address.
+async fn bind_patiently<T>(
+    deadline: Instant,
+    bind: impl AsyncFn() -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let mut has_logged = false;
+    loop {
+        match bind().await {
+            Err(CliError::Message { message, .. }) if Instant::now() < deadline => {
+                if !std::mem::replace(&mut has_logged, true) {
+                    tracing::info!("{message}: waiting for the address to become available");
+                }
+                sleep(PORT_RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
     }
 }

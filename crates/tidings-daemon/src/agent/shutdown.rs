@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use axum::Router;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::timestamps::unix_time_ms;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::node_error_to_cli_error;
+use super::saved_addresses::SavedAddresses;
 use super::signals::StopSignal;
 use crate::config::AgentConfig;
 use crate::http::app_state::AppState;
@@ -20,12 +22,22 @@ use crate::http::{self, ConnectionTracker, Listeners};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(7_800);
 /// How long HTTP requests in progress may take to finish.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same in a planned restart, where the wait counts against the peers' patience.
+const HTTP_RESTART_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to wait at shutdown for the latest membership events to be saved to disk.
 const HISTORY_SAVE_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait at shutdown for the health checks to stop. They stop at once unless the disk hangs.
 const CHECK_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait for the disk to save the health of the instances before a restart.
 const RESTART_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why the agent stops.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StopCause {
+    Signal(StopSignal),
+    RestartRequest,
+    NodeStopped,
+}
 
 /// The parts of an agent that have to be stopped in order.
 pub(super) struct RunningAgent<'a> {
@@ -34,22 +46,21 @@ pub(super) struct RunningAgent<'a> {
 }
 
 impl RunningAgent<'_> {
-    /// Stops the agent as `config` prescribes for `signal`, and returns the exit result. Without a signal, the
-    /// node has stopped already.
-    pub(super) async fn shut_down(
-        self,
-        signal: Option<StopSignal>,
-        config: &AgentConfig,
-    ) -> Result<(), CliError> {
+    /// Stops the agent as `config` prescribes for `cause`, and returns the exit result.
+    pub(super) async fn shut_down(self, cause: StopCause, config: &AgentConfig) -> Result<(), CliError> {
         let state = self.state;
         // Further signals are ignored from here on, because terminals and supervisors often send two.
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-        let is_restart =
-            signal.is_some_and(|signal| is_restart_signal(signal, config)) && !state.is_leaving();
+        let is_restart = match cause {
+            StopCause::Signal(signal) => is_restart_signal(signal, config) && !state.is_leaving(),
+            StopCause::RestartRequest => true,
+            StopCause::NodeStopped => false,
+        };
+        let _ = timeout_at(deadline, SavedAddresses::save(&state.node, config)).await;
         if is_restart {
             self.stop_for_restart(deadline).await;
         } else {
-            if signal.is_some() {
+            if matches!(cause, StopCause::Signal(_)) {
                 leave_cluster(state, deadline).await?;
             }
             self.stop_server_and_checks(deadline).await;
@@ -66,13 +77,17 @@ impl RunningAgent<'_> {
         Ok(())
     }
 
-    /// Stops the node last, because the time until the next start counts against the peers' patience.
+    /// Stops the node late, because the time until the next start counts against the peers' patience.
     async fn stop_for_restart(self, deadline: Instant) {
-        tracing::info!("received a stop signal: stopping for a restart, without leaving the cluster");
+        tracing::info!("stopping for a restart, without leaving the cluster");
         let state = self.state;
+        let stopped_at_ms = unix_time_ms();
         state.catalog.begin_leaving();
-        self.stop_server_and_checks(deadline).await;
-        let save_result = timeout(RESTART_RECORD_TIMEOUT, state.registry.save_restart_record()).await;
+        let HttpServerTask { shutdown_sender, task: server } = self.http_server;
+        drop(shutdown_sender);
+        let _ = timeout(CHECK_SHUTDOWN_TIMEOUT, state.registry.stop()).await;
+        let save_result =
+            timeout(RESTART_RECORD_TIMEOUT, state.registry.save_restart_record(stopped_at_ms)).await;
         if let Err(error) = save_result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::warn!(
                 %error,
@@ -82,6 +97,8 @@ impl RunningAgent<'_> {
         }
         // If the node has stopped already, the exit result says why.
         let _ = timeout_at(deadline, state.node.stop_for_restart()).await;
+        // Streams and queries end only now that the node has stopped.
+        let _ = timeout(HTTP_RESTART_TIMEOUT, server).await;
     }
 
     /// Stops the HTTP server and the health checks. Each step has its own timeout, and `deadline` additionally

@@ -5,6 +5,7 @@
 use std::fs;
 use std::future::pending;
 
+use futures_util::FutureExt as _;
 use tidings_api::error::CliError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -41,7 +42,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn new() -> Result<Self, CliError> {
+    pub(super) fn new(leaves_on_interrupt: bool) -> Result<Self, CliError> {
         let ignored_mask = ignored_signal_mask();
         let listen_for =
             |kind| signal(kind).map_err(|error| system_error("cannot install the signal handlers", &error));
@@ -49,8 +50,15 @@ impl Signals {
             let is_ignored = ignored_mask >> (kind.as_raw_value() - 1) & 1 == 1;
             (!is_ignored).then(|| listen_for(kind)).transpose()
         };
+        let interrupt = listen_unless_ignored(SignalKind::interrupt())?;
+        if interrupt.is_none() && !leaves_on_interrupt {
+            tracing::warn!(
+                "the agent was started with SIGINT ignored, as by `&` in a script: for a planned restart, run \
+                 `tidings restart`"
+            );
+        }
         Ok(Self {
-            interrupt: listen_unless_ignored(SignalKind::interrupt())?,
+            interrupt,
             hangup: listen_unless_ignored(SignalKind::hangup())?,
             is_reload_pending: false,
             terminate: listen_for(SignalKind::terminate())?,
@@ -70,6 +78,10 @@ impl Signals {
                 SignalAction::Reload => self.is_reload_pending = true,
             }
         }
+    }
+
+    pub(super) fn has_pending_shutdown(&mut self) -> bool {
+        self.wait_for_shutdown().now_or_never().is_some()
     }
 
     /// Returns a pending reload, or else waits for the next signal and returns its action.

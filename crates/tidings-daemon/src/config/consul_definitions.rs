@@ -10,10 +10,13 @@ use std::{fs, io};
 
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::print_warning;
+use tidings_api::text_format::format_truncated_list;
 use tidings_api::user_input::{decode_text_file, read_file};
-use tidings_consul::{DefinitionError, DefinitionOptions, Definitions, Instance};
+use tidings_consul::{DefinitionDirectory, DefinitionOptions};
 
 use crate::config::{AgentConfig, node_name_from_hostname};
+
+const KEPT_NOTE: &str = "; whatever the file defined before stays in effect";
 
 /// The text of each file, by path.
 type Files = BTreeMap<String, String>;
@@ -21,22 +24,24 @@ type Files = BTreeMap<String, String>;
 /// The contents of a Consul configuration directory.
 #[derive(Debug, Default)]
 pub(crate) struct ConsulDefinitions {
-    pub(crate) instances: Vec<Instance>,
+    pub(crate) directory: DefinitionDirectory,
     /// A warning for each file whose services or checks are not in effect.
     pub(crate) problems: Vec<String>,
     /// A warning for everything else that is ignored.
     pub(crate) notes: Vec<String>,
-    /// The HCL files that are in effect. A reload falls back on this text if a file has become unusable.
-    pub(crate) hcl_files: Files,
+    /// Why the first invalid HCL file is invalid, and the fix.
+    first_error: Option<(String, String)>,
 }
 
 impl AgentConfig {
-    /// Validates the files in `consul_config_dir`, and prints the warnings about them to stderr.
-    pub fn check_consul_definitions(&self) -> Result<(), CliError> {
-        for warning in ConsulDefinitions::read(self, Files::new())?.warnings() {
+    /// Validates the files in `consul_config_dir`, and prints the warnings about them to stderr. An invalid HCL
+    /// file is an error only if the check `is_strict`.
+    pub fn check_consul_definitions(&self, is_strict: bool) -> Result<(), CliError> {
+        let definitions = ConsulDefinitions::read(self)?;
+        for warning in definitions.warnings() {
             print_warning(warning);
         }
-        Ok(())
+        if is_strict { definitions.require_valid_files() } else { Ok(()) }
     }
 
     fn definition_options(&self) -> DefinitionOptions {
@@ -50,41 +55,38 @@ impl AgentConfig {
 }
 
 impl ConsulDefinitions {
-    /// Reads the directory in `config`. `previous_hcl_files` are those that have been in effect so far.
-    pub(crate) fn read(config: &AgentConfig, mut previous_hcl_files: Files) -> Result<Self, CliError> {
+    /// Reads the directory in `config`.
+    pub(crate) fn read(config: &AgentConfig) -> Result<Self, CliError> {
         let mut definitions = Self::default();
         let Some(dir) = &config.consul_config_dir else { return Ok(definitions) };
-        let (mut files, mut unusable_files) = definitions.read_directory(dir)?;
-        let options = config.definition_options();
-        let mut reasons = BTreeMap::new();
-        let parsed = loop {
-            for UnusableFile { name, reason } in unusable_files.drain(..) {
-                // A file with nothing but Consul's own settings is no loss.
-                let is_loss = files.remove(&name).is_none_or(|text| may_define_services(&text));
-                files.extend(previous_hcl_files.remove_entry(&name));
-                reasons.entry(name).or_insert((reason, is_loss));
-            }
-            match Definitions::parse(&files, &options) {
-                Ok(parsed) => break parsed,
-                Err(error) if is_hcl(&error.file) => unusable_files.push(error.into()),
-                Err(error) => {
-                    // A check may lack its service because of an unusable HCL file.
-                    let causes =
-                        reasons.iter().map(|(name, (reason, _))| format!("; skipped {name}: {reason}"));
-                    let message = format!("{error}{}", causes.collect::<String>());
-                    return Err(CliError::new(ExitKind::Usage, message, error.fix));
-                }
-            }
-        };
-        for (name, (reason, is_loss)) in reasons {
-            let action =
-                if files.contains_key(&name) { "keeping the previous version of" } else { "skipping" };
+        let (files, unusable_files) = definitions.read_directory(dir)?;
+        let mut directory =
+            DefinitionDirectory::parse(files.clone(), unusable_files, &config.definition_options())
+                .map_err(|error| CliError::new(ExitKind::Usage, error.to_string(), error.fix))?;
+        for error in &directory.errors {
+            // A file with nothing but Consul's own settings is no loss.
+            let is_loss = files.get(&error.file).is_none_or(|text| may_define_services(text));
             let warnings = if is_loss { &mut definitions.problems } else { &mut definitions.notes };
-            warnings.push(format!("{action} {name}: {reason}"));
+            warnings.push(format!("skipping {error} ({}){KEPT_NOTE}", error.fix));
+            definitions.first_error.get_or_insert_with(|| (error.to_string(), error.fix.clone()));
         }
-        definitions.notes.extend(parsed.warnings);
-        files.retain(|name, _| is_hcl(name));
-        Ok(Self { instances: parsed.instances, hcl_files: files, ..definitions })
+        let named_ids = Vec::from_iter(directory.ids_in_unusable_files());
+        definitions.problems.extend((!named_ids.is_empty()).then(|| {
+            let ids = format_truncated_list(&named_ids, 5);
+            format!(
+                "a skipped file may have checks for these services, so any that are new are withheld: {ids}"
+            )
+        }));
+        definitions.problems.append(&mut directory.problems);
+        definitions.notes.append(&mut directory.warnings);
+        Ok(Self { directory, ..definitions })
+    }
+
+    /// Fails if an HCL file is invalid, as opposed to unreadable or partly unsupported.
+    pub(crate) fn require_valid_files(&self) -> Result<(), CliError> {
+        self.first_error
+            .as_ref()
+            .map_or(Ok(()), |(message, fix)| Err(CliError::new(ExitKind::Usage, message, fix)))
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = &String> {
@@ -92,7 +94,7 @@ impl ConsulDefinitions {
     }
 
     /// Returns the text of the directory's definition files, and the HCL files that cannot be read.
-    fn read_directory(&mut self, dir: &Path) -> Result<(Files, Vec<UnusableFile>), CliError> {
+    fn read_directory(&mut self, dir: &Path) -> Result<(Files, Files), CliError> {
         let paths = list_directory(dir).map_err(|error| {
             let message = format!("cannot read the directory {}: {error}", dir.display());
             let fix = if error.kind() == io::ErrorKind::PermissionDenied {
@@ -104,7 +106,7 @@ impl ConsulDefinitions {
             CliError::new(ExitKind::Usage, message, fix)
         })?;
         let mut files = Files::new();
-        let mut unusable_files = Vec::new();
+        let mut unusable_files = Files::new();
         for path in paths.iter().filter(|path| !path.is_dir()) {
             let name = path.display().to_string();
             let extension = path.extension().and_then(OsStr::to_str).unwrap_or_default();
@@ -112,7 +114,14 @@ impl ConsulDefinitions {
                 match read_text(path) {
                     Ok(text) => _ = files.insert(name, text),
                     Err((reason, fix)) if is_hcl(&name) => {
-                        unusable_files.push(UnusableFile { name, reason: format!("{reason} ({fix})") });
+                        self.problems.push(format!("skipping {name}: {reason} ({fix}){KEPT_NOTE}"));
+                        // A file in another encoding still names its services.
+                        let bytes = read_file(path).unwrap_or_default();
+                        if !bytes.is_empty() {
+                            self.first_error
+                                .get_or_insert_with(|| (format!("{name}: {reason}"), fix.to_owned()));
+                        }
+                        unusable_files.insert(name, String::from_utf8_lossy(&bytes).replace('\0', ""));
                     }
                     Err((reason, fix)) => {
                         return Err(CliError::new(
@@ -129,18 +138,6 @@ impl ConsulDefinitions {
             }
         }
         Ok((files, unusable_files))
-    }
-}
-
-struct UnusableFile {
-    name: String,
-    /// What is wrong with the file, and how to fix that.
-    reason: String,
-}
-
-impl From<DefinitionError> for UnusableFile {
-    fn from(error: DefinitionError) -> Self {
-        Self { name: error.file, reason: format!("{} ({})", error.message, error.fix) }
     }
 }
 

@@ -103,8 +103,10 @@ impl AdvertiseAddress {
         let prefers_ipv4 = node.address().is_ipv4();
         let mut missed_polls = 0_u32;
         let mut reported_warnings = Vec::new();
+        // The node may have started with a saved address, so the first lookup comes early.
+        let mut delay = INTERFACE_POLL_INTERVAL;
         loop {
-            sleep(poll_interval).await;
+            sleep(std::mem::replace(&mut delay, poll_interval)).await;
             let name = name.clone();
             let look_up = move || {
                 if is_interface { Some(interface_addresses(&name, port)) } else { resolve_host(&name, port) }

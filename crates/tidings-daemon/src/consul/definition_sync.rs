@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 
 use tidings_api::error::{CliError, ExitKind};
-use tidings_consul::{Instance, RequestError};
+use tidings_consul::{DefinitionDirectory, Instance, RequestError};
 
 use crate::consul::ConsulApi;
 use crate::services::{ConsulWrite, LocalInstance};
 
 impl ConsulApi {
-    /// Registers the `defined` instances, and deregisters those that were removed from the files. Returns
+    /// Registers the instances in `directory`, and deregisters those that were removed from the files. Returns
     /// whether any definition changed.
     ///
     /// If the node refuses an instance, the others are still registered, but none is deregistered.
-    pub(crate) async fn apply_definitions(&self, defined: &[Instance]) -> Result<bool, CliError> {
+    pub(crate) async fn apply_definitions(&self, directory: &DefinitionDirectory) -> Result<bool, CliError> {
         let registered = self.registry.consul_instances().await;
+        let defined = directory.instances(registered.iter().filter_map(LocalInstance::consul_instance));
         let registered: BTreeMap<_, _> =
             registered.iter().filter_map(|local| Some((local.consul_instance()?.id(), local))).collect();
         let mut has_changed = false;
         let mut result = Ok(());
-        for definition in defined {
+        for definition in &defined {
             let unchanged = registered.get(definition.id()).filter(|local| {
                 local.consul_instance().is_some_and(|current| current.matches_file_definition(definition))
             });
@@ -30,11 +31,10 @@ impl ConsulApi {
             }
         }
         result?;
-        let has_removed =
-            self.apply(ConsulWrite::RetainDefined(defined.to_vec())).await.map_err(|error| {
-                let message = format!("cannot deregister a service whose definition was removed: {error}");
-                CliError::new(ExitKind::Failed, message, "reload the agent again")
-            })?;
+        let has_removed = self.apply(ConsulWrite::RetainDefined(defined)).await.map_err(|error| {
+            let message = format!("cannot deregister a service whose definition was removed: {error}");
+            CliError::new(ExitKind::Failed, message, "reload the agent again")
+        })?;
         Ok(has_changed || has_removed)
     }
 

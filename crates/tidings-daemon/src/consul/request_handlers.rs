@@ -142,6 +142,11 @@ impl ConsulApi {
             // Only a node that has joined its cluster can be sure that the result is really empty.
             return Err(no_leader_response(NOT_JOINED_REASON));
         }
+        if let Some(node) = read_request.node_name().filter(|_| is_empty)
+            && self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_missing(node))
+        {
+            return Err(no_leader_response("that node has been missing since this agent restarted"));
+        }
         if is_empty
             && let Some(WatchScope::Service(name)) = &read_request.subject
             && let Ok(service) = Label::new(name)

@@ -120,7 +120,7 @@ impl DnsServer {
         else {
             return Ok(if nodes.keys().any(|node| is_subdomain_of(node.as_str(), name)) {
                 DnsLookupResult::NO_DATA
-            } else if directory.has_joined() {
+            } else if directory.has_joined() && !self.catalog.state_gaps().await?.is_missing(name) {
                 DnsLookupResult::NoSuchName
             } else {
                 DnsLookupResult::NotReady

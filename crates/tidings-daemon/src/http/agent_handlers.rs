@@ -36,6 +36,7 @@ pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
     let mut body = StatusBody {
         maintenance: maintenance.maintenance,
         unanswered: one_way_nodes,
+        missing: state.catalog.state_gaps().await?.missing,
         loopback: state.loopback_notice(),
         ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
     };
@@ -69,6 +70,9 @@ pub(super) struct KeyFilter {
     live: bool,
     /// Lists only the keys with exactly this name.
     key: Option<String>,
+    /// Whether to list what the agent has, even if it has not joined its cluster.
+    #[serde(default)]
+    partial: bool,
     #[serde(flatten)]
     nodes: NodeFilter,
 }
@@ -81,7 +85,9 @@ pub(super) async fn list_keys(
     filter.nodes.validate()?;
     let prefix = filter.key.as_ref().filter(|key| key.starts_with(&filter.prefix)).unwrap_or(&filter.prefix);
     let nodes = match &filter.owner {
-        None if !state.is_ready().await? => return Err(still_joining_problem()),
+        None if !filter.partial && !state.catalog.state_gaps().await?.has_joined => {
+            return Err(still_joining_problem());
+        }
         None => state.node.snapshot_with_prefix(prefix).await?.nodes,
         Some(owner) => {
             let owner = state.resolve_node(owner);

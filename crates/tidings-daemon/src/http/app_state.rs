@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::config::ConsulDefinitions;
-use crate::config::reload_request::ReloadRequest;
+use crate::config::reload_request::{ReloadRequest, RestartRequest};
 use crate::http::access_control::AccessControl;
 use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::http::event_log::EventLog;
@@ -59,6 +59,7 @@ pub struct AppState {
     gossip_address_settings: Option<GossipAddressSettings>,
     /// The channel to the agent's main loop, which reloads the configuration. `None` in `tidings demo`.
     pub(super) reload_sender: Option<mpsc::Sender<ReloadRequest>>,
+    pub(super) restart_sender: Option<mpsc::Sender<RestartRequest>>,
 }
 
 /// The settings and components that an [`AppState`] needs in addition to the node and its event log.
@@ -120,12 +121,17 @@ impl AppState {
             consul_definition_notes: Mutex::default(),
             gossip_address_settings: gossip_settings,
             reload_sender: None,
+            restart_sender: None,
         }
     }
 
-    /// Sets the channel through which `POST /v1/reload` reaches the agent's main loop.
-    pub(crate) fn with_reload_sender(self, sender: mpsc::Sender<ReloadRequest>) -> Self {
-        Self { reload_sender: Some(sender), ..self }
+    /// Sets the channels through which requests reach the agent's main loop.
+    pub(crate) fn with_main_loop(
+        self,
+        reload: mpsc::Sender<ReloadRequest>,
+        restart: mpsc::Sender<RestartRequest>,
+    ) -> Self {
+        Self { reload_sender: Some(reload), restart_sender: Some(restart), ..self }
     }
 
     /// Returns the name of the node that a request calls `name`, which may be `@self`.

@@ -12,9 +12,11 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use tidings::{Event, EventKind};
+use tidings::{Event, EventKind, WallClock};
 use tidings_api::event::EventBody;
+use tidings_api::timestamps::unix_time_ms;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::http::app_state::AppState;
 use crate::http::event_log::filter::EventFilter;
@@ -56,10 +58,23 @@ struct EventStreamReader {
     /// The snapshot that must be sent before any events from the ring buffer. `None` if no part of a snapshot
     /// remains to be sent.
     start_snapshot: Option<StreamStartSnapshot>,
-    /// Whether the stream is held back until this node is ready. This applies to a client that got its state
+    /// Whether the stream is held back until the state is complete. This applies to a client that got its state
     /// from another agent, or from an earlier run of this agent. Until this node has joined its cluster, such
     /// a client knows more than the node does.
     is_waiting_for_join: bool,
+    sync: SyncProgress,
+}
+
+/// The progress towards the `synced` event, which tells the client that its copy is complete.
+enum SyncProgress {
+    /// The agent itself lacks the state that the client has asked for.
+    Withheld,
+    /// The event follows the change `seq`, and names the `missing` members.
+    Due {
+        seq: u64,
+        missing: Vec<String>,
+    },
+    Sent,
 }
 
 impl EventStreamReader {
@@ -77,7 +92,6 @@ impl EventStreamReader {
             Some(id) => event_log.parse_event_id(id).await,
             None => None,
         };
-        let is_waiting_for_join = last_event_id.is_some() && seq.is_none() && !state.is_ready().await?;
         let start_seq = seq.unwrap_or_default();
         let mut reader = Self {
             state,
@@ -88,15 +102,61 @@ impl EventStreamReader {
             cursor_seq: start_seq,
             last_sent_seq: start_seq,
             start_snapshot: None,
-            is_waiting_for_join,
+            is_waiting_for_join: false,
+            sync: SyncProgress::Sent,
         };
         match (last_event_id, seq) {
             (None, _) => reader.restart_from_snapshot(None).await?,
-            (Some(_), None) if !is_waiting_for_join => reader.restart_from_snapshot(Some(None)).await?,
+            (Some(_), None) if reader.may_replace_copy().await? => {
+                reader.restart_from_snapshot(Some(None)).await?;
+            }
+            (Some(_), None) => reader.is_waiting_for_join = true,
             // If the next event is no longer in the ring, the first read detects that.
-            (Some(_), _) => {}
+            (Some(_), Some(_)) => {}
         }
         Ok(reader)
+    }
+
+    /// Returns the missing members if the agent has the state that the client has asked for, and otherwise `None`.
+    async fn check_completeness(&self) -> Result<Option<Vec<String>>, Problem> {
+        let gaps = self.state.catalog.state_gaps().await?;
+        let Some(node) = &self.filter.node else { return Ok(gaps.has_joined.then_some(gaps.missing)) };
+        let is_complete =
+            node == self.state.node.name().as_str() || gaps.has_joined && !gaps.is_missing(node);
+        Ok(is_complete.then(Vec::new))
+    }
+
+    /// Returns whether a client that has a copy from elsewhere may be told to start again.
+    async fn may_replace_copy(&self) -> Result<bool, Problem> {
+        Ok(self.check_completeness().await?.is_some() || self.filter.partial && self.state.is_ready().await?)
+    }
+
+    /// Returns the `synced` event if the client has now received a complete state.
+    async fn poll_synced(&mut self) -> Result<Option<SseFrame>, Problem> {
+        let node = &self.state.node;
+        if matches!(self.sync, SyncProgress::Withheld)
+            && let Some(missing) = self.check_completeness().await?
+        {
+            self.sync = SyncProgress::Due { seq: node.event_position().await?, missing };
+        }
+        if !matches!(self.sync, SyncProgress::Due { seq, .. } if seq <= self.cursor_seq) {
+            return Ok(None);
+        }
+        let generation = node.generation().await?.0;
+        Ok(self.end_of_state_frame(WallClock(unix_time_ms()), generation))
+    }
+
+    /// Returns the event that marks the end of the state, unless it has to be withheld.
+    fn end_of_state_frame(&mut self, at: WallClock, generation: u64) -> Option<SseFrame> {
+        let mut event = EventBody::synced(self.cursor_seq, at, self.state.node.name().as_str(), generation);
+        let SyncProgress::Due { missing, .. } = &mut self.sync else {
+            "partial".clone_into(&mut event.kind);
+            return self.filter.partial.then(|| SseFrame::event(&self.event_log.snapshot_event_id(), &event));
+        };
+        event.missing = std::mem::take(missing);
+        self.sync = SyncProgress::Sent;
+        self.last_sent_seq = self.cursor_seq;
+        Some(SseFrame::event(&self.event_log.event_id(self.cursor_seq), &event))
     }
 
     /// Restarts the stream from a snapshot of the current state.
@@ -104,9 +164,11 @@ impl EventStreamReader {
     /// `gap` is `None` if the client missed no events, `Some(Some(seq))` if it missed those after sequence
     /// number `seq`, and `Some(None)` if it missed events since an unknown point.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
+        let completeness = self.check_completeness().await?;
         let initial_state =
             self.event_log.build_stream_start_snapshot(&self.filter.prefix, &self.memory_budget).await?;
         let StreamStartSnapshot { seq, taken_at, generation, .. } = initial_state;
+        self.sync = completeness.map_or(SyncProgress::Withheld, |missing| SyncProgress::Due { seq, missing });
         let gap_frame = gap.map(|last_known_seq| {
             let missed_event_count = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));
             let node = self.event_log.node.name().as_str();
@@ -135,18 +197,15 @@ impl EventStreamReader {
             ))
         } else {
             self.cursor_seq = seq;
-            self.last_sent_seq = seq;
             self.start_snapshot = None;
-            let synced_event =
-                EventBody::synced(seq, taken_at, self.event_log.node.name().as_str(), generation);
-            Some(SseFrame::event(&self.event_log.event_id(seq), &synced_event))
+            self.end_of_state_frame(taken_at, generation)
         }
     }
 
     /// Returns the frame to send while there are no events. If the prefix filter has skipped events, the
     /// frame advances the client's last event ID past the skipped events.
     fn keep_alive_frame(&mut self) -> SseFrame {
-        if self.last_sent_seq == self.cursor_seq {
+        if self.last_sent_seq == self.cursor_seq || !matches!(self.sync, SyncProgress::Sent) {
             return SseFrame::keep_alive_comment();
         }
         self.last_sent_seq = self.cursor_seq;
@@ -156,19 +215,31 @@ impl EventStreamReader {
 
 impl FrameSource for EventStreamReader {
     async fn next_frame(&mut self) -> Option<SseFrame> {
-        if self.is_waiting_for_join {
-            if tokio::time::timeout(JOIN_KEEP_ALIVE_INTERVAL, self.state.wait_until_ready()).await.is_err() {
+        let keep_alive_at = Instant::now() + JOIN_KEEP_ALIVE_INTERVAL;
+        while self.is_waiting_for_join {
+            if self.may_replace_copy().await.ok()? {
+                self.is_waiting_for_join = false;
+                self.restart_from_snapshot(Some(None)).await.ok()?;
+            } else if timeout_at(keep_alive_at, sleep(JOIN_POLL_INTERVAL)).await.is_err() {
                 // The frame has no ID, so that the client still reconnects with the ID that it has.
                 return Some(SseFrame::keep_alive_comment());
             }
-            self.is_waiting_for_join = false;
-            self.restart_from_snapshot(Some(None)).await.ok()?;
         }
         loop {
             if let Some(frame) = self.next_snapshot_frame() {
                 return Some(frame);
             }
-            match self.event_log.wait_for_event(&mut self.cursor_seq, &self.filter).await? {
+            if let Some(frame) = self.poll_synced().await.ok()? {
+                return Some(frame);
+            }
+            let is_synced = matches!(self.sync, SyncProgress::Sent);
+            let read = self.event_log.wait_for_event(&mut self.cursor_seq, &self.filter);
+            let result = if is_synced { Ok(read.await) } else { timeout(JOIN_POLL_INTERVAL, read).await };
+            match result.unwrap_or(Some(RingReadResult::UpToDate))? {
+                // A client that resumed after this event would never be told that its copy is complete.
+                RingReadResult::Frame(frame) if !is_synced => {
+                    return Some(frame.with_id(&self.event_log.snapshot_event_id()));
+                }
                 RingReadResult::Frame(frame) => {
                     self.last_sent_seq = self.cursor_seq;
                     return Some(frame);
@@ -176,11 +247,14 @@ impl FrameSource for EventStreamReader {
                 RingReadResult::Lagged => {
                     self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?;
                 }
+                RingReadResult::UpToDate if Instant::now() < keep_alive_at => {}
                 RingReadResult::UpToDate => return Some(self.keep_alive_frame()),
             }
         }
     }
 }
 
+/// How often a stream looks whether the state has become complete.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between keep-alive frames while a stream waits for this node to join.
 const JOIN_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -27,10 +27,26 @@ impl AppState {
         Ok(())
     }
 
+    /// Returns an error response if `name` was a member before this agent's restart, and its state has not arrived.
+    pub(super) async fn require_not_missing(&self, name: &str) -> Result<(), Problem> {
+        let gaps = self.catalog.state_gaps().await?;
+        // The command line accepts a short hostname for a node.
+        let is_meant = |missing: &&String| *missing == name || missing.split('.').next() == Some(name);
+        let Some(name) = gaps.missing.iter().find(is_meant) else { return Ok(()) };
+        // Clients already retry after this kind of problem.
+        Err(Problem::new(
+            ProblemKind::AgentStarting,
+            format!(
+                "the state of {name} is unknown: that member has been missing since this agent restarted"
+            ),
+            format!("start {name}, or run `tidings remove {name}` on each agent if it is gone for good"),
+        ))
+    }
+
     /// Builds the error response for a read of, or a request to, an unknown node. That is a 404 only if this
     /// node has joined its cluster.
     pub(super) async fn node_not_found(&self, name: &str) -> Problem {
-        if let Err(problem) = self.require_joined().await {
+        if let Err(problem) = self.require_joined().await.and(self.require_not_missing(name).await) {
             return problem;
         }
         // An error is ignored, because the members are only needed for the suggestion.

@@ -74,6 +74,8 @@ pub enum ProblemKind {
     WouldLockOutNodes,
     /// The agent could not read or apply its configuration.
     ReloadFailed,
+    /// The agent has no data directory, or could not start with its current configuration.
+    RestartRefused,
     /// The value, message or request body is too large.
     TooLarge,
     /// The request body did not arrive in time.
@@ -147,6 +149,7 @@ impl ProblemKind {
                 (StatusCode::CONFLICT, "locked-out", "Encryption key change would lock out nodes")
             }
             Self::ReloadFailed => (StatusCode::CONFLICT, "reload-failed", "Reload failed"),
+            Self::RestartRefused => (StatusCode::CONFLICT, "restart-refused", "Restart refused"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large"),
             Self::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timed out"),
             Self::InsufficientStorage => {

@@ -15,11 +15,11 @@ use schemars::SchemaGenerator;
 use url::form_urlencoded::{self, Serializer, byte_serialize};
 
 use crate::http::app_state::AppState;
+use crate::http::completeness::WARNING_HEADER;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::route_builder::{Route, Scope};
 use crate::http::route_table;
 
-const WARNING_HEADER: &str = "tidings-warning";
 /// The length after which the warning names no more parameters. Proxies refuse very long headers.
 const MAX_WARNING_BYTES: usize = 512;
 
@@ -85,7 +85,7 @@ pub(super) async fn apply(
         let mut warning = format!("ignored query parameters: {}", names.join(", "));
         warning.truncate(MAX_WARNING_BYTES);
         let warning = HeaderValue::try_from(warning).expect("the names are percent-encoded");
-        response.headers_mut().insert(WARNING_HEADER, warning);
+        response.headers_mut().append(WARNING_HEADER, warning);
     }
     Ok(response)
 }
@@ -187,7 +187,7 @@ impl QueryRules {
 
     fn meaning<'a>(&self, name: &'a str) -> &'a str {
         match (name, self.route.path.split('/').nth(2)) {
-            ("name", Some("members" | "leave" | "maintenance" | "reload" | "status")) => "node",
+            ("name", Some("members" | "leave" | "maintenance" | "reload" | "restart" | "status")) => "node",
             ("host" | "nodes", _) if !self.is_read() => "node",
             // Scrape configurations name their jobs.
             ("name", Some("sd")) => "job",

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use tidings_api::agent_control::{JoinBody, JoinRequestBody, ReloadBody};
+use tidings_api::agent_control::{JoinBody, JoinRequestBody, ReloadBody, RestartBody};
 use tidings_api::cluster_views::ClusterViewsBody;
 use tidings_api::event::EventBody;
 use tidings_api::health_check::InstanceWithHealthCheck;
@@ -27,14 +27,15 @@ use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem_details::ProblemKind::{
     self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey,
     NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
-    QueryExpired, RateLimited, ReloadFailed, RevisionConflict, WouldLockOutNodes, WriteRefused,
+    QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict, WouldLockOutNodes,
+    WriteRefused,
 };
 use crate::http::route_builder::{Route, Scope, delete, documentation_only_route, get, post, put};
 use crate::http::{
     auth_exempt_paths, event_stream_handler, instance_drain_handler, join_handler, key_routing_handler,
     keyring_handlers, kv_read, kv_write, member_diagnostics_handlers, member_handlers, metrics,
     node_maintenance_handlers, openapi, prometheus_discovery, propagation_trace, reload_handler,
-    service_handlers, timeline_handler, topic_handlers, ui,
+    restart_handler, service_handlers, timeline_handler, topic_handlers, ui,
 };
 use crate::services::ServiceDefinition;
 
@@ -122,6 +123,10 @@ fn agent_routes() -> Vec<Route> {
         post("/v1/reload", reload_handler::reload_config, "Reloads the agent's configuration")
             .returns_json::<ReloadBody>()
             .may_fail_with(&[ReloadFailed, NodeLeaving]),
+        post("/v1/restart", restart_handler::restart, "Restarts the agent, without leaving the cluster")
+            .strict()
+            .returns_json::<RestartBody>()
+            .may_fail_with(&[RestartRefused, NodeLeaving]),
         post("/v1/leave", leave_cluster, "Makes this node leave the cluster gracefully, and stops the agent")
             .refuses_params(&["id", "service"])
             .returns_json::<LeaveResponseBody>(),

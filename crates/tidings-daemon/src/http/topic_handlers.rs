@@ -14,10 +14,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::Node;
 use tidings::topics::{Delivery, Subscription};
 use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_BLOCKING_WAIT};
-use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
+use tidings_api::topics::{
+    CUT_OFF_EVENT, DeliveryBody, IN_CONTACT_EVENT, PublishReceiptBody, QueryResultBody, TopicBody,
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 
@@ -64,6 +65,8 @@ pub(super) struct TopicQueryParams {
     wait: Option<Duration>,
 }
 
+/// How often an idle subscription looks whether the agent is cut off.
+const CONTACT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_QUERY_WAIT: Duration = Duration::from_secs(3);
 /// How long a busy subscription collects events before it writes them. A write per event would cost more
 /// than publishing the message did.
@@ -95,8 +98,9 @@ pub(super) async fn publish(
     body: Body,
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
+    let cut_off = state.catalog.is_cut_off().await?;
     let seq = state.node.publish(&topic, message).await.map_err(Problem::from_publish_error)?;
-    Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq }))
+    Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq, cut_off }))
 }
 
 /// Handles `GET /v1/topics/{topic}`: streams the topic's messages, resuming after `Last-Event-ID` if the
@@ -121,10 +125,10 @@ pub(super) async fn subscribe(
     if answers_queries {
         subscription.answer_queries();
     }
-    let node = state.node.clone();
     Ok(sse_frame::sse_response(TopicStreamReader {
         subscription,
-        node,
+        state,
+        is_cut_off: false,
         _watcher_permit: permit,
         was_first_frame_requested: false,
         window_ends_at: Instant::now(),
@@ -170,7 +174,9 @@ pub(super) async fn answer_query(
 /// The state of one HTTP client's subscription to a topic.
 struct TopicStreamReader {
     subscription: Subscription,
-    node: Node,
+    state: Arc<AppState>,
+    /// Whether the client was last told that the agent is cut off.
+    is_cut_off: bool,
     _watcher_permit: OwnedSemaphorePermit,
     was_first_frame_requested: bool,
     /// The end of the current [`BATCH_WINDOW`].
@@ -202,6 +208,13 @@ impl TopicStreamReader {
         SseFrame::concat(&frames)
     }
 
+    /// Returns a notice if the agent has lost or regained contact with its cluster.
+    async fn contact_notice(&mut self) -> Option<SseFrame> {
+        let is_cut_off = self.state.catalog.is_cut_off().await.ok()?;
+        let has_changed = std::mem::replace(&mut self.is_cut_off, is_cut_off) != is_cut_off;
+        has_changed.then(|| SseFrame::notice(if is_cut_off { CUT_OFF_EVENT } else { IN_CONTACT_EVENT }))
+    }
+
     fn delivery_frame(&self, delivery: &Delivery) -> SseFrame {
         SseFrame::event(&self.event_id(), &DeliveryBody::new(self.subscription.topic(), delivery))
     }
@@ -217,14 +230,24 @@ impl FrameSource for TopicStreamReader {
             sleep_until(self.window_ends_at).await;
         }
         let delivery = if std::mem::replace(&mut self.was_first_frame_requested, true) {
-            tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.subscription.next()).await.ok()
+            let keep_alive_at = Instant::now() + KEEP_ALIVE_INTERVAL;
+            loop {
+                if let Some(notice) = self.contact_notice().await {
+                    return Some(notice);
+                }
+                let wake_at = keep_alive_at.min(Instant::now() + CONTACT_POLL_INTERVAL);
+                let delivery = tokio::time::timeout_at(wake_at, self.subscription.next()).await.ok();
+                if delivery.is_some() || wake_at == keep_alive_at {
+                    break delivery;
+                }
+            }
         } else {
             // The node handles commands in order, so a retained message arrives before the reply to
             // `generation`. If that reply comes first, there is no such message.
             tokio::select! {
                 biased;
                 delivery = self.subscription.next() => Some(delivery),
-                _ = self.node.generation() => None,
+                _ = self.state.node.generation() => None,
             }
         };
         match delivery {

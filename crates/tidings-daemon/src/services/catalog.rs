@@ -5,8 +5,9 @@
 //! the agent refuses lookups, because it is starting or stopping. It also notifies blocking queries of
 //! changes, and caches load balancers.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidings::services::{
     Balancer, BalancingStrategy, Directory, DirectoryReader, DirectorySubscription, Instance, Label,
@@ -61,6 +62,27 @@ impl NotReadyError {
     }
 }
 
+/// What this agent knows that it lacks of the cluster's state.
+#[derive(Debug)]
+pub(crate) struct StateGaps {
+    pub(crate) has_joined: bool,
+    /// The members from before the restart whose state has not arrived.
+    pub(crate) missing: Vec<String>,
+}
+
+impl StateGaps {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.has_joined && self.missing.is_empty()
+    }
+
+    pub(crate) fn is_missing(&self, name: &str) -> bool {
+        self.missing.iter().any(|missing| missing.eq_ignore_ascii_case(name))
+    }
+}
+
+/// How long contact with the cluster is assumed to last, so that a busy publisher does not ask for each message.
+const CONTACT_CACHE_TIME: Duration = Duration::from_millis(250);
+
 /// The service instances of all nodes, as far as this agent knows them.
 #[derive(Debug)]
 pub struct ServiceCatalog {
@@ -71,6 +93,9 @@ pub struct ServiceCatalog {
     /// Whether the node has been asked to leave. This is set before the node drains its instances, and so
     /// before the [`LookupState`] shows it.
     is_leaving: watch::Sender<bool>,
+    /// Whether the [`StateGaps`] of the start have closed.
+    is_complete: AtomicBool,
+    in_contact_at: Mutex<Option<Instant>>,
     reader: OnceCell<DirectoryReader>,
     balancers: Mutex<BalancerCache<(ServiceName, BalancingStrategy, InstanceFilter), Balancer>>,
 }
@@ -81,6 +106,8 @@ impl ServiceCatalog {
             node,
             ready_without_join_at: OnceLock::new(),
             is_leaving: watch::Sender::new(false),
+            is_complete: AtomicBool::new(false),
+            in_contact_at: Mutex::new(None),
             reader: OnceCell::new(),
             balancers: Mutex::new(BalancerCache::new()),
         })
@@ -112,6 +139,27 @@ impl ServiceCatalog {
         let has_waited = self.ready_without_join_at.get().is_some_and(|ready_at| Instant::now() >= *ready_at);
         let status = self.node.status_without_digest().await?;
         Ok(status.joined || has_waited && !status.joining)
+    }
+
+    pub(crate) async fn state_gaps(&self) -> Result<StateGaps, Error> {
+        if self.is_complete.load(Ordering::Relaxed) {
+            return Ok(StateGaps { has_joined: true, missing: Vec::new() });
+        }
+        let membership = self.node.membership().await?;
+        let missing = self.node.missing_members().await?.iter().map(ToString::to_string).collect();
+        let gaps = StateGaps { has_joined: membership.has_joined(), missing };
+        self.is_complete.store(gaps.is_empty(), Ordering::Relaxed);
+        Ok(gaps)
+    }
+
+    /// Returns whether the node has not joined its cluster, or has lost contact with all its peers.
+    pub(crate) async fn is_cut_off(&self) -> Result<bool, Error> {
+        let mut in_contact_at = self.in_contact_at.lock().await;
+        if in_contact_at.is_none_or(|at| at.elapsed() >= CONTACT_CACHE_TIME) {
+            let state = self.node.membership().await?.state();
+            *in_contact_at = matches!(state, LookupState::Normal | LookupState::Stopping).then(Instant::now);
+        }
+        Ok(in_contact_at.is_none())
     }
 
     /// Returns the service directory, unless the agent is starting or stopping. The directory of an agent

@@ -79,6 +79,21 @@ impl LoadedInstances {
 }
 
 impl SavedServiceFiles {
+    /// Records whether the files lack changes. The mark is an empty file, for which even a full disk has space.
+    pub(super) fn set_outdated(&self, is_outdated: bool) {
+        let path = self.outdated_mark_path();
+        // The caller already reports a failing disk.
+        let _ = if is_outdated { fs::write(path, "") } else { fs::remove_file(path) };
+    }
+
+    pub(super) fn is_outdated(&self) -> bool {
+        self.outdated_mark_path().exists()
+    }
+
+    fn outdated_mark_path(&self) -> PathBuf {
+        self.journal_path().with_extension("outdated")
+    }
+
     pub(crate) fn in_data_dir(data_dir: &Path) -> Self {
         Self(data_dir.join("services"))
     }

@@ -65,7 +65,9 @@ impl InstanceStore {
             }
         }
         if self.journal.is_none() {
-            self.journal = Some(self.rewrite_snapshot()?);
+            let result = self.rewrite_snapshot();
+            self.files.set_outdated(result.is_err());
+            self.journal = Some(result?);
         }
         Ok(())
     }

@@ -98,6 +98,10 @@ impl InstanceState {
         let carried = record.health_of(&instance);
         let mut state = Self::new(instance, is_node_in_maintenance, now);
         state.checks.carry_over(carried, now);
+        // The start does not wait long for DNS, so the address may be the saved one.
+        if let Some(hostname) = &mut state.hostname {
+            hostname.look_up_soon(now);
+        }
         state
     }
 
@@ -198,7 +202,7 @@ impl InstanceState {
             return;
         }
         if let Some(hostname) = self.hostname.as_mut().filter(|_| is_probe && !self.checks.have_passed()) {
-            hostname.on_probe_failed(now);
+            hostname.look_up_soon(now);
         }
         match error_kind {
             Some(CheckErrorKind::Inconclusive) => return,
@@ -292,8 +296,9 @@ impl InstanceState {
         let mut registration = self.instance.registration.clone();
         if self.instance.is_in_maintenance() {
             // Only an operator decides about an instance in maintenance.
-        } else if self.drain.is_some() {
+        } else if let Some(drain) = &self.drain {
             registration = registration.drained();
+            registration.drained_process = serde_json::to_value(&drain.process).ok();
         } else if let Some(hostname) = self.missing_hostname() {
             registration = registration.failing(host_not_found_reason(hostname));
         } else {

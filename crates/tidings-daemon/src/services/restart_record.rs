@@ -25,6 +25,9 @@ pub(super) struct RestartRecord {
     boot_id: Option<String>,
     /// When the agent stopped for a restart. `None` after a crash or a departure.
     stopped_at_ms: Option<u64>,
+    /// When the agent that wrote the record began to accept heartbeats.
+    #[serde(default)]
+    started_at_ms: u64,
     instances: Vec<RecordedInstance>,
     /// How long after its next result was due a check still counts as current. It comes from the settings of
     /// the agent that reads the record.
@@ -92,16 +95,43 @@ impl RestartRecord {
         let to_recorded =
             |(instance, checks)| RecordedInstance { identity: InstanceIdentity::of(&instance), checks };
         let instances = instances.map(to_recorded).filter(|recorded| !recorded.checks.is_empty()).collect();
-        Self { boot_id: current_boot_id(), stopped_at_ms, instances, patience: Duration::ZERO }
+        Self {
+            boot_id: current_boot_id(),
+            stopped_at_ms,
+            started_at_ms: 0,
+            instances,
+            patience: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn with_start_time(self, started_at_ms: u64) -> Self {
+        Self { started_at_ms, ..self }
+    }
+
+    /// Forgets the checks of the instances that use their node's address, because that address has changed.
+    pub(super) fn forget_node_address(&mut self) {
+        self.instances.retain(|recorded| recorded.identity.address.is_some());
+    }
+
+    /// Returns the time from which a `ttl` counts at `now_ms`, if it counted from `heartbeat_ms` before the restart.
+    ///
+    /// No heartbeat could arrive during a planned restart, so that pause does not count, up to the patience. Only
+    /// the run that received a heartbeat extends it, or repeated restarts could keep a dead instance live.
+    pub(super) fn ttl_start(&self, heartbeat_ms: u64, ttl: Duration, now_ms: u64) -> u64 {
+        let expires_at_ms = heartbeat_ms.saturating_add(saturating_millis(ttl));
+        let stopped_at_ms =
+            self.stopped_at_ms.filter(|&at_ms| heartbeat_ms > self.started_at_ms && at_ms < expires_at_ms);
+        let pause_ms = stopped_at_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms.max(heartbeat_ms)));
+        heartbeat_ms + pause_ms.min(saturating_millis(self.patience))
     }
 
     pub(super) fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
-    /// Replaces the file at `path` atomically, or deletes it if no check is passing.
+    /// Replaces the file at `path` atomically, or deletes it if there is nothing to carry over.
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
-        if self.instances.is_empty() {
+        if self.instances.is_empty() && self.stopped_at_ms.is_none() {
             return fs::remove_file(path)
                 .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) });
         }
@@ -165,4 +195,23 @@ impl<'a> CarriedHealth<'a> {
 
 fn current_boot_id() -> Option<String> {
     fs::read_to_string(BOOT_ID_PATH).ok().map(|boot_id| boot_id.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn planned_restart_extends_a_running_ttl_once_and_by_at_most_the_patience() {
+        let ttl_start = |started_at_ms, stopped_at_ms, now_ms| {
+            let record = RestartRecord::new(std::iter::empty(), stopped_at_ms).with_start_time(started_at_ms);
+            record.with_patience(Duration::from_secs(2)).ttl_start(10_000, Duration::from_secs(1), now_ms)
+        };
+        assert_eq!(ttl_start(0, Some(10_900), 11_400), 10_500);
+        assert_eq!(ttl_start(0, Some(10_900), 60_000), 12_000);
+        assert_eq!(ttl_start(0, None, 11_400), 10_000, "after a crash");
+        assert_eq!(ttl_start(0, Some(11_100), 11_400), 10_000, "after the expiry");
+        assert_eq!(ttl_start(10_000, Some(10_900), 11_400), 10_000, "after an earlier restart");
+        assert_eq!(ttl_start(0, Some(10_900), 5_000), 10_000, "after the clock was set back");
+    }
 }

@@ -4,18 +4,23 @@
 //! This happens before the node starts, so that the first state that the node gossips already contains the
 //! instances.
 
+mod heartbeats;
+mod published_keys;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidings::StartingNode;
 use tidings::diagnostics::DiskHealth;
-use tidings::services::Registration;
+use tidings::services::{Label, Registration};
 use tidings_api::timestamps::unix_time_ms;
-use tidings_consul::Status;
+use tidings_consul::{DefinitionDirectory, Status};
+use tokio::time::timeout;
 
 use crate::services::disk_format::{LoadedInstances, SavedServiceFiles};
-use crate::services::instance::{InstanceState, has_failed_check};
+use crate::services::instance::InstanceState;
 use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
 use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::now;
@@ -32,8 +37,13 @@ pub struct StartupInstances {
     /// The path of the [`RestartRecord`]. `None` without a data directory.
     pub(super) restart_record_path: Option<PathBuf>,
     pub(super) restart_record: RestartRecord,
-    /// The instances to register at startup.
-    pub(super) instances: Vec<LocalInstance>,
+    /// The saved instances, and after [`merge`](Self::merge) all instances to register at startup.
+    instances: Vec<LocalInstance>,
+    /// The instances of the configuration file that have not been merged yet.
+    configured: Vec<LocalInstance>,
+    is_legacy_format: bool,
+    /// Whether the previous run failed to save its last changes to instances.
+    pub(super) are_files_outdated: bool,
     /// The saved instances that came from the configuration file and are no longer in it.
     pub(super) removed_from_config: Vec<LocalInstance>,
     /// Whether the files with the saved instances were intact.
@@ -50,22 +60,26 @@ pub struct StartupInstances {
 impl StartupInstances {
     /// Returns the instances of an agent that has no services and no data directory.
     pub fn none() -> Self {
-        Self::merge(None, LoadedInstances::default(), &[])
+        Self::new(None, LoadedInstances::default(), Vec::new())
     }
 
-    /// Loads the instances saved in `data_dir`, and merges them with the `configured` ones.
+    /// Loads the instances saved in `data_dir`, and resolves their host names and those of the `configured` ones.
     ///
     /// An instance whose host name does not resolve keeps its saved address, if it has one, and the registry
-    /// keeps trying.
-    pub(crate) async fn load(configured: &[LocalInstance], data_dir: Option<&Path>) -> Self {
+    /// keeps trying. DNS gets at most `dns_patience` for a name that the previous run has looked up.
+    pub(crate) async fn load(
+        configured: &[LocalInstance],
+        data_dir: Option<&Path>,
+        dns_patience: Duration,
+    ) -> Self {
         let files = data_dir.map(SavedServiceFiles::in_data_dir);
         let mut loaded = files.as_ref().map(SavedServiceFiles::load).unwrap_or_default();
         let mut configured = configured.to_vec();
         // The merge compares addresses, so it has to come after the lookups.
-        resolve_hostnames(&mut loaded.instances, &mut configured).await;
+        resolve_hostnames(&mut loaded.instances, &mut configured, dns_patience).await;
         Self {
             restart_record_path: data_dir.map(RestartRecord::path_in),
-            ..Self::merge(files, loaded, &configured)
+            ..Self::new(files, loaded, configured)
         }
     }
 
@@ -77,60 +91,98 @@ impl StartupInstances {
         }
     }
 
-    /// Builds the registration to publish for `instance` at startup, before any check has run.
-    pub(crate) fn initial_registration(&self, instance: &LocalInstance) -> Registration {
-        InstanceState::restored(instance.clone(), &self.restart_record, false, now()).registration()
-    }
-
-    fn merge(
+    fn new(
         files: Option<SavedServiceFiles>,
         loaded: LoadedInstances,
-        configured: &[LocalInstance],
+        configured: Vec<LocalInstance>,
     ) -> Self {
         let disk_health = loaded.disk_health();
         let LoadedInstances { instances, damage_reports, is_legacy_format, .. } = loaded;
-        let now_ms = unix_time_ms();
-        let (mut merged, removed_from_config) = merge_saved_and_configured(instances, configured, now_ms);
-        for instance in &mut merged {
-            instance.expire_overdue_ttl_checks(now_ms, is_legacy_format);
-        }
-        // After damage, a saved instance may be older than its key, which must not be overwritten before they
-        // are compared.
         Self {
+            are_files_outdated: files.as_ref().is_some_and(SavedServiceFiles::is_outdated),
             files,
             restart_record_path: None,
             restart_record: RestartRecord::default(),
-            instances: merged,
-            removed_from_config,
+            instances,
+            configured,
+            is_legacy_format,
+            removed_from_config: Vec::new(),
             disk_health,
             damage_reports,
-            is_publishing_deferred: disk_health != DiskHealth::Well,
+            is_publishing_deferred: false,
             are_consul_checks_suspended: false,
         }
     }
 
-    /// Marks the checks registered through the Consul API as critical. Call this if that API is disabled,
-    /// because they will not run.
-    pub(crate) fn suspend_consul_checks(&mut self) {
-        self.are_consul_checks_suspended = true;
-        for instance in &mut self.instances {
-            let CheckDefinitions::Consul(consul) = &mut instance.checks else { continue };
-            let check_ids: Vec<_> = consul.checks().iter().map(|check| check.id.clone()).collect();
-            for id in check_ids {
-                consul.record_check_result(&id, Status::Critical, SUSPENDED_CHECK_OUTPUT, unix_time_ms());
+    /// Corrects the saved instances from the keys that `node` has restored, and merges them with the configured ones.
+    pub(crate) fn merge(&mut self, node: &StartingNode<'_>) {
+        let are_keys_newer =
+            node.has_intact_state() && (self.are_files_outdated || self.disk_health != DiskHealth::Well);
+        let published = |instance: &LocalInstance| node.saved_registration(&instance.service, &instance.id);
+        let mut saved = std::mem::take(&mut self.instances);
+        saved.retain_mut(|instance| {
+            !are_keys_newer || instance.follow_newer_key(published(instance).as_ref())
+        });
+        let saved_keys: BTreeSet<_> = saved.iter().map(LocalInstance::key).collect();
+        let unsaved = self.configured.iter_mut().filter(|instance| !saved_keys.contains(&instance.key()));
+        for instance in saved.iter_mut().chain(unsaved) {
+            if let Some(published) = published(instance) {
+                instance.keep_withdrawal(&published);
+            }
+        }
+        let configured = std::mem::take(&mut self.configured);
+        (self.instances, self.removed_from_config) =
+            merge_saved_and_configured(saved, &configured, unix_time_ms());
+    }
+
+    /// Forgets the health of the instances that use the node's address. Call this if that address has changed.
+    pub(crate) fn forget_health_at_node_address(&mut self) {
+        self.restart_record.forget_node_address();
+        for instance in self.instances.iter_mut().filter(|instance| instance.registration.address.is_none()) {
+            instance.forget_heartbeats();
+        }
+    }
+
+    /// Stops the Consul checks that the settings no longer allow: all of them without the Consul API, and otherwise
+    /// perhaps the scripts.
+    pub(crate) fn restrict_consul_checks(&mut self, serves_consul: bool, allows_scripts: bool) {
+        self.are_consul_checks_suspended = !serves_consul;
+        for instance in self.instances.iter_mut().filter(|_| serves_consul && !allows_scripts) {
+            if let CheckDefinitions::Consul(consul) = &mut instance.checks {
+                consul.disable_scripts();
             }
         }
     }
 
-    /// Removes the saved instances that came from Consul definition files and are no longer among `defined`.
+    /// Returns the instances with their checks as they stand now, after the time for which the agent was down.
+    pub(super) fn resumed_instances(&self) -> Vec<LocalInstance> {
+        let now_ms = unix_time_ms();
+        let mut instances = self.instances.clone();
+        for instance in &mut instances {
+            instance.extend_ttls(&self.restart_record, now_ms);
+            instance.expire_overdue_ttl_checks(now_ms, self.is_legacy_format);
+            if let CheckDefinitions::Consul(consul) = &mut instance.checks
+                && self.are_consul_checks_suspended
+            {
+                let check_ids: Vec<_> = consul.checks().iter().map(|check| check.id.clone()).collect();
+                for id in check_ids {
+                    consul.record_check_result(&id, Status::Critical, SUSPENDED_CHECK_OUTPUT, now_ms);
+                }
+            }
+        }
+        instances
+    }
+
+    /// Removes the saved instances that came from Consul definition files and are no longer in `directory`.
     ///
     /// Also removes all but the first instance with each Consul ID. A crash while an ID moves to another
     /// service leaves both instances, and either is a valid result of that request.
-    pub(crate) fn remove_undefined_consul_instances(&mut self, defined: &[tidings_consul::Instance]) {
+    pub(crate) fn remove_undefined_consul_instances(&mut self, directory: &DefinitionDirectory) {
+        let defined = directory.instances(self.instances.iter().filter_map(LocalInstance::consul_instance));
         let mut seen_ids = BTreeSet::new();
         let is_removed = |instance: &LocalInstance| {
             instance.consul_instance().is_some_and(|saved| {
-                saved.is_removed_from_files(defined) || !seen_ids.insert(saved.id().to_owned())
+                saved.is_removed_from_files(&defined) || !seen_ids.insert(saved.id().to_owned())
             })
         };
         let (removed, kept): (Vec<_>, Vec<_>) = self.instances.drain(..).partition(is_removed);
@@ -147,25 +199,42 @@ impl StartupInstances {
     /// Returns the instances to include in the node's initial gossiped state. After
     /// [`defer_publishing`](Self::defer_publishing), only the instances from the configuration file are
     /// included.
-    pub(crate) fn initially_published_instances(&self) -> impl Iterator<Item = &LocalInstance> {
-        self.instances
-            .iter()
-            .filter(|instance| !self.is_publishing_deferred || instance.source == RegistrationSource::File)
+    pub(crate) fn initial_registrations(&self) -> Vec<(Label, Label, Registration)> {
+        let mut instances = self.resumed_instances();
+        instances
+            .retain(|instance| !self.is_publishing_deferred || instance.source == RegistrationSource::File);
+        let to_registration = |instance: LocalInstance| {
+            let (service, id) = instance.key();
+            (
+                service,
+                id,
+                InstanceState::restored(instance, &self.restart_record, false, now()).registration(),
+            )
+        };
+        instances.into_iter().map(to_registration).collect()
     }
 }
 
 /// Resolves the host names of the `configured` instances and of the `saved` ones that were registered over HTTP.
-async fn resolve_hostnames(saved: &mut [LocalInstance], configured: &mut [LocalInstance]) {
-    let saved_addresses: BTreeMap<_, _> =
-        saved.iter().map(|saved| (saved.key(), saved.registration.address)).collect();
+async fn resolve_hostnames(
+    saved: &mut [LocalInstance],
+    configured: &mut [LocalInstance],
+    dns_patience: Duration,
+) {
+    let saved_hosts: BTreeMap<_, _> = saved
+        .iter()
+        .map(|saved| (saved.key(), (saved.hostname.clone(), saved.registration.address)))
+        .collect();
     let registered = saved.iter_mut().filter(|saved| saved.source == RegistrationSource::Api);
     let with_hostname = registered.chain(configured).filter(|instance| instance.hostname.is_some());
     join_all(with_hostname.map(|instance| async {
-        let saved_address = saved_addresses.get(&instance.key()).copied().flatten();
-        instance.resolve_hostname(saved_address).await;
-        // A drain is about one process, and an instance at another address is another process.
+        let (saved_hostname, saved_address) = saved_hosts.get(&instance.key()).cloned().unwrap_or_default();
+        let patience = if saved_hostname == instance.hostname { dns_patience } else { Duration::MAX };
+        let _ = timeout(patience, instance.resolve_hostname(saved_address)).await;
+        // A drain and a heartbeat are about one process, and an instance at another address is another process.
         if saved_address.is_some() && instance.registration.address != saved_address {
             instance.drain_state = None;
+            instance.forget_heartbeats();
         }
     }))
     .await;
@@ -197,38 +266,5 @@ impl LocalInstance {
     /// Builds the registration of an instance whose checks have no result.
     pub(crate) fn initial_registration(&self) -> Registration {
         InstanceState::new(self.clone(), false, now()).registration()
-    }
-
-    /// Expires the TTL checks whose TTL ran out while the agent was down. For a drained instance, an expired
-    /// TTL shows that the instance's process has exited.
-    ///
-    /// `is_legacy_format` means that an earlier release saved Consul checks without the times of their
-    /// heartbeats, so all their TTLs start over.
-    pub(super) fn expire_overdue_ttl_checks(&mut self, now_ms: u64, is_legacy_format: bool) {
-        let was_down = self.is_known_down();
-        match &mut self.checks {
-            CheckDefinitions::None => {}
-            CheckDefinitions::Native { schedule, last_heartbeat } => {
-                if let Some((ttl, heartbeat)) = schedule.ttl().zip(last_heartbeat.as_mut()) {
-                    *heartbeat = heartbeat.expire_if_overdue(ttl, now_ms);
-                }
-            }
-            CheckDefinitions::Consul(consul) => {
-                if is_legacy_format {
-                    consul.renew_ttls(now_ms);
-                }
-                consul.resume_after_restart(now_ms);
-            }
-        }
-        let has_expired = !was_down && self.is_known_down();
-        if let Some(drain) = &mut self.drain_state {
-            drain.has_ended |= has_expired;
-        }
-    }
-
-    /// Returns whether a missed TTL heartbeat or a failing Consul check shows that the instance is down.
-    fn is_known_down(&self) -> bool {
-        self.last_ttl_heartbeat().is_some_and(|(_, heartbeat)| heartbeat.is_missed())
-            || self.consul_instance().is_some_and(has_failed_check)
     }
 }

@@ -37,7 +37,7 @@ export function connectToEvents(connection, { lastEventId, onMessages, onStateCh
     const recordContact = () =>
       Object.assign(connection, { isOpen: true, failedAttempts: 0, retryAt: null, lastHeardAt: Date.now() });
     const openStream = async (/** @type {AbortSignal} */ signal) => {
-      const response = await apiFetch("v1/events", { headers, signal });
+      const response = await apiFetch("v1/events?partial", { headers, signal });
       // An agent that resumes after `resumeId` may send nothing for ten seconds, so the response alone counts as contact.
       if (resumeId && !abortController.signal.aborted) {
         recordContact();

@@ -163,7 +163,7 @@ export function defineFeeds(app) {
       },
     },
     evidence: {
-      path: () => `v1/kv?prefix=tidings/none${app.route.screen === "node" ? `&owner=${encodeURIComponent(app.route.name)}` : ""}`,
+      path: () => `v1/kv?partial&prefix=tidings/none${app.route.screen === "node" ? `&owner=${encodeURIComponent(app.route.name)}` : ""}`,
       intervalMs: () => (app.route.screen === "node" ? 300 : isLargeCluster(app) ? 4_000 : 1_000),
       onResponse: (owners) => onEvidence(app, owners),
     },
@@ -180,7 +180,7 @@ export function defineFeeds(app) {
       },
     },
     writeTimes: {
-      path: () => "v1/kv",
+      path: () => "v1/kv?partial",
       // The first response ends the polling, so this is only the delay before a retry.
       intervalMs: () => 5_000,
       onResponse(/** @type {{entries: Parameters<typeof applyWriteTimes>[1]}[]} */ owners) {

@@ -75,7 +75,7 @@ function fetchAllMetadata(app, cache) {
     for (const entry of body.flatMap((node) => node.entries)) cache.byEntryId.set(entryId(entry), parseMetadata(app, entry));
   };
   // If this request fails, `refreshMetadata` fetches the keys one by one.
-  fetchJson("v1/kv")
+  fetchJson("v1/kv?partial")
     .then(cacheAllMetadata)
     .catch(() => {})
     .then(markLoaded);

@@ -105,9 +105,11 @@ export function createStore() {
  */
 export function applyEvents(state, events) {
   for (const event of events) {
-    if (event.type === "gap" || event.type === "synced") state.self = event.node;
+    // The page also shows an agent that has not joined, and says so in its status.
+    const endsState = event.type === "synced" || event.type === "partial";
+    if (event.type === "gap" || endsState) state.self = event.node;
     if (event.type === "gap") state.pendingSnapshot = emptySnapshot();
-    else if (event.type === "synced") commitSnapshot(state);
+    else if (endsState) commitSnapshot(state);
     else if (state.pendingSnapshot) applyToSnapshot(state.pendingSnapshot, event, null);
     else applyLiveEvent(state, event);
   }

@@ -23,11 +23,11 @@ impl ConfigDir {
         dir
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         fs::write(self.0.path().join(name), text).expect("the file is written");
     }
 
-    fn remove(&self, name: &str) {
+    pub(super) fn remove(&self, name: &str) {
         fs::remove_file(self.0.path().join(name)).expect("the file exists");
     }
 
@@ -35,7 +35,7 @@ impl ConfigDir {
         [CONSUL_FLAGS, ["--consul-config-dir", self.0.path().to_str().expect("UTF-8")]].concat()
     }
 
-    fn start_agent(&self) -> Agent {
+    pub(super) fn start_agent(&self) -> Agent {
         let data_flag = format!("--data-dir={}/data", self.0.path().display());
         Agent::start_with_log_file(
             "a",
@@ -88,7 +88,7 @@ fn an_unusable_hcl_file_is_reported_and_takes_nothing_away() {
     let agent = dir.start_agent();
     assert_eq!([ids(&agent, "agent/services"), ids(&agent, "agent/checks")], [["db"], ["disk"]]);
     let skipped = format!(
-        "skipping {}/mesh.hcl: service \"mesh\": Tidings has no service mesh",
+        "skipping an entry of {}/mesh.hcl: service \"mesh\": Tidings has no service mesh",
         dir.0.path().display()
     );
     agent.run_cli(&["status", "--check"]).assert_failed(1, &skipped);
@@ -97,12 +97,12 @@ fn an_unusable_hcl_file_is_reported_and_takes_nothing_away() {
 
     dir.remove("mesh.hcl");
     dir.write("check.hcl", &check.replace('}', ""));
-    assert!(agent.run_cli_ok(&["reload"]).contains("warning: keeping the previous version of"));
+    agent.run_cli(&["reload"]).assert_failed(1, "check.hcl: invalid HCL");
     assert_eq!(ids(&agent, "agent/checks"), ["disk"]);
 
     dir.remove("check.hcl");
     dir.write("agent.hcl", "server = maybe");
-    assert!(agent.run_cli_ok(&["reload"]).contains("agent.hcl: invalid HCL"));
+    agent.run_cli(&["reload"]).assert_failed(1, "agent.hcl: invalid HCL");
     assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
     agent.run_cli_ok(&["status", "--check"]);
 }
@@ -143,7 +143,8 @@ fn scripts_run_only_from_files_and_only_while_they_are_allowed() {
     consul_put(&agent, "agent/service/register", &json!({"Name": "db", "Port": 2}));
     dir.write("tidings.toml", "");
     agent.run_cli_ok(&["reload"]);
-    assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
+    let check = &consul_get(&agent, "agent/checks")["service:db"];
+    assert_eq!([&check["Status"], &check["Type"]], ["critical", "ttl"]);
 }
 
 #[test]

@@ -13,6 +13,9 @@ pub(crate) struct EventFilter {
     pub(crate) key: Option<String>,
     /// Sends only the events of the given node and its keys. Takes a node name or `@self`.
     pub(crate) node: Option<String>,
+    /// Whether to end a state that is not complete yet with a `partial` event. `synced` follows once it is.
+    #[serde(default)]
+    pub(crate) partial: bool,
 }
 
 impl EventFilter {

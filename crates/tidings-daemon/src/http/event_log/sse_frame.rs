@@ -31,6 +31,18 @@ impl SseFrame {
         Self(format!("event: here\nid: {id}\ndata:\n\n").into())
     }
 
+    /// Encodes a notice about the stream itself, which clients ignore like an
+    /// [ID update](Self::event_id_update) unless they know its `name`.
+    pub(crate) fn notice(name: &str) -> Self {
+        Self(format!("event: {name}\ndata:\n\n").into())
+    }
+
+    /// Returns this [event](Self::event) with another ID.
+    pub(crate) fn with_id(&self, id: &str) -> Self {
+        let id_len = self.0.iter().position(|&byte| byte == b'\n').unwrap_or_default();
+        Self([b"id: ", id.as_bytes(), &self.0[id_len..]].concat().into())
+    }
+
     /// Returns an SSE comment, which shows the client that the connection is alive.
     pub(crate) fn keep_alive_comment() -> Self {
         Self(Bytes::from_static(b": here\n\n"))

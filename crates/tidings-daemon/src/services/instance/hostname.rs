@@ -43,8 +43,8 @@ impl HostnameState {
         }
     }
 
-    /// Looks the name up soon, because a failed probe may mean that it has moved.
-    pub(super) fn on_probe_failed(&mut self, now: Now) {
+    /// Looks the name up soon, because it may have moved.
+    pub(super) fn look_up_soon(&mut self, now: Now) {
         if self.next_lookup.due > now.instant + self.retry_delay {
             self.next_lookup = Timer::after(self.retry_delay, now);
         }

@@ -21,11 +21,12 @@ pub(super) struct RecordKeeper {
     /// The file's path, locked during each write. `None` once the agent has written its last record.
     path: Mutex<Option<PathBuf>>,
     changes: watch::Sender<()>,
+    started_at_ms: u64,
 }
 
 impl RecordKeeper {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path: Mutex::new(Some(path)), changes: watch::Sender::new(()) }
+        Self { path: Mutex::new(Some(path)), changes: watch::Sender::new(()), started_at_ms: now().unix_ms }
     }
 
     /// Has the record rewritten soon.
@@ -45,8 +46,8 @@ impl ServiceRegistry {
 
     /// Saves which checks are passing, so that their instances stay passing after a planned restart. Call it after
     /// [`stop`](Self::stop).
-    pub(crate) async fn save_restart_record(&self) -> io::Result<()> {
-        self.write_restart_record(Some(now().unix_ms)).await
+    pub(crate) async fn save_restart_record(&self, stopped_at_ms: u64) -> io::Result<()> {
+        self.write_restart_record(Some(stopped_at_ms)).await
     }
 
     async fn write_restart_record(&self, stopped_at_ms: Option<u64>) -> io::Result<()> {
@@ -56,7 +57,8 @@ impl ServiceRegistry {
         let Some(path) = path else { return Ok(()) };
         let entries = self.entries.lock().await;
         let record =
-            RestartRecord::new(entries.iter().map(|(_, state)| state.to_restart_entry()), stopped_at_ms);
+            RestartRecord::new(entries.iter().map(|(_, state)| state.to_restart_entry()), stopped_at_ms)
+                .with_start_time(keeper.started_at_ms);
         drop(entries);
         spawn_blocking(move || record.save(&path)).await?
     }

@@ -1,8 +1,7 @@
 //! Starts the registry from the service instances that were saved on disk.
 //!
-//! The node restores its gossiped keys, including the published registrations, from its own files. If the
-//! saved instances are damaged, they are corrected from those registrations. A warning reports each published
-//! instance whose health check definition was lost.
+//! The node restores its gossiped keys, including the published registrations, from its own files. A warning
+//! reports each published instance whose health check definition was lost.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use super::record_keeper::RecordKeeper;
 use crate::services::background_saver::BackgroundSaver;
 use crate::services::detached_tasks::DetachedTasks;
 use crate::services::instance::{Effects, InstanceState};
-use crate::services::local_instance::{InstanceKey, LocalInstance, RegistrationSource};
+use crate::services::local_instance::{InstanceKey, LocalInstance};
 use crate::services::remote_check_results::serve_check_queries;
 use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::{Scheduler, now};
@@ -38,21 +37,25 @@ impl ServiceRegistry {
     /// Creates the registry, starts the health checks of the instances in `startup`, and deregisters the
     /// instances that were removed from the configuration file.
     pub async fn start(node: Node, startup: StartupInstances) -> Result<Arc<Self>, Error> {
+        let instances = startup.resumed_instances();
         let StartupInstances {
             files,
             restart_record_path,
             restart_record,
-            mut instances,
+            are_files_outdated,
             removed_from_config,
             disk_health,
             damage_reports,
             is_publishing_deferred,
             are_consul_checks_suspended,
+            ..
         } = startup;
         report_damaged_files(&node, disk_health, &damage_reports).await?;
-        // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
-        if disk_health != DiskHealth::Well && node.status_without_digest().await?.disk == DiskHealth::Well {
-            instances = reconcile_with_published_registrations(&node, instances).await?;
+        if are_files_outdated {
+            tracing::warn!(
+                "the previous run could not save its last changes to services, so they were restored from the \
+                 node's keys: repeat any recent changes to health checks"
+            );
         }
         for instance in removed_from_config {
             node.deregister(instance.service.as_str(), instance.id.as_str()).await?;
@@ -174,37 +177,6 @@ async fn report_damaged_files(
     );
     tracing::error!("{warning}");
     node.set_warnings("damaged services", vec![warning]).await
-}
-
-/// Corrects `saved_instances` against the node's gossiped registrations, which still reflect any changes that
-/// were lost from the on-disk journal of instances.
-///
-/// Drops the instances that were deregistered or replaced, and restores the maintenance mode of the rest.
-/// Instances from the configuration file are left unchanged.
-async fn reconcile_with_published_registrations(
-    node: &Node,
-    saved_instances: Vec<LocalInstance>,
-) -> Result<Vec<LocalInstance>, Error> {
-    let mut reconciled = Vec::new();
-    for mut instance in saved_instances {
-        if instance.source == RegistrationSource::Api {
-            // An instance without a key was deregistered.
-            let Some(published) = published_registration(node, &instance.key()).await? else { continue };
-            let expected_registration = instance.initial_registration();
-            let has_same_check =
-                published.checked.is_none() || published.checked == expected_registration.checked;
-            // The address of a host name may have changed since the key was written.
-            let has_same_ip =
-                instance.hostname.is_some() || published.address == expected_registration.address;
-            if !has_same_check || !has_same_ip || published.port != expected_registration.port {
-                // The instance was replaced, and only the key of the replacement survived.
-                continue;
-            }
-            instance.set_maintenance(published.health == Health::Maintenance);
-        }
-        reconciled.push(instance);
-    }
-    Ok(reconciled)
 }
 
 /// Returns the registration that the node currently publishes for an instance, disregarding node maintenance,

@@ -38,6 +38,10 @@ impl InstanceState {
         let stays_passing = has_same_address && has_replaced_check && self.is_known_to_pass();
         for defined in &defined_checks {
             match previous_checks.iter().find(|check| check.id == defined.id) {
+                // Unlike a client's registration, a file is no sign of life at the new address.
+                _ if defined.is_ttl() && !has_same_address && instance.is_from_file() => {
+                    instance.inherit_check_result(defined);
+                }
                 Some(old_check) if defined.is_ttl() => adapt_edited_ttl(instance, old_check, now_ms),
                 Some(old_check) if !has_same_address && old_check.kind != defined.kind => {
                     instance.inherit_check_result(defined);

@@ -1,0 +1,116 @@
+//! Edits of definition files that break them, use unsupported features, or renumber checks.
+
+use serde_json::{Value, json};
+
+use super::definition_files::ConfigDir;
+use super::{consul_get, consul_put};
+use crate::harness::{Agent, run_tidings};
+
+fn health(agent: &Agent) -> Value {
+    let instances = agent.get_json("/v1/services?node=@self");
+    let to_pair =
+        |instance: &Value| (instance["id"].as_str().unwrap().to_owned(), instance["health"].clone());
+    instances.as_array().unwrap().iter().map(to_pair).collect()
+}
+
+fn service(name: &str) -> String {
+    json!({"service": {"name": name, "port": 80}}).to_string()
+}
+
+#[test]
+fn broken_file_changes_nothing_that_it_may_define() {
+    let services = r#"services = [{ name = "web" port = 80 }, { name = "api" port = 81 }]"#;
+    let check = r#"check { id = "port" service_id = "db" ttl = "1h" }"#;
+    let web_check = r#"{"check": {"id": "up", "service_id": "web", "ttl": "1h", "status": "passing"}}"#;
+    let dir = ConfigDir::new(&[
+        ("services.hcl", services),
+        ("check.hcl", check),
+        ("up.json", web_check),
+        ("db.json", &service("db")),
+        ("old.json", &service("old")),
+    ]);
+    let agent = dir.start_agent();
+    consul_put(&agent, "agent/service/maintenance/api?enable=true", &Value::Null);
+
+    dir.write("services.hcl", "services = [");
+    dir.write("check.hcl", r#"check { id = "x" service_id = "named" tttl = "1h" }"#);
+    dir.remove("old.json");
+    dir.write("named.json", &service("named"));
+    dir.write("name.json", &service("name"));
+    let mut expected = json!({"web": "passing", "api": "maintenance", "db": "failing", "name": "passing"});
+    agent.run_cli(&["reload"]).assert_failed(1, "tttl");
+    assert_eq!(health(&agent), expected);
+    assert_eq!(dir.show_config().exit_code, Some(0));
+    assert_eq!(
+        run_tidings(&[vec!["config", "show", "--strict", "--name", "a"], dir.flags()].concat()).exit_code,
+        Some(2)
+    );
+    drop(agent);
+    let agent = dir.start_agent();
+    assert_eq!(health(&agent), expected);
+
+    dir.write("services.hcl", services);
+    dir.write("check.hcl", check);
+    agent.run_cli_ok(&["reload"]);
+    expected["named"] = json!("passing");
+    assert_eq!(health(&agent), expected);
+}
+
+#[test]
+fn unreadable_file_keeps_its_services_and_withholds_nothing() {
+    let dir = ConfigDir::new(&[("web.hcl", &service("web"))]);
+    drop(dir.start_agent());
+    dir.remove("web.hcl");
+    std::os::unix::fs::symlink("nowhere", dir.0.path().join("web.hcl")).unwrap();
+    dir.write("new.json", &service("new"));
+    let agent = dir.start_agent();
+    assert!(agent.run_cli_ok(&["reload"]).contains("warning: skipping"));
+    assert_eq!(health(&agent), json!({"web": "passing", "new": "passing"}));
+}
+
+#[test]
+fn unsupported_entries_affect_only_their_own_services() {
+    let file = |udp_check: &str| {
+        format!(
+            r#"
+        services = [
+            {{ name = "web" port = 80 }},
+            {{ name = "db" port = 81 }},
+            {{ name = "dns" port = 53 check {{ {udp_check} status = "passing" }} }},
+        ]
+        checks = [{{ name = "disk" ttl = "1h" }}, {{ name = "port" service_id = "db" ttl = "1h" }}]"#
+        )
+    };
+    let dir = ConfigDir::new(&[("all.hcl", &file(r#"ttl = "1h""#))]);
+    let agent = dir.start_agent();
+    assert_eq!(health(&agent), json!({"web": "passing", "db": "failing", "dns": "passing"}));
+    dir.write("all.hcl", &file(r#"udp = "localhost:53" interval = "1s""#));
+    assert!(agent.run_cli_ok(&["reload"]).contains("does not support UDP"));
+    assert_eq!(
+        super::consul_request(&agent, "PUT", "agent/check/pass/service:dns", &Value::Null).status,
+        500
+    );
+    assert_eq!(health(&agent), json!({"web": "passing", "db": "failing", "dns": "failing"}));
+    assert!(agent.run_cli_ok(&["reload"]).contains("nothing changed"));
+}
+
+#[test]
+fn results_follow_their_checks_when_default_ids_shift() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let probe = |name: &str| json!({"name": name, "tcp": listener.local_addr().unwrap(), "interval": "1h", "status": "passing"});
+    let ttl = json!({"ttl": "1h", "status": "passing"});
+    let file = |checks: Value| json!({"service": {"name": "web", "port": 80, "checks": checks}}).to_string();
+    let dir = ConfigDir::new(&[("web.json", &file(json!([ttl, probe("a")])))]);
+    let agent = dir.start_agent();
+    consul_put(&agent, "agent/check/fail/service:web:1", &Value::Null);
+    for (checks, ttl_id) in [
+        (json!([probe("b"), ttl, probe("a")]), "service:web:2"),
+        (json!([ttl]), "service:web"),
+        (json!([probe("a"), ttl]), "service:web:2"),
+        (json!([{"name": "renamed", "ttl": "1h"}, probe("c")]), "service:web:1"),
+    ] {
+        dir.write("web.json", &file(checks));
+        agent.run_cli_ok(&["reload"]);
+        assert_eq!(consul_get(&agent, "agent/checks")[ttl_id]["Status"], "critical", "{ttl_id}");
+    }
+}

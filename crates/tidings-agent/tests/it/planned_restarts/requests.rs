@@ -1,0 +1,57 @@
+//! The ways to restart an agent other than by a signal and a new start.
+
+use super::*;
+
+#[test]
+fn command_restarts_the_agent_unless_it_could_not_come_back() {
+    let peer = Agent::start("peer", &LONG_PATIENCE);
+    peer.run_cli(&["restart"]).assert_failed(1, "without a data directory");
+    let machine = Machine::new();
+    let config = machine.dir.path().join("agent.toml");
+    fs::write(&config, format!("seed = ['{}']", peer.gossip_address)).unwrap();
+    let api = reserve_address().to_string();
+    let agent = machine.start(
+        "api-1",
+        &[&LONG_PATIENCE[..], &["--api", &api, "--config", config.to_str().unwrap()]].concat(),
+    );
+    let service = RecordingServer::start_ok();
+    register_web(&agent, &service);
+    service.hold_requests();
+    let generation = peer.member("api-1")["generation"].clone();
+
+    assert_eq!(agent.run_cli_ok(&["restart"]).trim(), "api-1 restarted");
+    peer.poll_json_until("/v1/members/api-1", |member| member["generation"] != generation);
+    assert_eq!(peer.get_json("/v1/services/web")[0]["live"], true);
+    assert!(!event_kinds(&peer, "api-1").iter().any(|kind| kind == "departed" || kind == "unreachable"));
+
+    fs::write(&config, "seed = [").unwrap();
+    agent.run_cli(&["restart"]).assert_failed(1, "the agent does not restart");
+    stop(agent, "TERM");
+}
+
+#[test]
+fn new_process_waits_for_all_ports_of_the_old_one() {
+    let machine = Machine::new();
+    let [api, dns, consul] = [(); 3].map(|()| reserve_address().to_string());
+    let args = [&RESTART_ON_INTERRUPT[..], &["--api", &api, "--dns", &dns, "--consul", &consul]].concat();
+    let old = machine.start("api-1", &args);
+    old.run_cli_ok(&["set", "color", "green"]);
+    let log = machine.dir.path().join("log");
+    fs::write(&log, "").unwrap();
+    let own_args = [
+        "--data-dir",
+        machine.dir.path().to_str().unwrap(),
+        "--listen",
+        &machine.gossip_address,
+        "--wait-for-name",
+        "1m",
+    ];
+    let new = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_for_log(&log, &["waiting for the address"]);
+            stop(old, "INT");
+        });
+        Agent::start_with_log_file("api-1", &[&args[..], &own_args].concat(), &log)
+    });
+    assert_eq!(new.run_cli_ok(&["get", "color"]), "green");
+}

@@ -1,0 +1,103 @@
+//! What an agent answers about state that it does not have.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::process::Stdio;
+
+use super::*;
+use crate::harness::process::{OUTPUT_TIMEOUT, Process};
+use crate::harness::tidings_command;
+
+/// Opens a stream, and returns a function that reads through the next line with some text.
+fn open_stream(agent: &Agent, path: &str) -> impl FnMut(&str) -> String + use<> {
+    let mut stream = TcpStream::connect(agent.api_address).unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).unwrap();
+    let mut reader = BufReader::new(stream);
+    move |awaited| {
+        let started_at = std::time::Instant::now();
+        let mut text = String::new();
+        while !text.contains(awaited) {
+            assert!(
+                reader.read_line(&mut text).unwrap() > 0 && started_at.elapsed() < OUTPUT_TIMEOUT,
+                "{text}"
+            );
+        }
+        text
+    }
+}
+
+#[test]
+fn state_is_not_called_complete_before_the_join() {
+    let peer = Agent::start("peer", &[]);
+    peer.run_cli_ok(&["set", "config/rate", "100"]);
+    peer.signal("STOP");
+    let agent = Agent::start_with_seed("api-1", &peer, &["--ready-alone-after", "1ms"]);
+    agent.run_cli_ok(&["wait", "--ready"]);
+    let mut read_through = open_stream(&agent, "/v1/events");
+    read_through("data: ");
+    agent.run_cli_ok(&["set", "own", "1"]);
+    let early = read_through("\"own\"");
+    assert!(!early.contains("synced"), "{early}");
+    assert!(early.lines().all(|line| !line.starts_with("id:") || line.ends_with("begun")), "{early}");
+    open_stream(&agent, "/v1/events?node=@self")("synced");
+    open_stream(&agent, "/v1/events?partial")("\"partial\"");
+    open_stream(&agent, "/v1/topics")("tidings-warning: incomplete");
+    for (path, status) in [
+        ("/v1/kv", 503),
+        ("/v1/members?node=peer", 503),
+        ("/v1/kv?partial", 200),
+        ("/v1/kv?owner=@self", 200),
+    ] {
+        assert_eq!(agent.request("GET", path, b"").status, status, "{path}");
+    }
+    peer.signal("CONT");
+    assert!(read_through("synced").contains("config/rate"));
+}
+
+/// Restarts an agent into a cluster that has never heard of its former peer `owner`. Also returns its seed.
+fn restart_without_owner(machine: &Machine, args: &[&str]) -> [Agent; 2] {
+    let owner = Agent::start("owner", &[]);
+    let agent = machine.start("api-1", &[]);
+    agent.run_cli_ok(&["join", &owner.gossip_address.to_string()]);
+    drop((agent, owner));
+    let seed = Agent::start("seed", &[]);
+    let agent = machine.start("api-1", &[args, &["--seed", &seed.gossip_address.to_string()]].concat());
+    agent.run_cli_ok(&["wait", "--ready"]);
+    [agent, seed]
+}
+
+#[test]
+fn missing_member_is_unknown_until_it_is_removed() {
+    let machine = Machine::new();
+    let [agent, _seed] = restart_without_owner(&machine, &["--consul", "127.0.0.1:0"]);
+    for path in ["/v1/kv/owner/rate", "/v1/kv?owner=owner", "/v1/members/owner", "/v1/services?node=owner"] {
+        assert_eq!(agent.request("GET", path, b"").status, 503, "{path}");
+    }
+    assert_eq!(agent.request("PUT", "/v1/kv/owner/rate?wait=1ms", b"1").status, 503);
+    assert_eq!(agent.request("GET", "/v1/kv/stranger/rate", b"").status, 404);
+    let request = "GET /v1/catalog/node/owner HTTP/1.1";
+    assert_eq!(http_request(agent.consul_address.unwrap(), request, &["Host: localhost"], b"").status, 500);
+    assert!(open_stream(&agent, "/v1/events")("synced").contains(r#""missing":["owner"]"#));
+
+    let log = machine.dir.path().join("log");
+    let mut command = tidings_command();
+    command.args(["watch", "--exec", "echo ran", "--api", &agent.api_address.to_string()]);
+    let watch = Process::spawn_reading(command.stderr(Stdio::from(fs::File::create(&log).unwrap())));
+    wait_for_log(&log, &["a member has been missing"]);
+    agent.run_cli_ok(&["remove", "owner"]);
+    assert_eq!(agent.request("GET", "/v1/kv/owner/rate", b"").status, 404);
+    assert_eq!(watch.next_line(), "ran");
+}
+
+#[test]
+fn publishers_and_subscribers_learn_that_their_agent_is_cut_off() {
+    let peer = Agent::start("peer", &[]);
+    let agent = Agent::start_with_seed("api-1", &peer, &[]);
+    agent.run_cli_ok(&["wait", "--ready"]);
+    let mut read_through = open_stream(&agent, "/v1/topics/news");
+    peer.signal("STOP");
+    read_through("event: cut-off\ndata:\n");
+    assert!(agent.run_cli(&["publish", "news", "hello"]).stderr.contains("cut off"));
+    peer.signal("CONT");
+    read_through("event: in-contact\ndata:\n");
+}

@@ -1,0 +1,51 @@
+//! Implements `tidings restart`, which requests a planned restart and waits until the agent is back.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tidings_api::agent_control::RestartBody;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::StatusBody;
+
+use crate::client::{AgentClient, ClientArgs, RequestError};
+use crate::key_and_status_commands::new_client;
+use crate::output;
+use crate::reload_command::RESPONSE_TIMEOUT;
+
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs `tidings restart`.
+pub fn run(client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
+    let response = match client.with_timeout(RESPONSE_TIMEOUT).post("/v1/restart") {
+        Err(RequestError::ErrorResponse(problem)) if problem.status == 404 => {
+            let message = "the running agent is of an earlier release, which cannot restart itself";
+            let fix = "restart it through its supervisor, for example with `systemctl restart tidings`";
+            return Err(CliError::new(ExitKind::Failed, message, fix));
+        }
+        response => response?,
+    };
+    wait_until_back(&client, &output::parse_response(&response)?)?;
+    output::print_object(client_args.output_args.output, &response, |body: RestartBody| {
+        Ok(format!("{} restarted", body.name))
+    })
+}
+
+fn wait_until_back(client: &AgentClient, stopped: &RestartBody) -> Result<(), CliError> {
+    let deadline = Instant::now() + RETURN_TIMEOUT;
+    while Instant::now() < deadline {
+        sleep(POLL_INTERVAL);
+        if let Ok(body) = client.get("/v1/status")
+            && output::parse_response::<StatusBody>(&body)?.generation != stopped.generation
+        {
+            return Ok(());
+        }
+    }
+    let message = "the agent has stopped, but has not come back at the same API address";
+    Err(CliError::new(
+        ExitKind::TimedOut,
+        message,
+        "see the agent's log for an error, or for its new API address",
+    ))
+}

@@ -1,0 +1,68 @@
+//! Replaces a check that this agent cannot run with one that is always critical.
+//!
+//! Leaving the check out would make its instance live although nothing has tested it. The replacement is a TTL
+//! check that accepts no result. Its notes identify it, and tell the clients of every node what is wrong.
+
+use serde_json::Value;
+
+use super::{Collected, DefinitionError, FileParser, JsonObject};
+use crate::check_options::CheckOptions;
+use crate::check_parser::unsupported_reason;
+use crate::health_check::{Check, CheckKind, Status};
+use crate::json_fields::JsonFields;
+use crate::service_instance::Instance;
+
+const NOTES_PREFIX: &str = "the agent cannot run this check: ";
+
+impl Collected<'_> {
+    pub(super) fn skip(&mut self, error: &DefinitionError) {
+        self.problems.push(format!("skipping an entry of {error} ({})", error.fix));
+    }
+}
+
+impl FileParser<'_> {
+    pub(super) fn replace_unsupported_check(
+        self,
+        check: &mut JsonObject,
+        service: &str,
+        collected: &mut Collected<'_>,
+    ) {
+        if self.skips_unsupported()
+            && let Ok(fields) = JsonFields::from_body(Value::from(check.clone()).to_string().as_bytes())
+            && let Some(reason) = unsupported_reason(&fields, self.scripts)
+        {
+            collected.problems.push(format!("{}: {service} stays critical: {reason}", self.file));
+            check.retain(|key, _| ["id", "checkid", "name"].contains(&key.as_str()));
+            check.insert("ttl".to_owned(), "24h".into());
+            check.insert("notes".to_owned(), format!("{NOTES_PREFIX}{reason}").into());
+        }
+    }
+}
+
+impl Instance {
+    pub(in crate::service_instance) fn is_unsupported_check(&self, check_id: &str) -> bool {
+        self.check_options(check_id).notes.starts_with(NOTES_PREFIX)
+    }
+
+    pub(super) fn explain_unsupported_checks(&mut self) {
+        for check in &mut self.checks {
+            let notes = self.check_options.get(&check.id).map(|options| &options.notes);
+            if let Some(notes) = notes.filter(|notes| notes.starts_with(NOTES_PREFIX)) {
+                check.status = Status::Critical;
+                check.output.clone_from(notes);
+            }
+        }
+    }
+
+    /// Makes the instance's script checks critical for good, for an agent that no longer allows scripts.
+    pub fn disable_scripts(&mut self) {
+        for check in self.checks.clone() {
+            if self.check_options(&check.id).script.is_some() {
+                let notes = format!("{NOTES_PREFIX}scripts are disabled on this agent");
+                let replacement = Check { kind: CheckKind::Ttl, remove_after: None, ..check };
+                self.upsert_check(replacement, CheckOptions { notes, ..CheckOptions::default() });
+            }
+        }
+        self.explain_unsupported_checks();
+    }
+}

@@ -1,0 +1,95 @@
+//! What a restart does to the saved heartbeats of TTL checks.
+
+use tidings_api::timestamps::unix_time_ms;
+use tidings_consul::{Check, Status};
+
+use crate::services::instance::has_failed_check;
+use crate::services::local_instance::{CheckDefinitions, LocalInstance};
+use crate::services::restart_record::RestartRecord;
+
+const NO_HEARTBEAT_OUTPUT: &str = "no heartbeat since the agent started";
+
+impl LocalInstance {
+    /// Makes the TTL checks fail until their next heartbeat, because the saved one no longer proves anything.
+    pub(super) fn forget_heartbeats(&mut self) {
+        match &mut self.checks {
+            CheckDefinitions::None => {}
+            CheckDefinitions::Native { last_heartbeat, .. } => {
+                last_heartbeat.take_if(|heartbeat| !heartbeat.is_missed());
+            }
+            CheckDefinitions::Consul(consul) => {
+                for check in running_ttls(consul) {
+                    consul.record_check_result(
+                        &check.id,
+                        Status::Critical,
+                        NO_HEARTBEAT_OUTPUT,
+                        unix_time_ms(),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Gives the running TTLs the time back that a planned restart has taken.
+    pub(super) fn extend_ttls(&mut self, record: &RestartRecord, now_ms: u64) {
+        match &mut self.checks {
+            CheckDefinitions::None => {}
+            CheckDefinitions::Native { schedule, last_heartbeat } => {
+                if let Some((ttl, heartbeat)) = schedule.ttl().zip(last_heartbeat.as_mut())
+                    && !heartbeat.is_missed()
+                {
+                    heartbeat.at_ms = record.ttl_start(heartbeat.at_ms, ttl, now_ms);
+                }
+            }
+            CheckDefinitions::Consul(consul) => {
+                for check in running_ttls(consul) {
+                    let Some(heard_ms) = check.heard else { continue };
+                    let start_ms = record.ttl_start(heard_ms, check.every, now_ms);
+                    consul.record_check_result(&check.id, check.status, &check.output, start_ms);
+                }
+            }
+        }
+    }
+
+    /// Expires the TTL checks whose TTL ran out while the agent was down. For a drained instance, an expired
+    /// TTL shows that the instance's process has exited.
+    ///
+    /// `is_legacy_format` means that an earlier release saved Consul checks without the times of their
+    /// heartbeats, so all their TTLs start over.
+    pub(in crate::services) fn expire_overdue_ttl_checks(&mut self, now_ms: u64, is_legacy_format: bool) {
+        let was_down = self.is_known_down();
+        match &mut self.checks {
+            CheckDefinitions::None => {}
+            CheckDefinitions::Native { schedule, last_heartbeat } => {
+                if let Some((ttl, heartbeat)) = schedule.ttl().zip(last_heartbeat.as_mut()) {
+                    *heartbeat = heartbeat.expire_if_overdue(ttl, now_ms);
+                }
+            }
+            CheckDefinitions::Consul(consul) => {
+                if is_legacy_format {
+                    consul.renew_ttls(now_ms);
+                }
+                consul.resume_after_restart(now_ms);
+            }
+        }
+        let has_expired = !was_down && self.is_known_down();
+        if let Some(drain) = &mut self.drain_state {
+            drain.has_ended |= has_expired;
+        }
+    }
+
+    /// Returns whether a missed TTL heartbeat or a failing Consul check shows that the instance is down.
+    fn is_known_down(&self) -> bool {
+        self.last_ttl_heartbeat().is_some_and(|(_, heartbeat)| heartbeat.is_missed())
+            || self.consul_instance().is_some_and(has_failed_check)
+    }
+}
+
+fn running_ttls(instance: &tidings_consul::Instance) -> Vec<Check> {
+    instance
+        .checks()
+        .iter()
+        .filter(|check| check.is_ttl() && check.status != Status::Critical)
+        .cloned()
+        .collect()
+}

@@ -74,6 +74,12 @@ impl Agent {
         self.machine.expect("the agent has a machine")
     }
 
+    /// Makes the agent listen on `ip` from its next start on.
+    pub(crate) fn move_to(&mut self, ip: Ipv4Addr) {
+        let position = self.flags.iter().position(|flag| flag == "--listen").expect("every agent has it");
+        self.flags[position + 1] = ip.to_string().into();
+    }
+
     pub(crate) fn add_flag(&mut self, flag: &str, value: impl AsRef<OsStr>) {
         self.add_args([flag.as_ref(), value.as_ref()]);
     }

@@ -81,6 +81,9 @@ struct Args {
     /// memory, file descriptors and disk use stop growing. Needs a --duration of at least 30 minutes
     #[arg(long)]
     soak: bool,
+    /// Run only the second part of the test, in which agents restart while something else changes
+    #[arg(long)]
+    only_changes: bool,
     /// Output directory. The agents' logs and the recorded responses go into its subdirectory `seed-N`
     #[arg(long, value_name = "DIR", default_value = "target/faults")]
     out: PathBuf,
@@ -141,15 +144,22 @@ fn main() -> ExitCode {
 
 fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
     isolation::check_prerequisites(args.binary.iter().chain(&args.previous))?;
-    let status = isolation::reexec(&["--isolated"], Stdio::inherit())?.status;
-    let exit_code = status.code().and_then(|exit_code| u8::try_from(exit_code).ok());
-    Ok(exit_code.unwrap_or(EXIT_INCONCLUSIVE).into())
+    let run_part = |flags: &[&str]| {
+        let status = isolation::reexec(flags, Stdio::inherit())?.status;
+        anyhow::Ok(
+            status.code().and_then(|exit_code| u8::try_from(exit_code).ok()).unwrap_or(EXIT_INCONCLUSIVE),
+        )
+    };
+    let first = run_part(&["--isolated"])?;
+    let second = if args.only_changes { 0 } else { run_part(&["--isolated", "--only-changes"])? };
+    // A violation outweighs an inconclusive part.
+    Ok([first, second].into_iter().filter(|&exit_code| exit_code != 0).min().unwrap_or(0).into())
 }
 
 fn run_test(args: &Args) -> Result<ExitCode> {
     isolation::init_child()?;
     let seed = args.seed;
-    let output_dir = args.out.join(format!("seed-{seed}"));
+    let output_dir = args.out.join(format!("seed-{seed}{}", if args.only_changes { "/changes" } else { "" }));
     if output_dir.exists() {
         fs::remove_dir_all(&output_dir)?;
     }
@@ -164,6 +174,15 @@ fn run_test(args: &Args) -> Result<ExitCode> {
         ..
     } = plan;
     let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
+    if args.only_changes {
+        let previous = args.previous.as_deref().filter(|_| has_mixed_releases);
+        return trials::changes::run(
+            args.binary.as_ref().expect("it is required"),
+            previous,
+            seed,
+            &output_dir,
+        );
+    }
     let fault_count = plan.planned_faults.len();
     println!(
         "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}, a host without seeds: {has_seedless_host}, encryption: {has_encryption}"

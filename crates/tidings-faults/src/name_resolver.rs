@@ -2,11 +2,10 @@
 //!
 //! Each host has its own resolver on its loopback address, so network faults do not affect it.
 
-use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::{fs, thread};
 
 use anyhow::Result;
 use domain::base::iana::{Rcode, Rtype};
@@ -18,6 +17,13 @@ use crate::run_history::Node;
 
 /// A name for the loopback address, which no instance has as its own address.
 pub(crate) const LOOPBACK_NAME: &str = "loopback.test";
+
+/// How a broken resolver treats queries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    Servfail,
+    Silence,
+}
 
 /// Returns the name that resolves to the address of `host`.
 pub(crate) fn host_name(host: Node) -> String {
@@ -41,15 +47,18 @@ pub(crate) fn replace_system_resolver(output_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Starts a resolver in the calling thread's network namespace, which answers SERVFAIL while `is_broken` is
+/// Starts a resolver in the calling thread's network namespace, which has the `failure` while `is_broken` is
 /// set.
-pub(crate) fn start(is_broken: &'static AtomicBool) -> Result<()> {
+pub(crate) fn start(is_broken: &'static AtomicBool, failure: Failure) -> Result<()> {
     let socket = UdpSocket::bind("127.0.0.1:53")?;
     thread::spawn(move || {
         let mut buffer = [0; 1_500];
         loop {
             let (query_len, client) = socket.recv_from(&mut buffer).expect("the socket stays open");
-            if let Ok(response) = answer_query(&buffer[..query_len], is_broken.load(Ordering::SeqCst)) {
+            let is_broken = is_broken.load(Ordering::SeqCst);
+            if !(is_broken && failure == Failure::Silence)
+                && let Ok(response) = answer_query(&buffer[..query_len], is_broken)
+            {
                 // The agent may have been killed since it asked.
                 let _ = socket.send_to(&response, client);
             }

@@ -182,7 +182,7 @@ impl TestRun {
     fn start_host(&'static self, host: Node, previous_binary: Option<&Path>, mut rng: Rng) -> Result<()> {
         let machine = Machine::from_host(host);
         machine.enter_namespace()?;
-        name_resolver::start(self.are_names_broken(host))?;
+        name_resolver::start(self.are_names_broken(host), name_resolver::Failure::Servfail)?;
         for hosted in self.services_on(host) {
             hosted.lock_process().start(self)?;
         }

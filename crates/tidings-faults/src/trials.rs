@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use crate::isolation;
 
 mod agent;
+pub(crate) mod changes;
 pub(crate) mod detection;
 pub(crate) mod measurement;
 mod parallel;

@@ -11,7 +11,7 @@ use super::data_volume::DataVolume;
 use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
 use super::link_capacity::LinkCapacity;
-use super::observer_knowledge::InheritedKnowledge;
+use super::observer_knowledge::{InheritedKnowledge, Store};
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
     PlannedRestart, PreviousRelease, Process, Running, Seedless, Stall, Throttled,
@@ -171,7 +171,7 @@ pub(super) struct ClusterModel<'a> {
     pub(super) push_unreliable: TimeSet,
     paths: RefCell<BTreeMap<(Node, Node), Rc<GossipPath>>>,
     /// By observer, owner and the bits of the observer's start time.
-    pub(super) inherited_knowledge: RefCell<BTreeMap<(Node, Node, u64), InheritedKnowledge>>,
+    pub(super) inherited_knowledge: RefCell<BTreeMap<(Store, Node, Node, u64), InheritedKnowledge>>,
 }
 
 impl<'a> ClusterModel<'a> {

@@ -8,12 +8,20 @@ use std::rc::Rc;
 use super::Rule;
 use super::bounds::SCHEDULING_SECS;
 use super::cluster_model::{ClusterModel, Incarnation};
-use super::gossip_path::{Deadlines, GossipPath};
+use super::gossip_path::GossipPath;
 use crate::run_history::Node;
 use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span};
 
 /// The time after which starting agents that reach only each other may form a cluster of their own.
 const MIN_COLD_START_SECS: f64 = 5.0;
+
+/// What an answer is read from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Store {
+    Replica,
+    /// The replica, with the changes of health that have overtaken it.
+    Lookups,
+}
 
 /// What a new agent must have received about an owner by the time that it is ready.
 #[derive(Debug, Clone, Copy)]
@@ -84,7 +92,7 @@ impl Knowledge {
 impl ClusterModel<'_> {
     /// Returns what the lookups and routes of `observer` must reflect.
     pub(super) fn knowledge(&self, observer: Node, owner: Node, request: Span) -> Knowledge {
-        let mut knowledge = self.knowledge_by(|path| &path.health, observer, owner, request);
+        let mut knowledge = self.knowledge_by(Store::Lookups, observer, owner, request);
         // A node that was away is not live again before its whole state has arrived (guarantee 8).
         let replica_window = self.replica_knowledge(observer, owner, request).window;
         knowledge.is_in_contact &= !knowledge.path.owner_away.overlaps(replica_window);
@@ -95,28 +103,23 @@ impl ClusterModel<'_> {
         knowledge
     }
 
-    /// Returns what the observer's replica must hold. Key reads, key events and joining nodes see the replica.
+    /// Returns what the observer's replica must hold. Key reads and key events see the replica.
     pub(super) fn replica_knowledge(&self, observer: Node, owner: Node, request: Span) -> Knowledge {
-        self.knowledge_by(|path| &path.updates, observer, owner, request)
+        self.knowledge_by(Store::Replica, observer, owner, request)
     }
 
-    fn knowledge_by(
-        &self,
-        deadlines: fn(&GossipPath) -> &Deadlines,
-        observer: Node,
-        owner: Node,
-        request: Span,
-    ) -> Knowledge {
+    fn knowledge_by(&self, store: Store, observer: Node, owner: Node, request: Span) -> Knowledge {
         let path = self.path(observer, owner);
         let incarnation =
             self.nodes[&observer].incarnation_at(request.start).expect("the observer has started");
         let observer_started_at = incarnation.process.start;
-        let mut update_horizon = deadlines(&path).horizon(request.start);
+        let deadlines = if store == Store::Lookups { &path.health } else { &path.updates };
+        let mut update_horizon = deadlines.horizon(request.start);
         let mut silence_horizon = path.silence.horizon(request.start);
         let is_inherited = update_horizon < observer_started_at;
         let mut is_in_contact = true;
         if is_inherited {
-            let inherited = self.inherited_knowledge(observer, owner, incarnation);
+            let inherited = self.inherited_knowledge(store, observer, owner, incarnation);
             update_horizon = inherited.update_horizon;
             is_in_contact = inherited.is_in_contact;
             if silence_horizon < observer_started_at {
@@ -133,21 +136,23 @@ impl ClusterModel<'_> {
 
     fn inherited_knowledge(
         &self,
+        store: Store,
         observer: Node,
         owner: Node,
         incarnation: Incarnation,
     ) -> InheritedKnowledge {
-        let cache_key = (observer, owner, incarnation.process.start.to_bits());
+        let cache_key = (store, observer, owner, incarnation.process.start.to_bits());
         if let Some(&inherited) = self.inherited_knowledge.borrow().get(&cache_key) {
             return inherited;
         }
-        let inherited = self.least_knowledge_of_sources(observer, owner, incarnation);
+        let inherited = self.least_knowledge_of_sources(store, observer, owner, incarnation);
         self.inherited_knowledge.borrow_mut().insert(cache_key, inherited);
         inherited
     }
 
     fn least_knowledge_of_sources(
         &self,
+        store: Store,
         observer: Node,
         owner: Node,
         incarnation: Incarnation,
@@ -166,7 +171,14 @@ impl ClusterModel<'_> {
             return InheritedKnowledge::NOTHING;
         }
         for source in sources.into_iter().filter(|&source| source != owner) {
-            let knowledge = self.replica_knowledge(source, owner, Span::at(startup.start));
+            // Earlier releases neither pass on nor take over more than replicas.
+            let is_mixed =
+                [source, observer].iter().any(|node| self.nodes[node].on_previous_release.overlaps(startup));
+            let knowledge = if store == Store::Replica || is_mixed {
+                self.replica_knowledge(source, owner, Span::at(startup.start))
+            } else {
+                self.knowledge(source, owner, Span::at(startup.start))
+            };
             least.update_horizon = least.update_horizon.min(knowledge.window.start);
             least.silence_horizon = least.silence_horizon.min(knowledge.silence_horizon);
             least.is_in_contact &= knowledge.is_in_contact;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::agent::Agent;
 use crate::agent_client::HTTP_ADDRESS;
 use crate::ballast::incompressible_text;
+use crate::network_namespaces::{Machine, with_packets_dropped};
 use crate::run_history::RequestOutcome;
 use crate::test_run::sleep_secs;
 
@@ -76,4 +77,9 @@ pub(super) fn wait_for(description: &str, condition: impl FnMut() -> bool) -> Re
     let waited = secs_until(Instant::now(), SETUP_TIMEOUT_SECS, condition);
     ensure!(waited.is_some(), "timed out waiting for {description}");
     Ok(())
+}
+
+pub(super) fn while_cut_off<T>(machine: Machine, action: impl FnOnce() -> T) -> Result<T> {
+    let rules = ["iifname", "oifname"].map(|field| format!("{field} port{}", machine.0));
+    with_packets_dropped(0, &rules, action)
 }

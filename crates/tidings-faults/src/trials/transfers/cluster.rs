@@ -11,10 +11,10 @@ use super::{TransferArgs, Trial};
 use crate::agent::Agent;
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
 use crate::ballast::incompressible_text;
-use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
+use crate::network_namespaces::{Machine, create_namespaces};
 use crate::run_history::RequestOutcome;
 use crate::test_run::{run_in_parallel, sleep_secs};
-use crate::trials::agent::{secs_until, wait_for};
+use crate::trials::agent::{secs_until, wait_for, while_cut_off};
 use crate::trials::summary::{Goal, Sample};
 
 /// The machine that stays free for a node that joins later.
@@ -139,13 +139,10 @@ pub(super) fn write_backlog(owner: &Agent, key_count: usize, value_bytes: usize)
         }
         Ok(())
     };
-    while_cut_off(owner, || run_in_parallel((0..CONNECTIONS).map(|index| move || write_share(index))))?
-        .map(drop)
-}
-
-pub(super) fn while_cut_off<T>(agent: &Agent, action: impl FnOnce() -> T) -> Result<T> {
-    let rules = ["saddr", "daddr"].map(|field| format!("ip {field} {}", agent.machine().address()));
-    with_packets_dropped(0, &rules, action)
+    while_cut_off(owner.machine(), || {
+        run_in_parallel((0..CONNECTIONS).map(|index| move || write_share(index)))
+    })?
+    .map(drop)
 }
 
 /// Runs `measure`, while another thread calls `action` at the end of every `period`.

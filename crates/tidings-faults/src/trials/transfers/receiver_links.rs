@@ -6,13 +6,12 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
 use super::cluster::{
-    Cluster, JOINER_MACHINE, traffic_since, while_cut_off, while_repeating, write_backlog, write_marker,
-    write_value,
+    Cluster, JOINER_MACHINE, traffic_since, while_repeating, write_backlog, write_marker, write_value,
 };
 use crate::agent::Agent;
 use crate::network_namespaces::refuse_all_tcp;
 use crate::test_run::sleep_secs;
-use crate::trials::agent::secs_until;
+use crate::trials::agent::{secs_until, while_cut_off};
 use crate::trials::summary::{Goal, Sample};
 
 /// A peer has caught up if writes reach it within this many seconds.
@@ -87,7 +86,7 @@ pub(super) fn collections(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
         || owner.send("DELETE", &format!("/v1/kv/@self/{}", write_marker(&owner, 10)?), "");
     while_repeating(Duration::from_millis(100), create_and_delete, || {
         sleep_secs(5.0);
-        while_cut_off(slow_peer, || sleep_secs(85.0))?;
+        while_cut_off(slow_peer.machine(), || sleep_secs(85.0))?;
         let bytes_before = slow_peer.machine().traffic_bytes()?;
         let secs = secs_until_caught_up(cluster, &owner, slow_peer)?;
         // The goal allows for one copy of the state, which takes two minutes, but not for a second.

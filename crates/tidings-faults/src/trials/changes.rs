@@ -1,0 +1,148 @@
+//! The second part of the fault test: restarts and joins that coincide with other changes.
+//!
+//! The checker of the first part assumes that hosts keep their addresses and files. Here, each random step knows what
+//! it has changed, and judges the answers itself while it lasts.
+
+mod restart;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::Result;
+use fastrand::Rng;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use self::restart::{Restart, Subject};
+use super::agent::{secs_until, wait_for, while_cut_off};
+use crate::agent::Agent;
+use crate::name_resolver::{host_name, replace_system_resolver};
+use crate::network_namespaces::{Machine, create_namespaces};
+use crate::run_history::HOSTS;
+
+const STEP_COUNT: usize = 8;
+const SLOW_KBIT_PER_SEC: u32 = 256;
+
+struct Cluster {
+    seed: Agent,
+    /// The agent behind a link that is sometimes slow.
+    observer: Agent,
+    subject: Subject,
+    /// An agent without a data directory, which runs only during some steps.
+    pod: Agent,
+    /// The violations of the current step.
+    violations: BTreeSet<String>,
+}
+
+/// Runs the steps of `seed`. The observer runs `previous`, if that is given.
+pub(crate) fn run(binary: &Path, previous: Option<&Path>, seed: u64, output_dir: &Path) -> Result<ExitCode> {
+    let mut cluster = Cluster::start(binary, previous, output_dir)?;
+    let mut rng = Rng::with_seed(seed);
+    let mut is_clean = true;
+    for _ in 0..STEP_COUNT {
+        cluster.settle()?;
+        match rng.u32(..8) {
+            0 => cluster.rewrite_ttl_key(&mut rng)?,
+            1 => cluster.join_after_withdrawal()?,
+            _ => cluster.restart_subject(&Restart::random(&mut rng))?,
+        }
+        for violation in std::mem::take(&mut cluster.violations) {
+            println!("  VIOLATION: {violation}");
+            is_clean = false;
+        }
+    }
+    println!("seed {seed}, restarts with changes: {}", if is_clean { "clean" } else { "FAILED" });
+    Ok(super::exit_code(is_clean))
+}
+
+impl Cluster {
+    fn start(binary: &Path, previous: Option<&Path>, output_dir: &Path) -> Result<Self> {
+        create_namespaces(4)?;
+        replace_system_resolver(output_dir)?;
+        let seed_address = Machine::from_host(HOSTS[0]).address().to_string();
+        let new_agent = |binary, name: &str, index, seed: &str| {
+            let mut agent = Agent::new(binary, name.to_owned(), Machine(index));
+            agent.add_flag("--seed", seed);
+            agent.log = Some(output_dir.join(format!("{name}.log")));
+            agent
+        };
+        let mut seed = new_agent(binary, "seed", 0, &seed_address);
+        seed.start()?;
+        seed.send("PUT", "/v1/kv/@self/config/rate", "100")?;
+        let mut observer = new_agent(previous.unwrap_or(binary), "observer", 1, &seed_address);
+        observer.start()?;
+        let subject = Subject::start(new_agent(binary, "subject", 2, &host_name(HOSTS[0])), output_dir)?;
+        let pod = new_agent(binary, "pod", 3, &seed_address);
+        Ok(Self { seed, observer, subject, pod, violations: BTreeSet::new() })
+    }
+
+    /// Waits until the peers have all of the subject's state, and trust it.
+    fn settle(&self) -> Result<()> {
+        let subject = &self.subject.agent;
+        let marker = format!("marker/{}", fastrand::u64(..));
+        subject.send("PUT", &format!("/v1/kv/@self/{marker}"), "")?;
+        for peer in [&self.seed, &self.observer] {
+            wait_for("the cluster to converge", || {
+                peer.has_key(subject, &marker) && is_live(peer, "plain") == Some(true)
+            })?;
+        }
+        wait_for("the subject to join", || subject.has_key(&self.seed, "config/rate"))
+    }
+
+    /// Starts the pod several times, so that it writes the same version of a key with different lifetimes.
+    fn rewrite_ttl_key(&mut self, rng: &mut Rng) -> Result<()> {
+        println!("the pod restarts, and writes the same key with another TTL");
+        let mut lifetimes = ["", "?ttl=1m", "?ttl=1h"];
+        rng.shuffle(&mut lifetimes);
+        for lifetime in lifetimes {
+            // The key has to arrive together with the new generation.
+            while_cut_off(self.pod.machine(), || {
+                self.pod.start()?;
+                self.pod.send("PUT", &format!("/v1/kv/@self/role{lifetime}"), "primary")
+            })??;
+            let generation = self.pod.get("/v1/status")?["generation"].take();
+            let mut listed = Value::Null;
+            wait_for("the pod's key", || {
+                listed = self.seed.get("/v1/kv?owner=pod&prefix=role").unwrap_or_default()[0]["entries"][0]
+                    .clone();
+                listed["generation"] == generation
+            })?;
+            let read = self.seed.get("/v1/kv/pod/role").unwrap_or_default();
+            let [listed_ms, read_ms] =
+                [&listed, &read].map(|entry| entry["ttl_ms"].as_u64().unwrap_or(u64::MAX));
+            if listed["value"] != read["value"] || listed_ms.abs_diff(read_ms) > 5_000 {
+                self.violations.insert(format!("the seed lists a key as {listed}, but returns it as {read}"));
+            }
+            self.pod.stop(Signal::TERM)?;
+        }
+        Ok(())
+    }
+
+    fn join_after_withdrawal(&mut self) -> Result<()> {
+        println!("the pod joins after a withdrawal has overtaken the subject's backlog");
+        let subject = &self.subject.agent;
+        subject.machine().limit_bandwidth(Some(SLOW_KBIT_PER_SEC))?;
+        self.subject.write_ballast()?;
+        subject.send("PUT", "/v1/services/plain/1/maintenance", "on")?;
+        wait_for("the withdrawal", || is_live(&self.seed, "plain") == Some(false))?;
+        self.pod.start()?;
+        if secs_until(Instant::now(), 3.0, || is_live(&self.pod, "plain") == Some(true)).is_some() {
+            self.violations
+                .insert("the pod reports an instance as live that its seed knew to be withdrawn".to_owned());
+        }
+        subject.machine().limit_bandwidth(None)?;
+        self.pod.stop(Signal::TERM)?;
+        subject.send("PUT", "/v1/services/plain/1/maintenance", "off")
+    }
+}
+
+/// Returns the subject's instance of `service`, which is null if there is none, or `None` without an answer.
+fn instance(viewer: &Agent, service: &str) -> Option<Value> {
+    Some(viewer.get(&format!("/v1/services/{service}?node=subject")).ok()?[0].clone())
+}
+
+fn is_live(viewer: &Agent, service: &str) -> Option<bool> {
+    Some(instance(viewer, service)?["live"] == true)
+}

@@ -37,7 +37,7 @@ pub fn fuzz_datagram(bytes: &[u8]) -> bool {
     let mut response = message.clone();
     response.message.exchange = harness.latest_peer_exchange_id();
     harness.deliver_datagram(PEER_ADDRESS, bytes.len(), response);
-    if message.health_notice.is_some() {
+    if message.health_notice.is_some() && matches!(message.message.body, tidings_core::Body::Ack2(_)) {
         let solicited = with_echo(&codec, &message, harness.peer_token);
         harness.deliver_datagram(PEER_ADDRESS, bytes.len(), solicited.clone());
         harness.deliver_datagram(PEER_ADDRESS, bytes.len(), solicited);

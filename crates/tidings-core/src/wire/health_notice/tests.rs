@@ -98,3 +98,18 @@ fn notices_out_of_bounds_are_malformed() {
         assert!(matches!(decoded, Err(WireError::Malformed(_))), "{decoded:?}");
     }
 }
+
+/// Earlier releases skip trailing sections with tags above 35, but refuse anything else that they do not know.
+#[test]
+fn owner_address_and_changes_ahead_are_trailing_sections() {
+    let codec = MessageCodec::new("golden");
+    let owner_address = Some(([10, 0, 0, 7], 0x0102).into());
+    let page = envelope(NoticeBody::Page(Page { owner_address, ..page() }));
+    let message = Message { body: Body::Ack(crate::Ack::default()), ..page.message.clone() };
+    let ack = Envelope { health_notice: HealthNotice::ahead(vec![revision("ann")]), ..message.into() };
+    for (envelope, section_start) in [(page, &[37, 7, 4, 10, 0, 0, 7, 1, 2][..]), (ack, &[38, 17, 1])] {
+        let bytes = codec.encode_envelope(&envelope);
+        assert!(bytes.windows(section_start.len()).any(|window| window == section_start), "{bytes:?}");
+        assert_eq!(codec.decode_envelope(&bytes, 0), Ok(envelope));
+    }
+}

@@ -124,7 +124,7 @@ test("seven tabs share one connection to the event stream", async () => {
   const context = await chromium.newContext();
   const eventStreams = new Set();
   context.on("request", (request) => {
-    if (request.url().endsWith("/v1/events")) eventStreams.add(request);
+    if (request.url().includes("/v1/events")) eventStreams.add(request);
   });
   context.on("requestfailed", (request) => eventStreams.delete(request));
   const tabs = await Promise.all(Array.from({ length: 7 }, () => context.newPage()));
@@ -143,7 +143,7 @@ test("a hidden tab closes the event stream, and catches up when it becomes visib
   const setHidden = (/** @type {boolean} */ isHidden) =>
     page.evaluate(`Object.defineProperty(document, "hidden", { value: ${isHidden}, configurable: true });
       document.dispatchEvent(new Event("visibilitychange"));`);
-  const streamClosed = page.waitForEvent("requestfailed", (request) => request.url().endsWith("/v1/events"));
+  const streamClosed = page.waitForEvent("requestfailed", (request) => request.url().includes("/v1/events"));
   await setHidden(true);
   await streamClosed;
   await agents[1].request("PUT", "/v1/kv/@self/meanwhile", "1");

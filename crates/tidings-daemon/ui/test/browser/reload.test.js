@@ -48,7 +48,7 @@ test("the centre of the rings names the newest write, or none if the order is un
   const page = await openScreen(chromium, first.pageUrl);
   await waitForText(page, "on both nodes");
   assert.equal(await page.locator(".circle .first").textContent(), "newest");
-  await page.route("**/v1/kv", (route) => route.abort());
+  await page.route("**/v1/kv?partial", (route) => route.abort());
   await page.reload();
   await waitForText(page, "order unknown");
 });
@@ -89,7 +89,7 @@ test("the header reports no response only after an attempt has failed", async ()
   const [agent] = await startCluster(1);
   const page = await chromium.newPage();
   /** @type {Promise<import("playwright-core").Route>} */
-  const heldRequest = new Promise((resolve) => void page.route("**/v1/events", resolve));
+  const heldRequest = new Promise((resolve) => void page.route("**/v1/events*", resolve));
   await page.goto(agent.pageUrl);
   assert.match(await page.locator(".seen-by").innerText(), /^connecting to\s*the agent$/);
   await (await heldRequest).abort();

@@ -101,3 +101,10 @@ test("long values are truncated, but their full size is recorded", () => {
   const [entry] = allEntries(state.snapshot);
   assert.deepEqual([entry.text.length, entry.sizeBytes], [300, 5_001]);
 });
+
+test("the state of an agent that has not joined is shown, and a later synced keeps it", () => {
+  const state = storeAfter([buildEvent("live"), setEvent("a", 1), buildEvent("partial")]);
+  assert.equal(state.isSynced, true);
+  applyEvents(state, [setEvent("b", 2), buildEvent("synced")]);
+  assert.equal([...state.snapshot.keys.values()][0].size, 2);
+});

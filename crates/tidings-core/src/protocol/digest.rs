@@ -383,7 +383,7 @@ fn build_ack_for_equal_summaries(
     }
 }
 
-fn empty_ack(summary: Summary) -> Ack {
+pub(crate) fn empty_ack(summary: Summary) -> Ack {
     Ack {
         summary,
         heads: Vec::new(),

@@ -198,3 +198,22 @@ fn joiner_has_the_withdrawal_that_its_seed_knows() {
         assert!(!sim.core(joiner).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER)));
     }
 }
+
+#[test]
+fn restarted_owner_behind_a_slow_link_is_not_doubted() {
+    let is_doubted = |seed: &u64| {
+        let mut sim = Simulation::new(*seed);
+        start_cluster(&mut sim, 5, &durable_config());
+        sim.network.limit_bandwidth(Links::between([OWNER], [OBSERVER]), NonZeroU32::new(30_000).unwrap());
+        for number in 0..5 {
+            sim.set(OWNER, &format!("service/db/{number}"), &ballast(number, 300));
+        }
+        write_large_values(&mut sim);
+        sim.run(SECOND * (3 + u32::try_from(*seed % 20).unwrap()));
+        sim.restart_advertising(OWNER, sim.address(OWNER));
+        let is_stale =
+            |sim: &Simulation| sim.core(OBSERVER).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER));
+        sim.run_until(5 * SECOND, is_stale).is_some()
+    };
+    assert_eq!((0..30).filter(is_doubted).collect::<Vec<_>>(), [0; 0]);
+}

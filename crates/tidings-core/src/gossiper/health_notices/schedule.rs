@@ -32,6 +32,7 @@ const QUICK_OFFERS: u8 = 3;
 const OFFER_INTERVALS: u32 = 2;
 /// The number of gossip intervals for which an unused view is kept, so that views are rarely built.
 const VIEW_LINGER_INTERVALS: u32 = 30;
+const LARGE_REPLICA_BYTES: usize = 32 * 1024;
 
 impl Gossiper {
     /// Sends the requests and offers that are due, and drops the views that are no longer needed.
@@ -133,13 +134,21 @@ impl HealthNoticeHandler<'_> {
             return;
         }
         let id = digest_entry.id;
-        let is_due = is_overdue || self.is_health_view_ahead(id) && !self.has_no_health_keys(id);
+        let expects_backlog = self.is_health_view_ahead(id) || self.replaces_large_replica(digest_entry);
+        let is_due = is_overdue || expects_backlog && !self.has_no_health_keys(id);
         let due_at = if is_due { now.moment } else { now.moment + self.health_poll_delay(id) };
         if !self.needs.has_health_polls() && !self.health.has_pending_offers {
             let first_tick_at = due_at.min(now.moment + self.health_poll_period());
             self.health.next_tick_at = self.health.next_tick_at.max(first_tick_at);
         }
         self.needs.poll_health(sender.id, digest_entry, due_at);
+    }
+
+    /// Returns whether `announced` is a restart whose transfer is about to fill the link, if that link is slow.
+    fn replaces_large_replica(&self, announced: &DigestEntry) -> bool {
+        self.cluster.endpoint(announced.id).is_some_and(|endpoint| {
+            endpoint.generation() < announced.generation && endpoint.replica().bytes() > LARGE_REPLICA_BYTES
+        })
     }
 
     fn is_health_view_ahead(&self, id: NodeId) -> bool {

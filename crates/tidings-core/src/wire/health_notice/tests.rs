@@ -105,7 +105,8 @@ fn owner_address_and_changes_ahead_are_trailing_sections() {
     let codec = MessageCodec::new("golden");
     let owner_address = Some(([10, 0, 0, 7], 0x0102).into());
     let page = envelope(NoticeBody::Page(Page { owner_address, ..page() }));
-    let message = Message { body: Body::Ack(crate::Ack::default()), ..page.message.clone() };
+    let body = Body::Ack(crate::protocol::digest::empty_ack(crate::Summary::default()));
+    let message = Message { body, ..page.message.clone() };
     let ack = Envelope { health_notice: HealthNotice::ahead(vec![revision("ann")]), ..message.into() };
     for (envelope, section_start) in [(page, &[37, 7, 4, 10, 0, 0, 7, 1, 2][..]), (ack, &[38, 17, 1])] {
         let bytes = codec.encode_envelope(&envelope);

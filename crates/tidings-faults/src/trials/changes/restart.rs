@@ -22,7 +22,7 @@ use crate::trials::agent::{wait_for, while_cut_off};
 /// The default `patience`, within which a restart has to end.
 const PATIENCE_SECS: f64 = 2.0;
 /// The time after which peers must have noticed that nothing answers at the subject's old address.
-const NOTICE_SECS: f64 = 6.0;
+const NOTICE_SECS: f64 = 4.0;
 const WATCH_SECS: f64 = 8.0;
 /// The HCL files. Nothing listens on the port of `db`, which a JSON file defines.
 const DEFINITIONS: [(&str, &str); 2] = [
@@ -148,7 +148,7 @@ impl Cluster {
         if restart.signal == Signal::INT && is_answered && secs > PATIENCE_SECS {
             self.violations.insert(format!("the planned restart took {secs:.1} s"));
         }
-        let early_syncs = watch_for_early_sync(agent.machine());
+        let early_syncs = restart.has(Change::Partition).then(|| watch_for_early_sync(agent.machine()));
         let started_at = Instant::now();
         while started_at.elapsed().as_secs_f64() < WATCH_SECS {
             self.check_own_instances(restart);
@@ -161,7 +161,7 @@ impl Cluster {
             }
             sleep_secs(0.2);
         }
-        if early_syncs.try_recv().is_ok() {
+        if early_syncs.is_some_and(|syncs| syncs.try_recv().is_ok()) {
             self.violations.insert("the subject sends `synced` without the seed's keys".to_owned());
         }
         Ok(())

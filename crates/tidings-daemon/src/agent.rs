@@ -6,6 +6,7 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
@@ -42,6 +43,7 @@ mod config_reload;
 mod data_dir_lock;
 mod http_listener_setup;
 mod node_startup;
+mod restart_check;
 mod saved_addresses;
 mod shutdown;
 mod signals;
@@ -54,8 +56,8 @@ pub(crate) enum AfterStop {
     StartAgain,
 }
 
-/// Runs the agent until its node leaves the cluster or stops.
-pub(crate) fn run(flags: &AgentFlags) -> Result<AfterStop, CliError> {
+/// Runs the agent until its node leaves the cluster or stops. A restart would run `program`.
+pub(crate) fn run(flags: &AgentFlags, program: &Path) -> Result<AfterStop, CliError> {
     let settings = ResolvedConfig::resolve(flags)?;
     let log_handle = LogHandle::init(&settings.config.log_level, settings.config.log_format);
     settings.print_warnings();
@@ -66,8 +68,14 @@ pub(crate) fn run(flags: &AgentFlags) -> Result<AfterStop, CliError> {
         tracing::warn!("{warning}");
     }
     let runtime = build_runtime(WORKER_THREADS)?;
-    let result =
-        runtime.block_on(run_node_and_servers(builder, settings, consul_definitions, flags, log_handle));
+    let result = runtime.block_on(run_node_and_servers(
+        builder,
+        settings,
+        consul_definitions,
+        flags,
+        program,
+        log_handle,
+    ));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
     crate::services::kill_check_processes();
@@ -169,6 +177,7 @@ async fn run_node_and_servers(
     settings: ResolvedConfig,
     consul_definitions: ConsulDefinitions,
     flags: &AgentFlags,
+    program: &Path,
     log_handle: LogHandle,
 ) -> Result<AfterStop, CliError> {
     let config = &settings.config;
@@ -191,6 +200,7 @@ async fn run_node_and_servers(
     let to_cli_error = |error| node_error_to_cli_error(&error);
     let registry = ServiceRegistry::start(node.clone(), startup_instances).await.map_err(to_cli_error)?;
     SavedAddresses::save(&node, config).await;
+    node_startup::follow_advertised_address(&node, &registry, config);
     #[cfg(feature = "cassandra")]
     crate::cassandra::start_observer(&node, config).await;
     let catalog = ServiceCatalog::new(node.clone());
@@ -233,6 +243,7 @@ async fn run_node_and_servers(
         state: &state,
         registry: Arc::clone(&registry),
         flags,
+        program,
         log_handle,
         running_config: settings.config,
         #[cfg(feature = "consul")]

@@ -31,7 +31,7 @@ pub fn run(flags: &AgentFlags) -> ExitCode {
         }
     }
     let program = restart::program_path();
-    let mut result = agent::run(flags);
+    let mut result = agent::run(flags, &program);
     let is_log_flushed = log::flush_before_exit();
     if matches!(result, Ok(agent::AfterStop::StartAgain)) {
         result = Err(restart::exec(&program));

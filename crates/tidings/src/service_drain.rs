@@ -26,7 +26,8 @@ use crate::node::{Node, WRITE_RETRY_TIMEOUT};
 pub struct DrainReport {
     /// The other nodes that confirmed that the instance is out of service.
     pub known_by: Vec<NodeName>,
-    /// The live nodes that did not respond in time. They may still send requests to the instance.
+    /// The live nodes that did not respond in time, and those from which this node is cut off. They may still
+    /// send requests to the instance.
     pub silent: Vec<NodeName>,
     /// The live nodes that cannot confirm, because their release does not support queries.
     pub older: Vec<NodeName>,
@@ -106,12 +107,27 @@ impl Node {
         }
         let confirmed = confirmed.into_inner();
         let known_by = confirmed.iter().filter(|name| *name != self.name()).cloned().collect();
-        let (silent, older) = self
+        let mut unreached = self.peers_out_of_reach().await?;
+        unreached.retain(|name| !confirmed.contains(name));
+        let (mut silent, older) = self
             .inspect_state(move |view| {
                 cluster_queries::split_non_responders_by_query_support(view.core, view.now, &confirmed)
             })
             .await?;
+        silent.extend(unreached);
+        silent.sort_unstable();
+        silent.dedup();
         Ok(DrainReport { known_by, silent, older })
+    }
+
+    /// Returns the peers that may well be running, although this node has not joined them or is isolated.
+    async fn peers_out_of_reach(&self) -> Result<Vec<NodeName>, Error> {
+        let membership = self.membership().await?;
+        if !membership.has_joined() {
+            return self.missing_members().await;
+        }
+        let lost = membership.nodes().iter().filter(|(_, status)| status.is_lost_in_isolation);
+        Ok(lost.map(|(name, _)| name.clone()).collect())
     }
 
     /// Adds the nodes that respond to a query to `confirmed`, until all have or `timeout` has passed.

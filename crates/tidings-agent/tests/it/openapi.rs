@@ -139,6 +139,9 @@ fn responses_of_every_route_match_the_openapi_document() {
     client.request(&ann, 400, "POST /v1/join", b"{}");
     client.request(&ann, 200, "POST /v1/reload", b"");
     client.request(&ann, 409, "POST /v1/restart", b"");
+    let data_dir = TempDir::new().unwrap();
+    let durable = Agent::start("durable", &["--data-dir", data_dir.path().to_str().unwrap()]);
+    client.request(&durable, 200, "POST /v1/restart", b"");
     exercise_member_routes(&mut client, &ann, bob);
     for path in ["/", "/openapi.json", "/v1/status", "/metrics", "/livez", "/readyz"] {
         client.request(&ann, 200, &format!("GET {path}"), b"");

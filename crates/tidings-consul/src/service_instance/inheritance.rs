@@ -54,6 +54,16 @@ impl Instance {
             (&new.kind, &new.name) == (&old.kind, &old.name)
                 && self.check_options(&new.id).script == previous.check_options(&old.id).script
         };
+        let is_alike = |old: &&Check| self.has_default_id(old) && is_same(check, old);
+        let alike = previous.checks.iter().filter(is_alike);
+        let remaining = self
+            .checks
+            .iter()
+            .filter(|new| self.has_default_id(new) && alike.clone().any(|old| is_same(new, old)));
+        // If one of several such checks was removed, the position says nothing.
+        if self.is_from_file() && self.has_default_id(check) && remaining.count() < alike.clone().count() {
+            return alike.max_by_key(|old| (old.every == check.every, old.status, old.id == check.id));
+        }
         let namesake = previous.find_check(&check.id);
         let is_in_place = namesake.is_some_and(|old| is_same(check, old));
         // A client that registers a check under a new ID sets its status, as in Consul.

@@ -3,6 +3,7 @@
 //! The settings that can change at run time are applied to the running agent. Changes to other settings only
 //! cause a warning that a restart is needed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tidings_consul::DefinitionDirectory;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::node_error_to_cli_error;
+use super::{node_error_to_cli_error, restart_check};
 use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 use crate::http::access_control::AccessControl;
@@ -30,6 +31,7 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) state: &'a AppState,
     pub(super) registry: Arc<ServiceRegistry>,
     pub(super) flags: &'a AgentFlags,
+    pub(super) program: &'a Path,
     pub(super) log_handle: LogHandle,
     /// The settings that are currently in effect. Service definitions are tracked by the registry instead.
     pub(super) running_config: AgentConfig,
@@ -115,13 +117,9 @@ impl ConfigReloader<'_> {
 
     /// Fails if a restart would lose the node's state, or if the agent could not start with its current files.
     pub(super) async fn check_restart(&self) -> Result<(), CliError> {
+        restart_check::check_files(self.program, self.flags)?;
         let next_config = read_config_files(self.flags.clone()).await?.settings.config;
-        if self.running_config.data_dir.is_none() || next_config.data_dir.is_none() {
-            let message = "without a data directory, it would lose its keys and services";
-            let fix = "stop the agent with `tidings leave`, and start it with `data_dir` set";
-            return Err(CliError::new(ExitKind::Failed, message, fix));
-        }
-        Ok(())
+        restart_check::check_settings(self.node, &self.running_config, next_config).await
     }
 
     /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that

@@ -1,6 +1,7 @@
 //! Starts the node with its restored instances, once a previous process has released what the agent needs.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::{Builder, Error, Node, StartingNode};
@@ -12,7 +13,7 @@ use super::http_listener_setup::PORT_RETRY_INTERVAL;
 use super::saved_addresses::SavedAddresses;
 use super::{data_dir_lock, node_error_to_cli_error};
 use crate::config::AgentConfig;
-use crate::services::StartupInstances;
+use crate::services::{ServiceRegistry, StartupInstances};
 
 const NAME_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -61,12 +62,7 @@ pub(super) async fn start_node(
             instances.initial_registrations()
         };
         let error = match builder.start_with_instances(restore).await {
-            Ok(node) => {
-                if let Some(advertise) = config.advertise_address.clone() {
-                    tokio::spawn(advertise.track_address_changes(node.clone()));
-                }
-                return Ok((node, instances));
-            }
+            Ok(node) => return Ok((node, instances)),
             // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
             // key the node was about to refuse.
             Err(Error::Write(_)) if !is_state_full => {
@@ -84,6 +80,14 @@ pub(super) async fn start_node(
         }
         sleep(delay).await;
     }
+}
+
+/// Keeps the node at the address for which the `advertise` setting stands.
+pub(super) fn follow_advertised_address(node: &Node, registry: &Arc<ServiceRegistry>, config: &AgentConfig) {
+    let Some(advertise) = config.advertise_address.clone() else { return };
+    let registry = Arc::clone(registry);
+    let correct = |address| async move { registry.correct_node_address(address).await };
+    tokio::spawn(advertise.track_address_changes(node.clone(), correct));
 }
 
 /// Returns what another process holds according to `error`, and how long to wait before trying again.

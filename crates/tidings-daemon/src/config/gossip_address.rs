@@ -72,14 +72,18 @@ impl AdvertiseAddress {
         })
     }
 
+    /// Like [`resolve`](Self::resolve), but does not block.
+    pub(crate) async fn resolve_once(&self) -> Result<Vec<SocketAddr>, CliError> {
+        let advertise = self.clone();
+        spawn_blocking(move || advertise.resolve()).await.expect("a look-up does not panic")
+    }
+
     /// Like [`resolve`](Self::resolve), but waits until there is at least one address, because a machine may
     /// start its programs before its network is up.
     pub(crate) async fn wait_until_resolved(&self) -> Result<Vec<SocketAddr>, CliError> {
         let mut has_warned = false;
         loop {
-            let advertise = self.clone();
-            let addresses =
-                spawn_blocking(move || advertise.resolve()).await.expect("a look-up does not panic")?;
+            let addresses = self.resolve_once().await?;
             if !addresses.is_empty() {
                 return Ok(addresses);
             }
@@ -94,8 +98,13 @@ impl AdvertiseAddress {
     /// Periodically looks up the addresses of the configured interface or host. If the advertised address is
     /// no longer among them, makes `node` advertise a new address.
     ///
+    /// If the very first answer differs, the node has started with an outdated saved one, and `correct` moves it.
     /// Returns at once if the setting is a literal address.
-    pub(crate) async fn track_address_changes(self, node: Node) {
+    pub(crate) async fn track_address_changes<F>(self, node: Node, correct: impl FnOnce(SocketAddr) -> F)
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
+        let mut correct = Some(correct);
         let Self::InterfaceOrHost { name, port } = self else { return };
         let is_interface = interface_exists(&name) || !interface_addresses(&name, port).is_empty();
         let (poll_interval, max_missed_polls) =
@@ -122,9 +131,14 @@ impl AdvertiseAddress {
             let is_still_assigned =
                 candidate_addresses.clone().any(|address| address.ip() == current_address.ip());
             let replacement_address = if is_still_assigned { None } else { candidate_addresses.next() };
+            let correct = correct.take_if(|_| is_still_assigned || replacement_address.is_some());
+            let move_to = async |address| match correct {
+                Some(correct) => correct(address).await,
+                None => node.advertise(address).await,
+            };
             let warnings = match replacement_address {
                 None => Vec::new(),
-                Some(new_address) => match node.advertise(*new_address).await {
+                Some(new_address) => match move_to(*new_address).await {
                     Ok(()) => {
                         tracing::info!(from = %current_address, to = %node.address(), "the advertised address has changed");
                         Vec::new()

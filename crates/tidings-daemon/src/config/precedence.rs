@@ -53,7 +53,7 @@ pub struct ResolvedConfig {
 /// variable, if set.
 #[derive(Debug, Clone)]
 pub struct AgentFlags {
-    config_file: Option<PathBuf>,
+    pub(crate) config_file: Option<PathBuf>,
     values: ConfigLayer,
 }
 

@@ -138,8 +138,10 @@ impl ConsulApi {
         let directory = self.catalog.directory_unless_stopping().await.map_err(not_ready_response)?;
         let (index, answer) = answer.ok_or_else(|| no_leader_response(ISOLATED_REASON))?;
         let is_empty = matches!(answer.body.as_str(), "[]" | "null" | r#"{"Node":null,"Services":null}"#);
-        if !is_complete && is_empty {
-            // Only a node that has joined its cluster can be sure that the result is really empty.
+        let lists_cluster =
+            read_request.subject == Some(WatchScope::All) && read_request.node_name().is_none();
+        if !is_complete && (is_empty || lists_cluster) {
+            // Clients drop whatever such an answer leaves out.
             return Err(no_leader_response(NOT_JOINED_REASON));
         }
         if let Some(node) = read_request.node_name().filter(|_| is_empty)

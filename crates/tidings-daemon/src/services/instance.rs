@@ -105,6 +105,24 @@ impl InstanceState {
         state
     }
 
+    /// Forgets what the checks have found, if the instance uses its node's address, and runs them again.
+    pub(super) fn forget_health_at_node_address(&mut self, now: Now) -> Effects {
+        self.handle(now, |state, effects| {
+            let target = state.target();
+            // Checks without tasks are suspended or expired, and stay so.
+            if target.ip.is_some() || state.checks.tasks(&target, true).is_empty() {
+                return;
+            }
+            let mut saved = state.to_saved();
+            saved.forget_heartbeats();
+            if let CheckDefinitions::Consul(consul) = &mut saved.checks {
+                consul.resume_after_restart(now.unix_ms);
+            }
+            state.checks = Checks::new(saved.checks, now);
+            effects.publish_and_save();
+        })
+    }
+
     /// Returns whether a restart after a crash would carry over something else than for `previous`.
     pub(super) fn changes_restart_record(&self, previous: &Self) -> bool {
         let summary = |state: &Self| {

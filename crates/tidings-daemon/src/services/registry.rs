@@ -30,6 +30,7 @@ mod change;
 #[cfg(feature = "consul")]
 mod consul_updates;
 mod entries;
+mod node_address;
 mod node_maintenance;
 mod record_keeper;
 mod restore;

@@ -163,7 +163,8 @@ export function defineFeeds(app) {
       },
     },
     evidence: {
-      path: () => `v1/kv?partial&prefix=tidings/none${app.route.screen === "node" ? `&owner=${encodeURIComponent(app.route.name)}` : ""}`,
+      path: () =>
+        `v1/kv?partial&prefix=tidings/none${app.route.screen === "node" ? `&owner=${encodeURIComponent(app.route.name)}` : ""}`,
       intervalMs: () => (app.route.screen === "node" ? 300 : isLargeCluster(app) ? 4_000 : 1_000),
       onResponse: (owners) => onEvidence(app, owners),
     },

@@ -114,3 +114,32 @@ fn results_follow_their_checks_when_default_ids_shift() {
         assert_eq!(consul_get(&agent, "agent/checks")[ttl_id]["Status"], "critical", "{ttl_id}");
     }
 }
+
+#[test]
+fn removing_one_of_several_ttl_checks_erases_no_failure() {
+    let file = |ttls: &[&str]| {
+        let checks: Vec<_> = ttls.iter().map(|ttl| json!({"ttl": ttl, "status": "passing"})).collect();
+        json!({"service": {"name": "web", "port": 80, "checks": checks}}).to_string()
+    };
+    for (ttls, first_status) in [(["1h", "2h", "3h"], "passing"), (["1h"; 3], "critical")] {
+        let dir = ConfigDir::new(&[("web.json", &file(&ttls))]);
+        let agent = dir.start_agent();
+        consul_put(&agent, "agent/check/fail/service:web:3", &Value::Null);
+        dir.write("web.json", &file(&ttls[1..]));
+        agent.run_cli_ok(&["reload"]);
+        let checks = consul_get(&agent, "agent/checks");
+        assert_eq!(checks["service:web:1"]["Status"], first_status);
+        assert_eq!(checks["service:web:2"]["Status"], "critical");
+    }
+}
+
+#[test]
+fn deleted_and_skipped_services_do_not_keep_their_old_definitions() {
+    let dir = ConfigDir::new(&[("web.hcl", &service("web")), ("http.json", &service("http"))]);
+    let agent = dir.start_agent();
+    dir.write("web.hcl", r#"service { name = "web" port = 90 connect { sidecar_service {} } }"#);
+    dir.remove("http.json");
+    dir.write("agent.hcl", "ports { http = 8500");
+    agent.run_cli(&["reload"]).assert_failed(1, "agent.hcl");
+    assert_eq!(health(&agent), json!({}));
+}

@@ -24,8 +24,20 @@ fn command_restarts_the_agent_unless_it_could_not_come_back() {
     assert_eq!(peer.get_json("/v1/services/web")[0]["live"], true);
     assert!(!event_kinds(&peer, "api-1").iter().any(|kind| kind == "departed" || kind == "unreachable"));
 
-    fs::write(&config, "seed = [").unwrap();
-    agent.run_cli(&["restart"]).assert_failed(1, "the agent does not restart");
+    for index in 0..100 {
+        agent.request("PUT", &format!("/v1/kv/@self/{index}"), b"");
+    }
+    for (setting, reason) in [
+        ("seed = [", "the agent does not restart"),
+        ("key_file = 'absent'", "absent"),
+        ("advertise = '0.0.0.0'", "0.0.0.0"),
+        ("dns = '192.0.2.1:53'", "the `dns` setting"),
+        (&format!("consul = '{api}'"), "the `consul` setting"),
+        ("max_keys = 99", "exceed the new limits"),
+    ] {
+        fs::write(&config, setting).unwrap();
+        agent.run_cli(&["restart"]).assert_failed(1, reason);
+    }
     stop(agent, "TERM");
 }
 

@@ -31,7 +31,8 @@ fn state_is_not_called_complete_before_the_join() {
     let peer = Agent::start("peer", &[]);
     peer.run_cli_ok(&["set", "config/rate", "100"]);
     peer.signal("STOP");
-    let agent = Agent::start_with_seed("api-1", &peer, &["--ready-alone-after", "1ms"]);
+    let agent =
+        Agent::start_with_seed("api-1", &peer, &["--ready-alone-after", "1ms", "--consul", "127.0.0.1:0"]);
     agent.run_cli_ok(&["wait", "--ready"]);
     let mut read_through = open_stream(&agent, "/v1/events");
     read_through("data: ");
@@ -49,6 +50,16 @@ fn state_is_not_called_complete_before_the_join() {
         ("/v1/kv?owner=@self", 200),
     ] {
         assert_eq!(agent.request("GET", path, b"").status, status, "{path}");
+    }
+    for (path, status) in [
+        ("catalog/services", 500),
+        ("catalog/nodes", 500),
+        ("health/state/any", 500),
+        ("catalog/node/api-1", 200),
+    ] {
+        let request = format!("GET /v1/{path} HTTP/1.1");
+        let response = http_request(agent.consul_address.unwrap(), &request, &["Host: localhost"], b"");
+        assert_eq!(response.status, status, "{path}");
     }
     peer.signal("CONT");
     assert!(read_through("synced").contains("config/rate"));
@@ -100,4 +111,19 @@ fn publishers_and_subscribers_learn_that_their_agent_is_cut_off() {
     assert!(agent.run_cli(&["publish", "news", "hello"]).stderr.contains("cut off"));
     peer.signal("CONT");
     read_through("event: in-contact\ndata:\n");
+}
+
+#[test]
+fn isolated_agent_does_not_confirm_a_drain() {
+    let peer = Agent::start("peer", &[]);
+    let machine = Machine::new();
+    let agent = machine.start("api-1", &[]);
+    agent.run_cli_ok(&["join", &peer.gossip_address.to_string()]);
+    agent.request("PUT", "/v1/services/web/1", br#"{"port": 9}"#);
+    peer.signal("STOP");
+    agent.poll_json_until("/v1/members/peer", |member| member["state"] == "unreachable");
+    let drain = ["service", "drain", "web", "--timeout", "100ms"];
+    agent.run_cli(&drain).assert_failed(4, "peer");
+    drop(agent);
+    machine.start("api-1", &[]).run_cli(&drain).assert_failed(4, "peer");
 }

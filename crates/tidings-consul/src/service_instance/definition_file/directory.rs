@@ -2,7 +2,7 @@
 //!
 //! An unusable file is not an empty one: whatever it may have defined stays as it is registered.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{Collected, DefinitionError, DefinitionOptions, Tolerance, base_name};
 use crate::health_check::Check;
@@ -21,7 +21,7 @@ pub struct DefinitionDirectory {
     pub warnings: Vec<String>,
     defined: BTreeMap<String, Instance>,
     undefined: BTreeMap<String, Instance>,
-    skipped_ids: BTreeSet<String>,
+
     /// The text of each unusable file, by its base name.
     unusable: BTreeMap<String, String>,
     allows_scripts: bool,
@@ -43,7 +43,7 @@ impl DefinitionDirectory {
             let tolerance =
                 if unusable.is_empty() { Tolerance::UnsupportedHcl } else { Tolerance::MissingFiles };
             match Collected::parse(&files, options, tolerance) {
-                Ok(Collected { instances: defined, warnings, problems, skipped_ids, undefined, .. }) => {
+                Ok(Collected { instances: defined, warnings, problems, undefined, .. }) => {
                     let unusable =
                         unusable.into_iter().map(|(file, text)| (base_name(&file), text)).collect();
                     let allows_scripts = options.allows_scripts;
@@ -53,7 +53,6 @@ impl DefinitionDirectory {
                         warnings,
                         defined,
                         undefined,
-                        skipped_ids,
                         unusable,
                         allows_scripts,
                     });
@@ -98,9 +97,7 @@ impl DefinitionDirectory {
             .filter(|defined| !is_source_unusable || defined.sources.service.as_ref() > source);
         let mut instance = match defined {
             Some(defined) => defined.clone(),
-            None if self.may_be_in_unusable_file(id, source) || self.skipped_ids.contains(id) => {
-                self.keep_service(saved)
-            }
+            None if self.may_be_in_unusable_file(id, source) => self.keep_service(saved),
             None => return None,
         };
         for check in saved.checks.iter().filter(|check| saved.is_file_check(&check.id)) {
@@ -139,7 +136,7 @@ impl DefinitionDirectory {
     /// Returns whether an unusable file may define the service or check `id`, which last came from `source`.
     fn may_be_in_unusable_file(&self, id: &str, source: Option<&String>) -> bool {
         source.map_or(!self.unusable.is_empty(), |file| self.unusable.contains_key(file))
-            || self.is_named_in_unusable_file(id)
+            || self.unusable.values().any(|text| text.contains(&format!("\"{id}\"")))
     }
 
     fn is_named_in_unusable_file(&self, id: &str) -> bool {

@@ -139,3 +139,21 @@ async fn consul_id_moves_to_another_service_with_its_result_and_timer() {
     run_for(2 * TTL).await;
     assert_eq!(web.registry.list_instance_health().await, [(label("shop"), label("1"), Health::Failing)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_does_not_follow_a_corrected_node_address() {
+    for api in [Api::Native, Api::Consul] {
+        let fixture = Fixture::start(api).await;
+        fixture.registry.correct_node_address(([10, 0, 0, 8], 8434).into()).await.unwrap();
+        assert_eq!(fixture.published_health().await, Some(Health::Passing), "{api:?}");
+
+        let mut instance = api.instance("10.0.0.7", TestCheck::Ttl(TTL.as_secs()));
+        instance.registration.address = None;
+        fixture.register(instance).await;
+        assert!(fixture.send_heartbeat().await);
+        fixture.registry.correct_node_address(([10, 0, 0, 9], 8434).into()).await.unwrap();
+        assert_eq!(fixture.published_health().await, Some(Health::Failing), "{api:?}");
+        assert!(fixture.send_heartbeat().await);
+        assert_eq!(fixture.published_health().await, Some(Health::Passing), "{api:?}");
+    }
+}

@@ -11,7 +11,7 @@ const NO_HEARTBEAT_OUTPUT: &str = "no heartbeat since the agent started";
 
 impl LocalInstance {
     /// Makes the TTL checks fail until their next heartbeat, because the saved one no longer proves anything.
-    pub(super) fn forget_heartbeats(&mut self) {
+    pub(in crate::services) fn forget_heartbeats(&mut self) {
         match &mut self.checks {
             CheckDefinitions::None => {}
             CheckDefinitions::Native { last_heartbeat, .. } => {

@@ -1,0 +1,98 @@
+//! Finds out whether the agent would come back from a requested restart, while it can still refuse.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+
+use rustix::fs::{Access, access};
+use tidings::Node;
+use tidings_api::error::{CliError, ExitKind};
+
+use super::{node_error_to_cli_error, unresolved_node_builder};
+use crate::config::{AgentConfig, AgentFlags};
+
+/// Fails unless the executable can be run again, and the configuration file read again.
+pub(super) fn check_files(program: &Path, flags: &AgentFlags) -> Result<(), CliError> {
+    if let Err(error) = access(program, Access::EXEC_OK) {
+        return refuse(format!("cannot run {}: {error}", program.display()), "install the program again");
+    }
+    if let Some(path) = flags.config_file.as_ref().filter(|path| !path.is_file()) {
+        let message = format!("{} is missing, or is not a regular file", path.display());
+        return refuse(message, "restore the configuration file, or stop the agent and start it again");
+    }
+    Ok(())
+}
+
+/// Fails if `node` would lose its state, or could not start with the settings in `next`.
+pub(super) async fn check_settings(
+    node: &Node,
+    running: &AgentConfig,
+    next: AgentConfig,
+) -> Result<(), CliError> {
+    check_state_is_kept(node, running, &next).await?;
+    check_ports(node, running, &next)?;
+    // Without seeds, a diagnosis sends nothing. It checks the keys and the node's addresses.
+    let listen_ip = next.gossip_listen_address.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
+    let advertised = match &next.advertise_address {
+        Some(advertise) if next.advertise_address != running.advertise_address => {
+            advertise.resolve_once().await?
+        }
+        Some(_) => vec![node.address()],
+        None => Vec::new(),
+    };
+    let alone = AgentConfig { seeds: Vec::new(), neighbours: Vec::new(), data_dir: None, ..next };
+    let mut builder = unresolved_node_builder(&alone)?.listen(SocketAddr::new(listen_ip, 0));
+    if alone.gossip_listen_address.is_some() {
+        builder = builder.advertise_one_of(advertised);
+    }
+    let diagnosis = builder.diagnose().await.map_err(|error| node_error_to_cli_error(&error))?;
+    diagnosis.faults.first().map_or(Ok(()), |fault| Err(node_error_to_cli_error(fault)))
+}
+
+async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
+    if running.data_dir.is_none() || next.data_dir != running.data_dir {
+        let message = "without a data directory that stays the same, it would lose its keys and services";
+        return refuse(message, "stop the agent with `tidings leave`, and start it with `data_dir` set");
+    }
+    let name = node.name().as_str();
+    if next.validate()? != name && next.previous_node_name.as_deref() != Some(name) {
+        let message = format!("its name has changed, but its data directory belongs to {name}");
+        return refuse(message, "set `name` or `renamed_from` to the old name");
+    }
+    let size = node.status().await.map_err(|error| node_error_to_cli_error(&error))?.own_state;
+    if next.max_keys_per_node < size.keys.min(running.max_keys_per_node)
+        || next.max_state_bytes_per_node < size.bytes.min(running.max_state_bytes_per_node)
+    {
+        let message = format!("its {} keys and {} bytes exceed the new limits", size.keys, size.bytes);
+        return refuse(message, "raise `max_keys` or `max_bytes`");
+    }
+    Ok(())
+}
+
+/// Binds the TCP ports that have changed, all at once so that they cannot clash with each other.
+fn check_ports(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
+    let mut listeners = Vec::new();
+    for (setting, current, next) in [
+        ("listen", running.gossip_listen_address.or(Some(node.address())), next.gossip_listen_address),
+        ("api", running.api_address.tcp_address, next.api_address.tcp_address),
+        ("dns", running.dns_address, next.dns_address),
+        #[cfg(feature = "consul")]
+        ("consul", running.consul_address, next.consul_address),
+    ] {
+        let Some(address) = next else { continue };
+        let is_port_held = current.is_some_and(|current| current.port() == address.port());
+        let mut tested = address;
+        tested.set_port(if is_port_held { 0 } else { address.port() });
+        match TcpListener::bind(tested) {
+            Ok(listener) => listeners.push(listener),
+            Err(error) => {
+                let message = format!("cannot listen on {address} (the `{setting}` setting): {error}");
+                return refuse(message, "choose a free port, at an address of this machine");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn refuse(message: impl Into<String>, fix: &str) -> Result<(), CliError> {
+    Err(CliError::new(ExitKind::Failed, message.into(), fix))
+}

@@ -65,6 +65,7 @@ pub(super) struct Subject {
     /// The machine's addresses. The agent listens on the first.
     addresses: [Ipv4Addr; 2],
     config_dir: PathBuf,
+    fresh_port: u16,
 }
 
 impl Subject {
@@ -86,7 +87,7 @@ impl Subject {
             "--ready-alone-after",
             "1s",
         ]);
-        let mut subject = Self { agent, addresses, config_dir };
+        let mut subject = Self { agent, addresses, config_dir, fresh_port: 1_000 };
         subject.write_definitions("")?;
         subject.agent.start()?;
         subject.agent.send("PUT", "/v1/services/plain/1", r#"{"port": 82}"#)?;
@@ -148,6 +149,9 @@ impl Cluster {
         if restart.signal == Signal::INT && is_answered && secs > PATIENCE_SECS {
             self.violations.insert(format!("the planned restart took {secs:.1} s"));
         }
+        // No instance had this port before the restart, so no peer may ever report it at an old address.
+        self.subject.fresh_port += 1;
+        agent.send("PUT", "/v1/services/fresh/1", &format!(r#"{{"port": {}}}"#, self.subject.fresh_port))?;
         let early_syncs = restart.has(Change::Partition).then(|| watch_for_early_sync(agent.machine()));
         let started_at = Instant::now();
         while started_at.elapsed().as_secs_f64() < WATCH_SECS {
@@ -156,8 +160,9 @@ impl Cluster {
             if listing.is_ok_and(|keys| !keys.to_string().contains("config/rate")) {
                 self.violations.insert("the subject lists the cluster's keys without the seed's".to_owned());
             }
+            self.check_address("fresh", self.subject.fresh_port);
             if started_at.elapsed().as_secs_f64() > NOTICE_SECS && !restart.has(Change::Partition) {
-                self.check_addresses();
+                self.check_address("plain", 82);
             }
             sleep_secs(0.2);
         }
@@ -178,14 +183,14 @@ impl Cluster {
         }
     }
 
-    fn check_addresses(&mut self) {
-        let old_address = format!("{}:82", self.subject.addresses[1]);
+    fn check_address(&mut self, service: &str, port: u16) {
+        let address = self.subject.addresses[0].to_string();
         for peer in [&self.seed, &self.observer].into_iter().filter(|peer| peer.binary == self.seed.binary) {
-            if instance(peer, "plain")
-                .is_some_and(|plain| plain["live"] == true && plain["address"] == old_address)
-            {
+            if instance(peer, service).is_some_and(|seen| {
+                seen["live"] == true && seen["port"] == port && seen["address"] != address
+            }) {
                 self.violations
-                    .insert(format!("the {} reports an instance as live at its old address", peer.name));
+                    .insert(format!("the {} reports {service} as live at its old address", peer.name));
             }
         }
     }

@@ -66,8 +66,9 @@ impl Instance {
         }
         let namesake = previous.find_check(&check.id);
         let is_in_place = namesake.is_some_and(|old| is_same(check, old));
-        // A client that registers a check under a new ID sets its status, as in Consul.
-        if !self.has_default_id(check) || is_in_place || namesake.is_none() && !self.is_from_file() {
+        // A client's check goes by its ID, as in Consul, unless that ID stood for another target.
+        let goes_by_id = !self.is_from_file() && namesake.is_none_or(|old| old.kind == check.kind);
+        if !self.has_default_id(check) || is_in_place || goes_by_id {
             return namesake;
         }
         let displaced = previous.checks.iter().filter(|old| {

@@ -49,6 +49,8 @@ mod shutdown;
 mod signals;
 mod systemd;
 
+pub(crate) use signals::NonFatalSignals;
+
 /// What the process does once the agent has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AfterStop {
@@ -58,6 +60,7 @@ pub(crate) enum AfterStop {
 
 /// Runs the agent until its node leaves the cluster or stops. A restart would run `program`.
 pub(crate) fn run(flags: &AgentFlags, program: &Path) -> Result<AfterStop, CliError> {
+    let non_fatal_signals = NonFatalSignals::listen()?;
     let settings = ResolvedConfig::resolve(flags)?;
     let log_handle = LogHandle::init(&settings.config.log_level, settings.config.log_format);
     settings.print_warnings();
@@ -75,6 +78,7 @@ pub(crate) fn run(flags: &AgentFlags, program: &Path) -> Result<AfterStop, CliEr
         flags,
         program,
         log_handle,
+        non_fatal_signals,
     ));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
@@ -179,10 +183,11 @@ async fn run_node_and_servers(
     flags: &AgentFlags,
     program: &Path,
     log_handle: LogHandle,
+    non_fatal_signals: NonFatalSignals,
 ) -> Result<AfterStop, CliError> {
     let config = &settings.config;
     let deadline = Instant::now() + config.name_conflict_timeout;
-    let mut signals = Signals::new(config.leaves_on_interrupt)?;
+    let mut signals = Signals::new(non_fatal_signals, config.leaves_on_interrupt)?;
     let supervisor_notifier = systemd::spawn_notifier();
     // Bind the listeners first. Once the node gossips, other nodes rely on it, so startup should no longer
     // fail.

@@ -6,10 +6,14 @@ use std::fs;
 use std::future::pending;
 
 use futures_util::FutureExt as _;
+use nix::sys::signal::{SIGHUP, SIGUSR1, SIGUSR2, SigSet};
 use tidings_api::error::CliError;
+use tokio::runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::runtime::system_error;
+
+const INSTALL_ERROR: &str = "cannot install the signal handlers";
 
 /// A signal that stops the agent.
 #[derive(Debug, Clone, Copy)]
@@ -26,30 +30,51 @@ pub(super) enum SignalAction {
     Reload,
 }
 
-/// The signals that the agent listens for.
-///
-/// If SIGINT or SIGHUP was ignored when the process started, it stays ignored (`None`), as shells and `nohup`
-/// expect.
-pub(super) struct Signals {
-    terminate: Signal,
-    interrupt: Option<Signal>,
+/// The signals that must not end the agent, as they would by default.
+pub(crate) struct NonFatalSignals {
     hangup: Option<Signal>,
-    /// Whether a SIGHUP arrived while the agent was starting or reloading, and has not been handled yet.
-    is_reload_pending: bool,
-    /// `SIGUSR1` and `SIGUSR2`, which make other daemons reopen their log files. The agent has no log file,
-    /// and handles these signals only because they would otherwise terminate it.
+    /// `SIGUSR1` and `SIGUSR2`, which make other daemons reopen their log files. The agent has no log file.
     _user_signals: [Signal; 2],
 }
 
-impl Signals {
-    pub(super) fn new(leaves_on_interrupt: bool) -> Result<Self, CliError> {
-        let ignored_mask = ignored_signal_mask();
-        let listen_for =
-            |kind| signal(kind).map_err(|error| system_error("cannot install the signal handlers", &error));
-        let listen_unless_ignored = |kind: SignalKind| {
-            let is_ignored = ignored_mask >> (kind.as_raw_value() - 1) & 1 == 1;
-            (!is_ignored).then(|| listen_for(kind)).transpose()
+impl NonFatalSignals {
+    /// Keeps the signals pending across an `exec`, which resets their handlers.
+    pub(crate) fn block() {
+        // This fails only for invalid arguments.
+        let _ = Self::set().thread_block();
+    }
+
+    /// Installs the handlers, and ends a [`block`](Self::block). Call it before any thread starts, because
+    /// threads and health check commands inherit what is blocked.
+    pub(super) fn listen() -> Result<Self, CliError> {
+        // The handlers belong to the process, so the agent's own runtime delivers their signals later.
+        let runtime = runtime::Builder::new_current_thread().enable_io().build();
+        let runtime = runtime.map_err(|error| system_error(INSTALL_ERROR, &error))?;
+        let _guard = runtime.enter();
+        let signals = Self {
+            hangup: listen_unless_ignored(SignalKind::hangup())?,
+            _user_signals: [listen(SignalKind::user_defined1())?, listen(SignalKind::user_defined2())?],
         };
+        Self::set().thread_unblock().map_err(|error| system_error(INSTALL_ERROR, &error.into()))?;
+        Ok(signals)
+    }
+
+    fn set() -> SigSet {
+        SIGHUP | SIGUSR1 | SIGUSR2
+    }
+}
+
+/// The signals that the agent listens for.
+pub(super) struct Signals {
+    terminate: Signal,
+    interrupt: Option<Signal>,
+    non_fatal: NonFatalSignals,
+    /// Whether a SIGHUP arrived while the agent was starting or reloading, and has not been handled yet.
+    is_reload_pending: bool,
+}
+
+impl Signals {
+    pub(super) fn new(non_fatal: NonFatalSignals, leaves_on_interrupt: bool) -> Result<Self, CliError> {
         let interrupt = listen_unless_ignored(SignalKind::interrupt())?;
         if interrupt.is_none() && !leaves_on_interrupt {
             tracing::warn!(
@@ -57,16 +82,8 @@ impl Signals {
                  `tidings restart`"
             );
         }
-        Ok(Self {
-            interrupt,
-            hangup: listen_unless_ignored(SignalKind::hangup())?,
-            is_reload_pending: false,
-            terminate: listen_for(SignalKind::terminate())?,
-            _user_signals: [
-                listen_for(SignalKind::user_defined1())?,
-                listen_for(SignalKind::user_defined2())?,
-            ],
-        })
+        let terminate = listen(SignalKind::terminate())?;
+        Ok(Self { terminate, interrupt, non_fatal, is_reload_pending: false })
     }
 
     /// Waits for a shutdown signal. A reload that is requested meanwhile is returned by the next call of
@@ -97,9 +114,20 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => SignalAction::Shutdown(StopSignal::Terminate),
             () = recv_optional_signal(&mut self.interrupt) => SignalAction::Shutdown(StopSignal::Interrupt),
-            () = recv_optional_signal(&mut self.hangup) => SignalAction::Reload,
+            () = recv_optional_signal(&mut self.non_fatal.hangup) => SignalAction::Reload,
         }
     }
+}
+
+fn listen(kind: SignalKind) -> Result<Signal, CliError> {
+    signal(kind).map_err(|error| system_error(INSTALL_ERROR, &error))
+}
+
+/// Returns `None` if the signal was ignored when the process started. It then stays ignored, as shells and `nohup`
+/// expect.
+fn listen_unless_ignored(kind: SignalKind) -> Result<Option<Signal>, CliError> {
+    let is_ignored = ignored_signal_mask() >> (kind.as_raw_value() - 1) & 1 == 1;
+    (!is_ignored).then(|| listen(kind)).transpose()
 }
 
 async fn recv_optional_signal(signal: &mut Option<Signal>) {

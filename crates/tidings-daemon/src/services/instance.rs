@@ -98,9 +98,8 @@ impl InstanceState {
         let carried = record.health_of(&instance);
         let mut state = Self::new(instance, is_node_in_maintenance, now);
         state.checks.carry_over(carried, now);
-        // The start does not wait long for DNS, so the address may be the saved one.
         if let Some(hostname) = &mut state.hostname {
-            hostname.look_up_soon(now);
+            hostname.on_restored(now);
         }
         state
     }
@@ -108,19 +107,25 @@ impl InstanceState {
     /// Forgets what the checks have found, if the instance uses its node's address, and runs them again.
     pub(super) fn forget_health_at_node_address(&mut self, now: Now) -> Effects {
         self.handle(now, |state, effects| {
-            let target = state.target();
-            // Checks without tasks are suspended or expired, and stay so.
-            if target.ip.is_some() || state.checks.tasks(&target, true).is_empty() {
-                return;
+            if state.target().ip.is_none() {
+                state.forget_health(now, effects);
             }
-            let mut saved = state.to_saved();
-            saved.forget_heartbeats();
-            if let CheckDefinitions::Consul(consul) = &mut saved.checks {
-                consul.resume_after_restart(now.unix_ms);
-            }
-            state.checks = Checks::new(saved.checks, now);
-            effects.publish_and_save();
         })
+    }
+
+    /// Forgets what the checks have found, because that was about another address, and runs them again.
+    fn forget_health(&mut self, now: Now, effects: &mut Effects) {
+        // Checks without tasks are suspended or expired, and stay so.
+        if self.checks.tasks(&self.target(), true).is_empty() {
+            return;
+        }
+        let mut saved = self.to_saved();
+        saved.forget_heartbeats();
+        if let CheckDefinitions::Consul(consul) = &mut saved.checks {
+            consul.resume_after_restart(now.unix_ms);
+        }
+        self.checks = Checks::new(saved.checks, now);
+        effects.publish_and_save();
     }
 
     /// Returns whether a restart after a crash would carry over something else than for `previous`.
@@ -164,9 +169,9 @@ impl InstanceState {
             state.removal = self.removal;
         }
         // A registration is always published and saved, so its effects add nothing.
-        state.handle(now, |state, _| {
+        state.handle(now, |state, effects| {
             if let Some(ip) = resolved_ip {
-                state.check_resolved_address(ip, now);
+                state.check_resolved_address(ip, now, effects);
             }
         });
         state

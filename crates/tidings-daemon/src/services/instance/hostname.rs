@@ -27,6 +27,8 @@ pub(super) struct HostnameState {
     pub(super) lookup_error: Option<CheckError>,
     /// The address that is being checked, and that is published as soon as the checks have a result.
     pending_address: Option<IpAddr>,
+    /// Whether the instance's address was restored, and no lookup has answered since.
+    is_address_restored: bool,
     next_lookup: Timer,
     retry_delay: Duration,
 }
@@ -38,9 +40,16 @@ impl HostnameState {
             is_missing,
             lookup_error: None,
             pending_address: None,
+            is_address_restored: false,
             next_lookup: Timer::after(if is_missing { FIRST_RETRY_DELAY } else { REFRESH_INTERVAL }, now),
             retry_delay: FIRST_RETRY_DELAY,
         }
+    }
+
+    /// Records that the address may be the saved one, because a start does not wait long for DNS.
+    pub(super) fn on_restored(&mut self, now: Now) {
+        self.is_address_restored = true;
+        self.look_up_soon(now);
     }
 
     /// Looks the name up soon, because it may have moved.
@@ -98,7 +107,7 @@ impl InstanceState {
         hostname.schedule_lookup(result.is_ok() && !is_probe_failing, now);
         let had_failed = std::mem::replace(&mut hostname.lookup_error, result.clone().err()).is_some();
         match result {
-            Ok(ip) => self.check_resolved_address(ip, now),
+            Ok(ip) => self.check_resolved_address(ip, now, effects),
             Err(error) => {
                 if !had_failed {
                     effects.transitions.push(Transition::LookupFailed { error: error.describe() });
@@ -114,7 +123,13 @@ impl InstanceState {
     }
 
     /// Starts checking `ip`, which the host name has just resolved to, unless it is being checked already.
-    pub(super) fn check_resolved_address(&mut self, ip: IpAddr, now: Now) {
+    pub(super) fn check_resolved_address(&mut self, ip: IpAddr, now: Now, effects: &mut Effects) {
+        let was_restored =
+            self.hostname.as_mut().is_some_and(|hostname| std::mem::take(&mut hostname.is_address_restored));
+        if was_restored && self.instance.registration.address.is_some_and(|saved_ip| saved_ip != ip) {
+            // The outcome is the same as if the answer had come in time for the start.
+            self.forget_health(now, effects);
+        }
         let is_checked = self.target().pinned.is_some_and(|pinned| pinned.ip == ip);
         if let Some(hostname) = self.hostname.as_mut().filter(|_| !is_checked) {
             hostname.pending_address = Some(ip);

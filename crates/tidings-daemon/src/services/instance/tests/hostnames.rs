@@ -126,3 +126,24 @@ fn instance_fails_while_its_name_does_not_exist() {
         assert_eq!(db.shown(), Live, "{api:?}");
     }
 }
+
+#[test]
+fn health_from_before_a_restart_does_not_follow_a_late_answer() {
+    for api in BOTH_APIS {
+        for check in [Http("/"), Ttl(90)] {
+            let mut instance = api.instance(NAME, check);
+            instance.set_resolved_address(OLD_IP);
+            let mut before = Fixture::new(api, instance);
+            before.succeed();
+            for (answer, expected) in [(OLD_IP, Live), (NEW_IP, Failing)] {
+                let mut db = before.restart(seconds(1));
+                db.resolve(resolver_is_down());
+                assert_eq!(db.shown(), Live, "{api:?}");
+                db.resolve(Ok(answer));
+                assert_eq!(db.shown(), expected, "{api:?}");
+                db.succeed();
+                assert_eq!((db.shown(), db.published.address), (Live, Some(answer)), "{api:?}");
+            }
+        }
+    }
+}

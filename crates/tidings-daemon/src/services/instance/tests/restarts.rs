@@ -16,7 +16,7 @@ impl Fixture {
         Self { now, published: state.registration(), saved: state.to_saved(), state, ..self.clone() }
     }
 
-    fn restart(&self, gap: Duration) -> Self {
+    pub(super) fn restart(&self, gap: Duration) -> Self {
         self.restart_as(gap, |instance| instance)
     }
 

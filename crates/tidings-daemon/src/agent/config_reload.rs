@@ -119,7 +119,8 @@ impl ConfigReloader<'_> {
     pub(super) async fn check_restart(&self) -> Result<(), CliError> {
         restart_check::check_files(self.program, self.flags)?;
         let next_config = read_config_files(self.flags.clone()).await?.settings.config;
-        restart_check::check_settings(self.node, &self.running_config, next_config).await
+        restart_check::check_settings(self.node, &self.running_config, next_config).await?;
+        restart_check::check_disk(self.node, &self.registry).await
     }
 
     /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that

@@ -4,11 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use rustix::fs::{Access, access};
-use tidings::Node;
+use tidings::{DiskHealth, Node};
 use tidings_api::error::{CliError, ExitKind};
 
 use super::{node_error_to_cli_error, unresolved_node_builder};
 use crate::config::{AgentConfig, AgentFlags};
+use crate::services::ServiceRegistry;
 
 /// Fails unless the executable can be run again, and the configuration file read again.
 pub(super) fn check_files(program: &Path, flags: &AgentFlags) -> Result<(), CliError> {
@@ -46,6 +47,16 @@ pub(super) async fn check_settings(
     }
     let diagnosis = builder.diagnose().await.map_err(|error| node_error_to_cli_error(&error))?;
     diagnosis.faults.first().map_or(Ok(()), |fault| Err(node_error_to_cli_error(fault)))
+}
+
+/// Fails if changes that the agent has acknowledged may exist only in its memory.
+pub(super) async fn check_disk(node: &Node, registry: &ServiceRegistry) -> Result<(), CliError> {
+    let status = node.status().await.map_err(|error| node_error_to_cli_error(&error))?;
+    if status.disk == DiskHealth::Failing || registry.has_unsaved_changes().await {
+        let message = "its disk is failing, so it would lose the recent changes to its services";
+        return refuse(message, "free some space or repair the disk; `tidings status` shows the error");
+    }
+    Ok(())
 }
 
 async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {

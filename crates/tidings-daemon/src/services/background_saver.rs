@@ -23,6 +23,8 @@ pub(super) struct BackgroundSaver {
     requested_save_seq: watch::Sender<u64>,
     /// The sequence number of the latest save that was attempted, whether or not it succeeded.
     attempted_save_seq: watch::Receiver<u64>,
+    /// The sequence number of the latest save that succeeded.
+    saved_seq: watch::Receiver<u64>,
     /// The sequence number of the latest save for which a caller gave up waiting.
     timed_out_save_seq: Arc<AtomicU64>,
 }
@@ -55,11 +57,13 @@ impl BackgroundSaver {
         };
         let (requested_sender, requested_receiver) = watch::channel(0);
         let (attempted_sender, attempted_receiver) = watch::channel(0);
-        tokio::spawn(run_save_loop(queue.clone(), node, requested_receiver, attempted_sender));
+        let (saved_sender, saved_receiver) = watch::channel(0);
+        tokio::spawn(run_save_loop(queue.clone(), node, requested_receiver, attempted_sender, saved_sender));
         Self {
             queue,
             requested_save_seq: requested_sender,
             attempted_save_seq: attempted_receiver,
+            saved_seq: saved_receiver,
             timed_out_save_seq: Arc::default(),
         }
     }
@@ -89,6 +93,14 @@ impl BackgroundSaver {
         }
     }
 
+    /// Returns whether all changes are on disk, after waiting as long as [`save`](Self::save) does.
+    pub(super) async fn is_up_to_date(&self) -> bool {
+        let requested_seq = *self.requested_save_seq.borrow();
+        let mut saved_receiver = self.saved_seq.clone();
+        let saved = saved_receiver.wait_for(|saved_seq| *saved_seq >= requested_seq);
+        timeout(SAVE_WAIT_TIMEOUT, saved).await.is_ok_and(|result| result.is_ok())
+    }
+
     /// Saves any pending changes, and merges the journal into the snapshot, because some earlier releases
     /// read only the snapshot.
     pub(super) async fn close(&self) {
@@ -108,6 +120,7 @@ async fn run_save_loop(
     node: Node,
     mut requested_receiver: watch::Receiver<u64>,
     attempted_sender: watch::Sender<u64>,
+    saved_sender: watch::Sender<u64>,
 ) {
     let mut is_failing = false;
     while requested_receiver.changed().await.is_ok() {
@@ -130,6 +143,7 @@ async fn run_save_loop(
                 return;
             }
         }
+        saved_sender.send_replace(*attempted_sender.borrow());
         if std::mem::take(&mut is_failing) {
             tracing::info!("service registrations are being saved to disk again");
             let _ = node.set_warnings(STATUS_WARNING_KEY, Vec::new()).await;

@@ -266,6 +266,12 @@ impl ServiceRegistry {
         }
     }
 
+    /// Returns whether a restart would lose changes to instances, because the disk has not accepted them.
+    pub(crate) async fn has_unsaved_changes(&self) -> bool {
+        let Some(saver) = &self.saver else { return false };
+        !saver.is_up_to_date().await
+    }
+
     /// Stops all health checks, kills their running commands, and saves the instances for the last time.
     pub(crate) async fn stop(&self) {
         self.freeze_instance_health().await;

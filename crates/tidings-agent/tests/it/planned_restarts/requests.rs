@@ -1,6 +1,7 @@
 //! The ways to restart an agent other than by a signal and a new start.
 
 use super::*;
+use crate::harness::process::isolated_command;
 
 #[test]
 fn command_restarts_the_agent_unless_it_could_not_come_back() {
@@ -39,6 +40,49 @@ fn command_restarts_the_agent_unless_it_could_not_come_back() {
         agent.run_cli(&["restart"]).assert_failed(1, reason);
     }
     stop(agent, "TERM");
+}
+
+#[test]
+fn command_refuses_to_lose_unsaved_changes() {
+    let machine = Machine::new();
+    let api = reserve_address().to_string();
+    // This makes saving the services fail, as on a full disk.
+    let obstacle = machine.dir.path().join("services.new");
+    fs::create_dir(&obstacle).unwrap();
+    let agent = machine.start("api-1", &["--api", &api]);
+    agent.request("PUT", "/v1/services/web/1", br#"{"port": 80, "check": "ttl:1h"}"#);
+    agent.run_cli(&["restart"]).assert_failed(1, "its disk is failing");
+
+    fs::remove_dir(&obstacle).unwrap();
+    agent.poll_json_until("/v1/status", |status| !status.to_string().contains("cannot save"));
+    agent.run_cli_ok(&["restart"]);
+    assert_eq!(agent.get_json(OWN_WEB)[0]["live"], true);
+}
+
+/// The agent's executable is replaced by a script that runs between the old agent and the new one.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn signals_during_the_restart_wait_for_the_new_agent() {
+    let machine = Machine::new();
+    let real_program = env!("CARGO_BIN_EXE_tidings");
+    let program = machine.dir.path().join("tidings");
+    std::os::unix::fs::symlink(real_program, &program).unwrap();
+    let api = reserve_address().to_string();
+    let log = machine.dir.path().join("log");
+    let start = format!("TIDINGS_LOG=info exec {} \"$@\" 2>{}", program.display(), log.display());
+    let args = ["--data-dir", machine.dir.path().to_str().unwrap(), "--api", &api];
+    let agent = Agent::start_via_shell(&start, "api-1", &args);
+    let script =
+        format!("#!/bin/bash\n[ $1 = agent ] && kill -HUP $$ && kill -USR1 $$\nexec {real_program} \"$@\"\n");
+    // A file that this process wrote could still be open in another test's child, and then not be executed.
+    let install = r#"rm "$0" && printf %s "$1" >"$0" && chmod +x "$0""#;
+    assert!(
+        isolated_command("sh").args(["-c", install]).arg(&program).arg(script).status().unwrap().success()
+    );
+
+    agent.run_cli_ok(&["restart"]);
+    wait_for_log(&log, &["reloaded the configuration"]);
+    assert_eq!(agent.signal_mask("SigBlk"), 0);
 }
 
 #[test]

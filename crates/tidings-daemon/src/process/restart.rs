@@ -9,12 +9,8 @@ use std::{env, thread};
 use rustix::process::{WaitOptions, wait};
 use tidings_api::error::{CliError, ExitKind};
 
-use crate::agent::NonFatalSignals;
-
 /// How long the killed processes of health checks may take to exit.
 const REAP_TIMEOUT: Duration = Duration::from_millis(100);
-/// The releases that never unblock signals. After a downgrade to one, a blocked SIGHUP would disable reloads.
-const RELEASES_WITHOUT_UNBLOCKING: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 
 /// Returns the path by which this program was started, so that a restart picks up a replaced file or link. Call it
 /// early, because Linux no longer reports the path once the file has been replaced.
@@ -37,18 +33,8 @@ pub(super) fn exec(program: &Path) -> CliError {
             thread::sleep(REAP_TIMEOUT / 20);
         }
     }
-    if unblocks_signals(program) {
-        NonFatalSignals::block();
-    }
     let mut args = env::args_os();
     let error = Command::new(program).arg0(args.next().unwrap_or_default()).args(args).exec();
     let message = format!("cannot restart {}: {error}", program.display());
     CliError::new(ExitKind::Failed, message, "install the program again, and start the agent")
-}
-
-fn unblocks_signals(program: &Path) -> bool {
-    Command::new(program).arg("--version").output().is_ok_and(|output| {
-        let version = String::from_utf8_lossy(&output.stdout);
-        !version.split_whitespace().any(|word| RELEASES_WITHOUT_UNBLOCKING.contains(&word))
-    })
 }

@@ -21,8 +21,6 @@ const GROWTH_PAUSE: Duration = Duration::from_secs(2);
 const MIN_GAIN: f64 = 1.0 / 3.0;
 /// The same for the receivers to count as the bottleneck.
 const CLEAR_GAIN: f64 = 0.5;
-/// How many times as much as the placed fetches the others must have received to suggest a fast uplink.
-const MIN_UNPLACED_RATIO: f64 = 2.0;
 /// The time for which a place is reserved for a fetch that has not reported yet.
 const RESERVATION_TIME: Duration = Duration::from_millis(1_500);
 /// The time without a report after which a peer loses its place.
@@ -40,8 +38,9 @@ pub(super) struct Places {
     waiting: BTreeMap<NodeId, WaitingPeer>,
     place_count: usize,
     reviewed_at: Moment,
-    /// The bytes that fetches without a place have received since the last review.
-    unplaced_bytes: usize,
+    /// The highest speed of any peer since one was last served alone, in bytes per second. Uploads that began side
+    /// by side never show how fast one of them could be.
+    best_peak_rate: f64,
     shrunk_at: Option<Moment>,
     shrink_count: u32,
 }
@@ -186,7 +185,6 @@ impl Places {
             self.reviewed_at = self.reviewed_at.max(now - REVIEW_INTERVAL / 2);
         } else if upload.state == UploadState::Starting {
             upload.state = UploadState::Dismissed;
-            self.unplaced_bytes = self.unplaced_bytes.saturating_add(bytes);
         }
         self.review(now);
         let is_dismissed = self.uploads.get(&peer)?.state == UploadState::Dismissed;
@@ -254,16 +252,15 @@ impl Places {
             self.uploads.values_mut().filter(|upload| upload.state == UploadState::Placed).collect();
         let is_alone = placed.len() == 1;
         let mut total_rate: f64 = placed.iter_mut().map(|upload| upload.take_rate(is_alone, now)).sum();
-        let best_peak_rate = placed.iter().map(|upload| upload.peak_rate).fold(0.0, f64::max);
+        let earlier_peak_rate = if is_alone { 0.0 } else { self.best_peak_rate };
+        let best_peak_rate = placed.iter().map(|upload| upload.peak_rate).fold(earlier_peak_rate, f64::max);
+        self.best_peak_rate = best_peak_rate;
         let further_count = placed.len().saturating_sub(1) as f64;
         let reaches = |gain: f64| total_rate >= best_peak_rate * (1.0 + gain * further_count);
-        let unplaced_rate = std::mem::take(&mut self.unplaced_bytes) as f64 / REVIEW_INTERVAL.as_secs_f64();
         if placed.len() < 2 || reaches(MIN_GAIN) {
             let may_grow = self.shrunk_at.is_none_or(|at| now.since(at) >= pause);
             if may_grow && placed.len() > 1 && reaches(CLEAR_GAIN) {
                 self.place_count = placed.len() * placed.len();
-            } else if may_grow && total_rate > 0.0 && unplaced_rate > total_rate * MIN_UNPLACED_RATIO {
-                self.place_count = (placed.len() + 1).pow(2);
             } else if may_grow && is_undisturbed {
                 self.place_count = placed.len() + 1;
             }

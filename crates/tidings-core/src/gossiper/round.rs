@@ -279,6 +279,9 @@ impl Gossiper {
             Some(now.moment + self.rtt_estimator.response_timeout(peer_id, self.config.interval));
         let own_generation = self.cluster.own_endpoint().generation();
         let expected_peer = peer_id.filter(|_| is_live);
+        if is_live {
+            self.rtt_estimator.congestion.on_exchange_started(now.moment);
+        }
         let summary = syn.summary;
         let last_listed_owner = syn.lines.last().map(|digest_entry| digest_entry.id);
         let own_max_version = self.cluster.own_endpoint().max_version();

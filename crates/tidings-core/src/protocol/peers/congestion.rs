@@ -3,13 +3,23 @@
 //! Rumors and retries do not slow down by themselves. Once a link's queue is full, they alone can keep it so, and
 //! streams stall. Each peer sees too few round trips to notice that, so the congested node tells them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::types::node_name::NodeId;
+use crate::types::time::Moment;
 
 /// The time that responses must spend in queues for a link to count as congested.
 const MIN_QUEUE_DELAY: Duration = Duration::from_millis(500);
+/// The share of exchanges that must fail too. A long queue that loses nothing may be that of other programs, and
+/// sending less would then only delay updates.
+const MIN_LOSS_SHARE: f64 = 0.3;
+/// The share that keeps a link congested, because sending less reduces the losses.
+const MIN_LASTING_LOSS_SHARE: f64 = 0.1;
+/// The weight that earlier exchanges keep with each response.
+const LOSS_DECAY: f64 = 0.8;
+/// The maximum number of unanswered exchanges that are remembered.
+const MAX_UNANSWERED: usize = 16;
 /// How much the estimate of an idle link's round trip rises with each sample, so that it follows a new route.
 const BASE_RTT_DRIFT: Duration = Duration::from_millis(2);
 /// The number of rounds in which a delay must be seen. The responses that waited out a pause end sooner.
@@ -32,12 +42,34 @@ pub(crate) struct Congestion {
     base_rtt: Option<Duration>,
     /// The number of rounds since the first of the responses that have all been delayed.
     delayed_rounds: u32,
+    /// When each exchange with a live peer began, unless it or a later one has been answered.
+    unanswered: VecDeque<Moment>,
+    answered_count: f64,
+    lost_count: f64,
+    is_lossy: bool,
     notified_peers: BTreeSet<NodeId>,
     /// The number of rounds for which each of these known nodes still counts as congested.
     congested_peers: BTreeMap<NodeId, u32>,
 }
 
 impl Congestion {
+    pub(crate) fn on_exchange_started(&mut self, now: Moment) {
+        if self.unanswered.len() == MAX_UNANSWERED {
+            self.unanswered.pop_front();
+        }
+        self.unanswered.push_back(now);
+    }
+
+    /// Counts the exchanges before the one that began at `sent_at` as lost, because a queue keeps their order.
+    pub(crate) fn on_exchange_answered(&mut self, sent_at: Moment) {
+        let Some(earlier_count) = self.unanswered.iter().position(|&at| at == sent_at) else { return };
+        self.unanswered.drain(..=earlier_count);
+        self.answered_count = LOSS_DECAY * self.answered_count + 1.0;
+        self.lost_count = LOSS_DECAY * self.lost_count + earlier_count as f64;
+        let min_share = if self.is_own_link_congested() { MIN_LASTING_LOSS_SHARE } else { MIN_LOSS_SHARE };
+        self.is_lossy = self.lost_count >= min_share * (self.lost_count + self.answered_count);
+    }
+
     pub(crate) fn record_sample(&mut self, peer: NodeId, rtt: Duration) {
         let other_peer_sample = self.last_sample.replace((peer, rtt)).filter(|(other, _)| *other != peer);
         self.shared_rtt = rtt.min(other_peer_sample.map_or(self.shared_rtt, |(_, other_rtt)| other_rtt));
@@ -68,7 +100,7 @@ impl Congestion {
     }
 
     fn is_own_link_congested(&self) -> bool {
-        self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt)
+        self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt) && self.is_lossy
     }
 
     /// Returns whether this node's link or that of `peer` is congested.
@@ -99,13 +131,19 @@ mod tests {
 
     const PEER: NodeId = NodeId(9);
 
-    /// Runs one round for each list of responses, given as peers and milliseconds. Returns whether the node ends up
-    /// congested.
-    fn is_congested_after(rounds: &[&[(u64, u64)]]) -> bool {
+    /// Runs one round for each list of responses, given as peers and milliseconds. One exchange is lost before
+    /// each if `is_lossy`. Returns whether the node ends up congested.
+    fn is_congested_after(is_lossy: bool, rounds: &[&[(u64, u64)]]) -> bool {
         let mut congestion = Congestion::default();
+        let mut now = Moment::default();
         for samples in rounds {
             congestion.begin_round();
             for &(peer, millis) in *samples {
+                for _ in 0..=u8::from(is_lossy) {
+                    now = now + Duration::from_millis(1);
+                    congestion.on_exchange_started(now);
+                }
+                congestion.on_exchange_answered(now);
                 congestion.record_sample(NodeId(peer), Duration::from_millis(millis));
             }
         }
@@ -113,11 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn link_is_congested_while_several_peers_respond_late() {
-        assert!(is_congested_after(&[&[(1, 1)], &[(2, 900), (3, 900)], &[], &[]]));
-        assert!(!is_congested_after(&[&[(1, 1)], &[(2, 900), (3, 900)], &[], &[(3, 1)]]), "it has recovered");
-        assert!(!is_congested_after(&[&[(1, 1)], &[(2, 900), (2, 900)], &[], &[]]), "one peer is slow");
-        assert!(!is_congested_after(&[&[(1, 900)], &[(2, 900), (3, 900)], &[], &[]]), "the path is long");
-        assert!(!is_congested_after(&[&[(1, 1)], &[(2, 900), (3, 900)], &[]]), "the node was paused");
+    fn link_is_congested_while_several_peers_respond_late_and_exchanges_are_lost() {
+        let late = &[(2, 900), (3, 900)][..];
+        assert!(is_congested_after(true, &[&[(1, 1)], late, &[], &[]]));
+        assert!(!is_congested_after(false, &[&[(1, 1)], late, &[], &[]]), "nothing is lost");
+        assert!(!is_congested_after(true, &[&[(1, 1)], late, &[], &[(3, 1)]]), "the link has recovered");
+        assert!(!is_congested_after(true, &[&[(1, 1)], &[(2, 900), (2, 900)], &[], &[]]), "one peer is slow");
+        assert!(!is_congested_after(true, &[&[(1, 900)], late, &[], &[]]), "the path is long");
+        assert!(!is_congested_after(true, &[&[(1, 1)], late, &[]]), "the node was paused");
     }
 }

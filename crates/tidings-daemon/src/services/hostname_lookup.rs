@@ -72,18 +72,19 @@ async fn resolve(hostname: String) -> io::Result<Vec<IpAddr>> {
 
 impl LocalInstance {
     /// Gives the instance the address of its host name, if it has one that resolves in time.
-    /// `current_address` is the address that the instance has been published with so far.
-    pub(super) async fn resolve_hostname(&mut self, current_address: Option<IpAddr>) {
-        let Some(hostname) = self.hostname.clone() else { return };
+    /// `current_address` is the address that the instance has been published with so far. Returns whether the name
+    /// has resolved.
+    pub(super) async fn resolve_hostname(&mut self, current_address: Option<IpAddr>) -> bool {
+        let Some(hostname) = self.hostname.clone() else { return false };
         let has_probe = self.check_schedule().is_some_and(|schedule| schedule.ttl().is_none())
             || self
                 .consul_instance()
                 .is_some_and(|consul| consul.checks().iter().any(|check| !check.is_ttl()));
         let port_to_try = (has_probe && current_address.is_none()).then_some(self.registration.port);
         let lookup = HostnameLookup { hostname, current_address, port_to_try };
-        if let Ok(Ok(ip)) = timeout(REGISTRATION_LOOKUP_TIMEOUT, lookup.run()).await {
-            self.set_resolved_address(ip);
-        }
+        let Ok(Ok(ip)) = timeout(REGISTRATION_LOOKUP_TIMEOUT, lookup.run()).await else { return false };
+        self.set_resolved_address(ip);
+        true
     }
 }
 

@@ -98,7 +98,9 @@ impl InstanceState {
         let carried = record.health_of(&instance);
         let mut state = Self::new(instance, is_node_in_maintenance, now);
         state.checks.carry_over(carried, now);
-        if let Some(hostname) = &mut state.hostname {
+        if let Some(hostname) = &mut state.hostname
+            && !record.resolved.contains(&state.instance.key())
+        {
             hostname.on_restored(now);
         }
         state

@@ -5,6 +5,7 @@
 //! because it is void after a reboot anyway. A missing or damaged file only means that instances are failing until
 //! their first check.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tidings_api::timestamps::saturating_millis;
 use tidings_consul::Status;
 
-use crate::services::local_instance::LocalInstance;
+use crate::services::local_instance::{InstanceKey, LocalInstance};
 
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -33,6 +34,9 @@ pub(super) struct RestartRecord {
     /// the agent that reads the record.
     #[serde(skip)]
     patience: Duration,
+    /// The instances whose host names resolved in time for that agent's start. The others have their saved addresses.
+    #[serde(skip)]
+    pub(super) resolved: BTreeSet<InstanceKey>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,6 +105,7 @@ impl RestartRecord {
             started_at_ms: 0,
             instances,
             patience: Duration::ZERO,
+            resolved: BTreeSet::new(),
         }
     }
 
@@ -127,6 +132,10 @@ impl RestartRecord {
 
     pub(super) fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
+    }
+
+    pub(super) fn with_resolved(self, resolved: BTreeSet<InstanceKey>) -> Self {
+        Self { resolved, ..self }
     }
 
     /// Replaces the file at `path` atomically, or deletes it if there is nothing to carry over.

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::services::disk_format::{LoadedInstances, SavedServiceFiles};
 use crate::services::instance::InstanceState;
-use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
+use crate::services::local_instance::{CheckDefinitions, InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::now;
 
@@ -76,9 +76,10 @@ impl StartupInstances {
         let mut loaded = files.as_ref().map(SavedServiceFiles::load).unwrap_or_default();
         let mut configured = configured.to_vec();
         // The merge compares addresses, so it has to come after the lookups.
-        resolve_hostnames(&mut loaded.instances, &mut configured, dns_patience).await;
+        let resolved = resolve_hostnames(&mut loaded.instances, &mut configured, dns_patience).await;
         Self {
             restart_record_path: data_dir.map(RestartRecord::path_in),
+            restart_record: RestartRecord::default().with_resolved(resolved),
             ..Self::new(files, loaded, configured)
         }
     }
@@ -87,7 +88,8 @@ impl StartupInstances {
     /// wait for this node.
     pub(crate) fn load_restart_record(&mut self, patience: Duration) {
         if let Some(path) = &self.restart_record_path {
-            self.restart_record = RestartRecord::load(path).with_patience(patience);
+            let resolved = std::mem::take(&mut self.restart_record.resolved);
+            self.restart_record = RestartRecord::load(path).with_patience(patience).with_resolved(resolved);
         }
     }
 
@@ -216,28 +218,30 @@ impl StartupInstances {
 }
 
 /// Resolves the host names of the `configured` instances and of the `saved` ones that were registered over HTTP.
+/// Returns the instances whose names have resolved.
 async fn resolve_hostnames(
     saved: &mut [LocalInstance],
     configured: &mut [LocalInstance],
     dns_patience: Duration,
-) {
+) -> BTreeSet<InstanceKey> {
     let saved_hosts: BTreeMap<_, _> = saved
         .iter()
         .map(|saved| (saved.key(), (saved.hostname.clone(), saved.registration.address)))
         .collect();
     let registered = saved.iter_mut().filter(|saved| saved.source == RegistrationSource::Api);
     let with_hostname = registered.chain(configured).filter(|instance| instance.hostname.is_some());
-    join_all(with_hostname.map(|instance| async {
+    let outcomes = join_all(with_hostname.map(|instance| async {
         let (saved_hostname, saved_address) = saved_hosts.get(&instance.key()).cloned().unwrap_or_default();
         let patience = if saved_hostname == instance.hostname { dns_patience } else { Duration::MAX };
-        let _ = timeout(patience, instance.resolve_hostname(saved_address)).await;
+        let has_resolved = timeout(patience, instance.resolve_hostname(saved_address)).await == Ok(true);
         // A drain and a heartbeat are about one process, and an instance at another address is another process.
         if saved_address.is_some() && instance.registration.address != saved_address {
             instance.drain_state = None;
             instance.forget_heartbeats();
         }
-    }))
-    .await;
+        has_resolved.then(|| instance.key())
+    }));
+    outcomes.await.into_iter().flatten().collect()
 }
 
 /// Merges the saved instances with those in the configuration file, and returns two lists.

@@ -46,7 +46,7 @@ impl HostnameState {
         }
     }
 
-    /// Records that the address may be the saved one, because a start does not wait long for DNS.
+    /// Records that the address is the saved one, because a start does not wait long for DNS.
     pub(super) fn on_restored(&mut self, now: Now) {
         self.is_address_restored = true;
         self.look_up_soon(now);

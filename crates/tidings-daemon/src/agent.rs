@@ -36,7 +36,7 @@ use config_reload::ConfigReloader;
 use http_listener_setup::ClientSockets;
 use saved_addresses::SavedAddresses;
 use shutdown::{HttpServerTask, RunningAgent, StopCause};
-use signals::{SignalAction, Signals};
+use signals::{NonFatalSignals, SignalAction, Signals};
 
 mod address_monitor;
 mod config_reload;
@@ -48,8 +48,6 @@ mod saved_addresses;
 mod shutdown;
 mod signals;
 mod systemd;
-
-pub(crate) use signals::NonFatalSignals;
 
 /// What the process does once the agent has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,11 +161,19 @@ async fn handle_restart(
     signals: &mut Signals,
     reloader: &ConfigReloader<'_>,
 ) -> Option<StopCause> {
+    let prepare = async {
+        reloader.check_restart().await?;
+        if restart_check::unblocks_signals(reloader.program).await {
+            // This is the main thread, which makes the `exec`.
+            NonFatalSignals::block();
+        }
+        Ok(())
+    };
     let result = tokio::select! {
         biased;
         signal = signals.wait_for_shutdown() => return Some(StopCause::Signal(signal)),
         _ = reloader.state.wait_for_shutdown() => return None,
-        result = reloader.check_restart() => result,
+        result = prepare => result,
     };
     let cause = result.is_ok().then_some(StopCause::RestartRequest);
     // The client may have disconnected.

@@ -120,7 +120,7 @@ impl ConfigReloader<'_> {
         restart_check::check_files(self.program, self.flags)?;
         let next_config = read_config_files(self.flags.clone()).await?.settings.config;
         restart_check::check_settings(self.node, &self.running_config, next_config).await?;
-        restart_check::check_disk(self.node, &self.registry).await
+        restart_check::check_disk(self.node, &self.registry, &self.running_config).await
     }
 
     /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that

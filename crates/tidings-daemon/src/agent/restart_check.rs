@@ -2,14 +2,34 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
 use tidings::{DiskHealth, Node};
 use tidings_api::error::{CliError, ExitKind};
+use tokio::process::Command;
+use tokio::time::timeout;
 
 use super::{node_error_to_cli_error, unresolved_node_builder};
 use crate::config::{AgentConfig, AgentFlags};
 use crate::services::ServiceRegistry;
+
+/// The releases that never unblock signals. After a downgrade to one, a blocked SIGHUP would disable reloads.
+const RELEASES_WITHOUT_UNBLOCKING: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
+/// How long the executable may take to print its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The free bytes that a restart needs besides two snapshots of the keys, for the services and the other files.
+const SPARE_DISK_BYTES: u64 = 1 << 20;
+
+/// Returns `false` if `program` is known to be a release that would leave blocked signals blocked.
+pub(super) async fn unblocks_signals(program: &Path) -> bool {
+    let mut command = Command::new(program);
+    let output = command.arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let Ok(Ok(output)) = timeout(VERSION_TIMEOUT, output).await else { return true };
+    let version = String::from_utf8_lossy(&output.stdout);
+    !version.split_whitespace().any(|word| RELEASES_WITHOUT_UNBLOCKING.contains(&word))
+}
 
 /// Fails unless the executable can be run again, and the configuration file read again.
 pub(super) fn check_files(program: &Path, flags: &AgentFlags) -> Result<(), CliError> {
@@ -49,14 +69,37 @@ pub(super) async fn check_settings(
     diagnosis.faults.first().map_or(Ok(()), |fault| Err(node_error_to_cli_error(fault)))
 }
 
-/// Fails if changes that the agent has acknowledged may exist only in its memory.
-pub(super) async fn check_disk(node: &Node, registry: &ServiceRegistry) -> Result<(), CliError> {
+/// Fails if changes that the agent has acknowledged may exist only in its memory, or if a start could not write
+/// its files.
+pub(super) async fn check_disk(
+    node: &Node,
+    registry: &ServiceRegistry,
+    config: &AgentConfig,
+) -> Result<(), CliError> {
     let status = node.status().await.map_err(|error| node_error_to_cli_error(&error))?;
     if status.disk == DiskHealth::Failing || registry.has_unsaved_changes().await {
         let message = "its disk is failing, so it would lose the recent changes to its services";
         return refuse(message, "free some space or repair the disk; `tidings status` shows the error");
     }
-    Ok(())
+    let needed_bytes = 2 * status.own_state.bytes as u64 + SPARE_DISK_BYTES;
+    config.data_dir.as_deref().map_or(Ok(()), |data_dir| check_free_space(data_dir, needed_bytes))
+}
+
+/// A full disk can go unnoticed until the start, because the journal is allocated in advance.
+fn check_free_space(data_dir: &Path, needed_bytes: u64) -> Result<(), CliError> {
+    let problem = match statvfs(data_dir) {
+        Err(error) => format!("cannot be used: {error}"),
+        Ok(disk) if disk.f_flag.contains(StatVfsMountFlags::RDONLY) => "is read-only".to_owned(),
+        // Some file systems report no size at all.
+        Ok(disk) if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < needed_bytes => {
+            format!("has less than {needed_bytes} bytes free")
+        }
+        Ok(_) => return Ok(()),
+    };
+    refuse(
+        format!("the data directory {} {problem}", data_dir.display()),
+        "free some space or repair the disk",
+    )
 }
 
 async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
@@ -106,4 +149,17 @@ fn check_ports(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result
 
 fn refuse(message: impl Into<String>, fix: &str) -> Result<(), CliError> {
     Err(CliError::new(ExitKind::Failed, message.into(), fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_needs_a_data_directory_with_enough_space() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(check_free_space(dir.path(), 1).is_ok());
+        assert!(check_free_space(dir.path(), u64::MAX).is_err());
+        assert!(check_free_space(&dir.path().join("absent"), 1).is_err());
+    }
 }

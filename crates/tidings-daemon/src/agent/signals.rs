@@ -31,15 +31,15 @@ pub(super) enum SignalAction {
 }
 
 /// The signals that must not end the agent, as they would by default.
-pub(crate) struct NonFatalSignals {
+pub(super) struct NonFatalSignals {
     hangup: Option<Signal>,
     /// `SIGUSR1` and `SIGUSR2`, which make other daemons reopen their log files. The agent has no log file.
     _user_signals: [Signal; 2],
 }
 
 impl NonFatalSignals {
-    /// Keeps the signals pending across an `exec`, which resets their handlers.
-    pub(crate) fn block() {
+    /// Keeps the signals pending across an `exec` by this thread, which resets their handlers.
+    pub(super) fn block() {
         // This fails only for invalid arguments.
         let _ = Self::set().thread_block();
     }

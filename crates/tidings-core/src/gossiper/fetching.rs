@@ -170,7 +170,6 @@ impl FetchPlanner<'_> {
         if !self.needs.take_fetch_changes() && !is_due {
             return Vec::new();
         }
-        let smoothed_rtt = self.rtt_estimator.smoothed_rtt().unwrap_or_default();
         let demand = Demand {
             routes: self
                 .needs
@@ -183,7 +182,7 @@ impl FetchPlanner<'_> {
                 .filter(|subject| subject.owner().is_some_and(|owner| self.needs.is_oversized(owner)))
                 .collect(),
             is_joining: !self.has_joined,
-            round_trip_time: smoothed_rtt.max(self.rtt_estimator.congestion.own_link_rtt()),
+            round_trip_time: self.rtt_estimator.smoothed_rtt().unwrap_or_default(),
         };
         self.scheduler.plan(now.moment, &demand)
     }

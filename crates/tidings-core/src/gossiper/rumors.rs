@@ -7,7 +7,6 @@
 //! The random mode follows Demers et al., and stops spreading a rumor after a fixed count or by a coin toss.
 //! Gossip rounds repair whatever rumors miss.
 
-mod congested_peers;
 mod direct_push;
 mod immediate_push;
 
@@ -135,7 +134,7 @@ impl Gossiper {
         self.rumor_handler().pull_offered_updates(
             now,
             class,
-            OfferingPeer { id: sender.id, address: from, offer_token, is_validated },
+            OfferingPeer { address: from, offer_token, is_validated },
             &offered,
         );
         if class == RumorClass::Topics {
@@ -344,7 +343,6 @@ impl RumorHandler<'_> {
     }
 
     fn spread_rumors_of_class(&mut self, now: Time, class: RumorClass) {
-        self.send_deferred_offers(now, class);
         let lateness = now.moment.since(self.rumors.queue_mut(class).next_send_at());
         if self.rumors.queue_mut(class).next_send_at() > now.moment {
             return;
@@ -531,9 +529,6 @@ impl RumorHandler<'_> {
     }
 
     pub(super) fn send_rumor(&mut self, now: Time, to: NodeId, class: RumorClass, mut rumor: Rumor) {
-        if self.defer_if_congested(now, to, class, &rumor) {
-            return;
-        }
         rumor.is_of_topics = class == RumorClass::Topics;
         let Some(address) = self.routes.sendable_address(to) else { return };
         let digest_bytes: usize = rumor.lines.iter().chain(&rumor.crashed).map(size::digest_entry_len).sum();
@@ -587,22 +582,13 @@ impl RumorHandler<'_> {
         offerer: OfferingPeer,
         offered: &[DigestEntry],
     ) {
-        let timeout = self.pull_timeout();
+        let retry_at = now.moment + self.pull_timeout();
         let mut missing_owners = Vec::new();
         for digest_entry in offered {
             let is_lacking = digest_entry.id != self.cluster.local_id()
                 && self.cluster.compare_digest_entry(digest_entry).is_lt()
                 && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry);
-            if is_lacking
-                && self.needs.record_offer(
-                    class,
-                    digest_entry,
-                    offerer,
-                    now.moment,
-                    timeout,
-                    self.rtt_estimator,
-                )
-            {
+            if is_lacking && self.needs.record_offer(class, digest_entry, offerer, retry_at) {
                 missing_owners.push(digest_entry.id);
             }
         }
@@ -649,7 +635,7 @@ impl RumorHandler<'_> {
         }
         let timeout = self.pull_timeout();
         for ((offerer, class), owners) in
-            self.needs.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS, self.rtt_estimator)
+            self.needs.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
         {
             self.send_rumor_pull(now, class, offerer, &owners);
         }

@@ -145,8 +145,7 @@ impl Gossiper {
                 self.transfer_handler().close_stream(stream);
                 return self.receive_wait(now, peer, fetch, delay);
             }
-            Some(TransferSection::Request(_) | TransferSection::Progress(_) | TransferSection::Congested)
-            | None => None,
+            Some(TransferSection::Request(_) | TransferSection::Progress(_)) | None => None,
         };
         let deltas = match &outcome {
             Some(ChunkOutcome::Gap) => return self.abort_stream(now, stream),

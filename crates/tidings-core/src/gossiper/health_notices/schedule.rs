@@ -161,6 +161,9 @@ impl HealthNoticeHandler<'_> {
         self.needs.on_health_response(id);
         if let Some(trusted) = self.health.trusted_revision(self.cluster, id) {
             self.needs.on_health_revision(id, trusted);
+            if let Some((generation, max)) = self.health_revision(id).filter(|shown| *shown > trusted) {
+                self.needs.on_missing_generation(DigestEntry { id, generation, max }, now.moment);
+            }
         }
         if self.health.collect_changes(id)
             && let Some(owner) = self.health.owners.get_mut(&id)
@@ -191,11 +194,9 @@ impl HealthNoticeHandler<'_> {
         for id in self.needs.due_health_polls(now) {
             // A joining node can use the pages only once it has the owner's replica.
             let Some(held) = self.health_revision(id) else { continue };
-            let period = self.health_poll_delay(id);
+            let next_due_at = now + self.health_poll_delay(id);
             let is_lagging = self.is_health_view_ahead(id);
-            if let Some(peer) =
-                self.needs.step_health_poll(id, held, is_lagging, now, period, self.rtt_estimator)
-            {
+            if let Some(peer) = self.needs.step_health_poll(id, held, is_lagging, next_due_at) {
                 self.request_pages(now, id, peer, if request_count == 0 { INITIAL_PAGE_COUNT } else { 1 });
                 request_count += 1;
             }

@@ -1,7 +1,7 @@
 //! The competition between the peers that fetch one owner's state from this node.
 //!
 //! A node cannot tell a slow uplink from slow receivers without serving more of them. It begins with one place,
-//! adds more as long as the total speed grows with them, and otherwise goes back.
+//! adds more as long as that does not slow the fastest upload down, and otherwise goes back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,15 +12,14 @@ use crate::types::time::Moment;
 use crate::wire::transfer_section::FetchId;
 
 /// The time over which speeds are measured.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which no place is added after uploads have slowed each other down. It grows each time that this
 /// happens again, up to twice as long while an untried peer is waiting, and otherwise six times.
 const GROWTH_PAUSE: Duration = Duration::from_secs(2);
-/// The speed that each further upload must add, as a share of the fastest peer's, for the uplink not to count as
-/// full. On a full uplink it adds nothing, whereas losses can cost a slow receiver half of its speed.
-const MIN_GAIN: f64 = 1.0 / 3.0;
-/// The same for the receivers to count as the bottleneck.
-const CLEAR_GAIN: f64 = 0.5;
+/// The share of its recent speed below which the fastest upload counts as slowed down by the others.
+const MIN_SPEED_SHARE: f64 = 0.8;
+/// How many times as fast as the fastest one all uploads must be to show that the receivers are the bottleneck.
+const MIN_SPEEDUP: f64 = 1.6;
 /// The time for which a place is reserved for a fetch that has not reported yet.
 const RESERVATION_TIME: Duration = Duration::from_millis(1_500);
 /// The time without a report after which a peer loses its place.
@@ -38,9 +37,6 @@ pub(super) struct Places {
     waiting: BTreeMap<NodeId, WaitingPeer>,
     place_count: usize,
     reviewed_at: Moment,
-    /// The highest speed of any peer since one was last served alone, in bytes per second. Uploads that began side
-    /// by side never show how fast one of them could be.
-    best_peak_rate: f64,
     shrunk_at: Option<Moment>,
     shrink_count: u32,
 }
@@ -67,9 +63,7 @@ struct Upload {
     turn_bytes: usize,
     /// The time and the `turn_bytes` from which the next review measures.
     mark: (Moment, usize),
-    /// The bytes per second in the last review.
-    last_rate: Option<f64>,
-    /// The highest speed that the peer has recently sustained, in bytes per second.
+    /// The speed that the peer has recently shown, in bytes per second.
     peak_rate: f64,
 }
 
@@ -83,18 +77,11 @@ enum UploadState {
 }
 
 impl Upload {
-    /// Returns the bytes per second since the last call, and updates the peak. The peak falls only while the
-    /// upload `is_alone`, because otherwise the others may be what slows it down.
-    fn take_rate(&mut self, is_alone: bool, now: Moment) -> f64 {
-        let end = self.heard_at.max(now - REVIEW_INTERVAL / 4);
+    /// Returns the bytes per second since the last call.
+    fn take_rate(&mut self, now: Moment) -> f64 {
+        let end = self.heard_at.max(now - REVIEW_INTERVAL / 2);
         let (start, start_bytes) = std::mem::replace(&mut self.mark, (end, self.turn_bytes));
-        let rate =
-            (self.turn_bytes - start_bytes) as f64 / end.since(start).max(REVIEW_INTERVAL / 2).as_secs_f64();
-        // After a loss, TCP holds back seconds of data and then delivers it at once, which is no real peak.
-        let sustained_rate = self.last_rate.replace(rate).map_or(rate, |last_rate| last_rate.min(rate));
-        let peak_rate = if is_alone { (7.0 * self.peak_rate + rate) / 8.0 } else { self.peak_rate };
-        self.peak_rate = peak_rate.max(sustained_rate);
-        rate
+        (self.turn_bytes - start_bytes) as f64 / end.since(start).max(REVIEW_INTERVAL / 4).as_secs_f64()
     }
 
     /// Estimates the seconds until the peer's turn ends. A peer whose turn is over ranks last.
@@ -161,7 +148,6 @@ impl Places {
             reported_bytes: 0,
             turn_bytes: 0,
             mark: (now, 0),
-            last_rate: None,
             peak_rate: 0.0,
         };
         self.uploads.insert(peer, upload);
@@ -181,8 +167,10 @@ impl Places {
         upload.reported_bytes = upload.reported_bytes.max(bytes);
         if upload.state == UploadState::Starting && placed_count < self.place_count {
             upload.state = UploadState::Placed;
+            upload.turn_bytes = 0;
+            upload.mark = (now, 0);
             // The newcomer needs some time before it can be compared.
-            self.reviewed_at = self.reviewed_at.max(now - REVIEW_INTERVAL / 2);
+            self.reviewed_at = self.reviewed_at.max(now - REVIEW_INTERVAL / 4);
         } else if upload.state == UploadState::Starting {
             upload.state = UploadState::Dismissed;
         }
@@ -246,20 +234,23 @@ impl Places {
         let pause = GROWTH_PAUSE * self.shrink_count.min(if self.is_untried_peer_waiting() { 2 } else { 6 });
         // Fetches without a place take bandwidth too, and would make the others seem slower than they are.
         let is_undisturbed = self.uploads.values().all(|upload| {
-            upload.state == UploadState::Placed || now.since(upload.heard_at) > REVIEW_INTERVAL / 2
+            upload.state == UploadState::Placed || now.since(upload.heard_at) > REVIEW_INTERVAL
         });
         let mut placed: Vec<_> =
             self.uploads.values_mut().filter(|upload| upload.state == UploadState::Placed).collect();
-        let is_alone = placed.len() == 1;
-        let mut total_rate: f64 = placed.iter_mut().map(|upload| upload.take_rate(is_alone, now)).sum();
-        let earlier_peak_rate = if is_alone { 0.0 } else { self.best_peak_rate };
-        let best_peak_rate = placed.iter().map(|upload| upload.peak_rate).fold(earlier_peak_rate, f64::max);
-        self.best_peak_rate = best_peak_rate;
-        let further_count = placed.len().saturating_sub(1) as f64;
-        let reaches = |gain: f64| total_rate >= best_peak_rate * (1.0 + gain * further_count);
-        if placed.len() < 2 || reaches(MIN_GAIN) {
+        let mut total_rate = 0.0;
+        let mut best_rate = 0.0;
+        let mut best_peak_rate = 0.0;
+        for upload in &mut placed {
+            let rate = upload.take_rate(now);
+            total_rate += rate;
+            best_rate = rate.max(best_rate);
+            best_peak_rate = upload.peak_rate.max(best_peak_rate);
+            upload.peak_rate = rate.max((7.0 * upload.peak_rate + rate) / 8.0);
+        }
+        if placed.len() < 2 || best_rate >= MIN_SPEED_SHARE * best_peak_rate {
             let may_grow = self.shrunk_at.is_none_or(|at| now.since(at) >= pause);
-            if may_grow && placed.len() > 1 && reaches(CLEAR_GAIN) {
+            if may_grow && total_rate > MIN_SPEEDUP * best_peak_rate.max(best_rate) {
                 self.place_count = placed.len() * placed.len();
             } else if may_grow && is_undisturbed {
                 self.place_count = placed.len() + 1;

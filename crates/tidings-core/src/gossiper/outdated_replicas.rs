@@ -4,10 +4,13 @@
 //! over a one-way link. This module records such gaps, asks the owners directly, and reports the gaps to
 //! peers and to the user.
 
+use std::collections::BTreeSet;
+
 use super::Gossiper;
 use super::over_limit_owners::{MAX_REPORTED_OWNERS, is_replica_behind};
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
+use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::Source;
@@ -17,6 +20,7 @@ use crate::types::config::Config;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::{NodeId, NodeName};
+use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::wire::message::Ack;
 use crate::wire::size;
@@ -37,6 +41,7 @@ impl Gossiper {
             cluster: &self.cluster,
             address_book: &self.address_book,
             needs: &self.needs,
+            health: &self.health,
             detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
@@ -170,13 +175,17 @@ pub(super) struct MissingUpdates<'a> {
     cluster: &'a Cluster,
     address_book: &'a AddressBook,
     needs: &'a Needs,
+    health: &'a HealthState,
     detection_rules: DetectionRules<'a>,
 }
 
 impl MissingUpdates<'_> {
     /// Returns the live owners whose replicas may be out of date at `now`, sorted by name.
     pub(super) fn outdated_owners(&self, now: Moment) -> Vec<NodeName> {
-        self.detection_rules.sorted_names(self.outdated_replica_lags(now).map(|(id, _)| id))
+        let is_live = |id: &NodeId| self.cluster.member_state(*id) == Some(MemberState::Live);
+        let mut owners: BTreeSet<_> = self.health.untrusted_owners(self.cluster).filter(is_live).collect();
+        owners.extend(self.outdated_replica_lags(now).map(|(id, _)| id));
+        self.detection_rules.sorted_names(owners.into_iter())
     }
 
     fn outdated_replica_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {

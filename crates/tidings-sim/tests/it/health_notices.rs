@@ -166,9 +166,12 @@ fn health_of_a_restarted_owner_is_trusted_only_at_the_same_address() {
         let address = if moves { ([10, 9, 9, 9], 7_000).into() } else { sim.address(OWNER) };
         sim.forward_address(address, OWNER);
         sim.restart_advertising(OWNER, address);
-        sim.run(6 * SECOND);
+        sim.set(OWNER, WEB, "new");
         let is_stale =
             |sim: &Simulation| sim.core(OBSERVER).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER));
+        sim.run_until(6 * SECOND, |sim| lookup(sim).as_deref() == Some("new")).expect("the health arrives");
+        assert_eq!(is_stale(&sim), moves, "the new health must not meet the old address");
+        sim.run(4 * SECOND);
         let has_state = |sim: &Simulation| {
             sim.member(OBSERVER, OWNER).unwrap().generation == sim.core(OWNER).generation()
         };

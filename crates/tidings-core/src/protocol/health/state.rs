@@ -79,6 +79,14 @@ impl HealthState {
         }
     }
 
+    /// Returns the owners whose health keys lookups would combine with an address that may be outdated.
+    pub(crate) fn untrusted_owners(&self, cluster: &Cluster) -> impl Iterator<Item = NodeId> {
+        self.owners
+            .keys()
+            .copied()
+            .filter(|&id| self.trusted_revision(cluster, id) < self.revision(cluster, id))
+    }
+
     /// Returns each owner's last change of a health key, if the replica has not reached that change.
     pub(crate) fn changes_ahead_of(&self, cluster: &Cluster) -> impl Iterator<Item = DigestEntry> {
         let last_changes = self.owners.iter().map(|(&id, owner)| {

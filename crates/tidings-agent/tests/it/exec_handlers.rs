@@ -126,8 +126,8 @@ fn handler_gets_no_empty_list_from_a_restarted_agent() {
     register_web(&peer, ":81");
     agent.run_cli_ok(&["wait", "--service", "web"]);
     let keys = Watch::start(&agent, &["watch", "service/"], "cat");
-    let instances = Watch::start(&agent, &WATCH_WEB, "cat");
     assert_eq!(key_paths(&keys.next_json()).len(), 1);
+    let instances = Watch::start(&agent, &WATCH_WEB, "cat");
     assert_eq!(instances.next_json()[0]["port"], 81);
     drop(agent);
 

@@ -58,7 +58,8 @@ impl KeySource {
     pub(super) fn start(client: AgentClient, filter: &KeyFilter) -> Self {
         let only_changes = filter.only_changes;
         let prefix = percent_encode(&filter.prefix);
-        let events_path = format!("/v1/events?prefix={prefix}");
+        // Without `partial`, an agent that restarts and cannot join would stay silent, and nobody would be warned.
+        let events_path = format!("/v1/events?partial&prefix={prefix}");
         let (sender, wakeups) = mpsc::sync_channel(1);
         thread::spawn(move || wake_on_events(&client, &events_path, only_changes, &sender));
         Self { path: format!("/v1/kv?prefix={prefix}"), owner: filter.owner.clone(), only_changes, wakeups }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::ValueEnum;
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::summary::Sample;
@@ -59,6 +60,8 @@ enum Situation {
     UplinkRestart20,
     /// The same among 40 nodes
     UplinkRestart40,
+    /// Among 20 nodes, that owner leaves and returns
+    UplinkReturn20,
     /// Among 20 nodes, that owner is killed and restarted
     UplinkCrash20,
     /// The same among 40 nodes
@@ -69,6 +72,8 @@ enum Situation {
     UplinkWrites40,
     /// A fast owner of 500 kB makes a planned restart, and each of its twelve peers has 256 kbit/s
     SlowReceivers,
+    /// The same, but the owner leaves and returns
+    SlowReceiversReturn,
     /// Two fast nodes exchange 2 kB while three owners of 1 MB restart behind uplinks of 512 kbit/s
     SlowOwners,
     /// A peer on 128 kbit/s is cut off for 85 s from an owner of 16,000 keys that deletes ten more per second
@@ -107,11 +112,13 @@ fn measure(args: &TransferArgs, trial: &Trial) -> Result<Vec<Sample>> {
         Situation::JoinNoTcp => receiver_links::join_without_tcp(cluster),
         Situation::UplinkRestart20 => slow_owners::one_uplink(cluster, 20, Trigger::PlannedRestart),
         Situation::UplinkRestart40 => slow_owners::one_uplink(cluster, 40, Trigger::PlannedRestart),
+        Situation::UplinkReturn20 => slow_owners::one_uplink(cluster, 20, Trigger::Departure),
         Situation::UplinkCrash20 => slow_owners::one_uplink(cluster, 20, Trigger::Crash),
         Situation::UplinkCrash40 => slow_owners::one_uplink(cluster, 40, Trigger::Crash),
         Situation::UplinkWrites20 => slow_owners::one_uplink(cluster, 20, Trigger::Writes),
         Situation::UplinkWrites40 => slow_owners::one_uplink(cluster, 40, Trigger::Writes),
-        Situation::SlowReceivers => receiver_links::slow_receivers(cluster),
+        Situation::SlowReceivers => receiver_links::slow_receivers(cluster, Signal::INT),
+        Situation::SlowReceiversReturn => receiver_links::slow_receivers(cluster, Signal::TERM),
         Situation::SlowOwners => slow_owners::three_restarts(cluster),
         Situation::Collections => receiver_links::collections(cluster),
         Situation::BacklogNoTcp => receiver_links::backlog_without_tcp(cluster),

@@ -77,6 +77,7 @@ impl Cluster<'_> {
         }
         if role == Role::Owner {
             agent.add_flag("--data-dir", format!("{DATA_ROOT}/{}", agent.name));
+            agent.add_flag("--leave-on-interrupt", "off");
         }
         agent.add_args(&self.args.agent_arg);
         agent.log = Some(self.trial.log_dir.join(format!("{}.log", agent.name)));

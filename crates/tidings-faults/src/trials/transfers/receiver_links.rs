@@ -42,14 +42,14 @@ pub(super) fn broken_connections(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     Ok(vec![Sample::new("arrived", secs, "s", Goal::Worst(100.0)), traffic_since(&peers[0], bytes_before)?])
 }
 
-pub(super) fn slow_receivers(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
+pub(super) fn slow_receivers(cluster: &Cluster<'_>, stop_signal: Signal) -> Result<Vec<Sample>> {
     let ([mut owner], peers) = cluster.start(12)?;
     owner.write_ballast(10, 50_000)?;
     cluster.settle(&owner, &peers)?;
     for peer in &peers {
         peer.machine().limit_bandwidth(Some(256))?;
     }
-    owner.stop(Signal::INT)?;
+    owner.stop(stop_signal)?;
     owner.start()?;
     let marker = write_marker(&owner, 0)?;
     let secs = cluster.secs_until_all(owner.started_at, &peers, |peer| peer.has_key(&owner, &marker));

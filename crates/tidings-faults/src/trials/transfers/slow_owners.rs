@@ -19,6 +19,7 @@ use crate::trials::summary::{Goal, Sample};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trigger {
     PlannedRestart,
+    Departure,
     Crash,
     Writes,
 }
@@ -42,8 +43,8 @@ pub(super) fn one_uplink(cluster: &Cluster<'_>, node_count: u8, trigger: Trigger
     let bytes_before = owner.machine().traffic_bytes()?;
     let start = Instant::now();
     match trigger {
-        Trigger::PlannedRestart | Trigger::Crash => {
-            owner.stop(Signal::INT)?;
+        Trigger::PlannedRestart | Trigger::Departure | Trigger::Crash => {
+            owner.stop(if trigger == Trigger::Departure { Signal::TERM } else { Signal::INT })?;
             owner.start()?;
         }
         Trigger::Writes => write_state(&owner)?,
@@ -51,6 +52,10 @@ pub(super) fn one_uplink(cluster: &Cluster<'_>, node_count: u8, trigger: Trigger
     let marker = write_marker(&owner, 0)?;
     // One copy takes 16 s, so the transfer is still running after this.
     thread::sleep(Duration::from_secs(10).saturating_sub(start.elapsed()));
+    ensure!(
+        trigger == Trigger::Departure || !lists_as(&peers[0], &owner, "departed"),
+        "the owner has left the cluster"
+    );
     let listing_count = peers.iter().filter(|peer| lists_as(peer, &owner, "unreachable")).count();
     let secs = cluster.secs_until_all(start, &peers, |peer| {
         peer.has_key(&owner, &marker) && lists_as(peer, &owner, "live")

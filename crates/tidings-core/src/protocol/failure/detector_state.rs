@@ -1,7 +1,7 @@
 //! The failure detector's state that concerns the whole cluster: queues, estimates and per-round budgets. The
 //! state for each individual node is in its [`HeartbeatHistory`](crate::state::phi_accrual::HeartbeatHistory).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::failure::crash_check::CrashChecks;
 use crate::protocol::failure::detection_rules::{max_heartbeat_rate, min_heartbeat_rate};
@@ -15,6 +15,7 @@ use crate::state::trouble::Trouble;
 use crate::types::config::Config;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
+use crate::types::version::HeartbeatState;
 
 /// The long-lived state of a node's failure detector, apart from the per-node heartbeat histories.
 #[derive(Debug)]
@@ -31,6 +32,9 @@ pub(crate) struct DetectorState {
     /// The earliest time at which this node may next broadcast failed probes or refutations.
     pub(super) next_broadcast_at: Moment,
     pub recent_contacts: RecentContacts,
+    /// The newest heartbeat of each live node that has restarted, and when it was produced. It is kept until the
+    /// state of that incarnation arrives.
+    pub(super) restart_heartbeats: BTreeMap<NodeId, (HeartbeatState, Moment)>,
     /// No node is marked as unreachable before this time.
     pub(super) verdicts_suspended_until: Moment,
     /// The time until which this node probes additional unreachable nodes, because one has recovered.
@@ -72,6 +76,7 @@ impl DetectorState {
             pending_broadcasts: BTreeSet::new(),
             next_broadcast_at: Moment::default(),
             recent_contacts: RecentContacts::new(now),
+            restart_heartbeats: BTreeMap::new(),
             verdicts_suspended_until: now,
             expecting_recoveries_until: now,
             discovering_members_until: now,

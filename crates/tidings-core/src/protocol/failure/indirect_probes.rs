@@ -16,9 +16,11 @@ use crate::protocol::failure::detection_rules::{
 };
 use crate::state::cluster::recent_changes;
 use crate::state::suspicion::{MAX_REPORTED_FAILURES, MAX_REPORTERS, Suspicion};
+use crate::types::digest_entry::HeartbeatEntry;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
+use crate::types::version::HeartbeatState;
 use crate::wire::message::{Body, Evidence};
 
 /// Once this many helpers have been asked to probe one suspected node indirectly, no further helpers are
@@ -180,9 +182,11 @@ impl FailureDetection<'_> {
     pub(crate) fn on_alive_report(&mut self, id: NodeId, answered_at: Moment) {
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
         let history = &endpoint.heartbeat_history;
-        if (history.suspicion().is_some() || history.outage().is_some()) && !planted!(ConvictsOnSingleReport)
+        if (history.suspicion().is_some() || history.outage().is_some())
+            && !planted!(ConvictsOnSingleReport)
+            && let Some(heartbeat) = self.rules().newest_heartbeat(id)
         {
-            let latest_plausible_at = endpoint.heartbeat_authored_at + self.config.interval * 3 / 2;
+            let latest_plausible_at = self.now.moment - heartbeat.age + self.config.interval * 3 / 2;
             self.on_sign_of_life(id, answered_at.min(latest_plausible_at));
         }
     }
@@ -340,9 +344,10 @@ impl FailureDetection<'_> {
         reports: Vec<(NodeId, u32)>,
         evidence_age: Duration,
     ) {
-        if let Some(endpoint) = self.cluster.endpoint(id) {
+        if let Some(endpoint) = self.cluster.endpoint(id)
+            && let Some(heartbeat) = self.rules().newest_heartbeat(id)
+        {
             let now = self.now.moment;
-            let heartbeat = endpoint.heartbeat_entry(id, now);
             let reported_suspicion = endpoint.heartbeat_history.suspicion().filter(|_| !reports.is_empty());
             let until =
                 reported_suspicion.map_or(evidence_age, |suspicion| now.since(suspicion.latest_failure_at));
@@ -364,6 +369,9 @@ impl FailureDetection<'_> {
                 trouble.refutation.take_if(|refutation| refutation.round + propagation_rounds <= round)
             });
         }
+        self.detector
+            .restart_heartbeats
+            .retain(|&id, _| self.cluster.member_state(id) == Some(MemberState::Live));
         let retention = EVIDENCE_RETENTION_ROUNDS * self.config.interval;
         for id in self.detector.troubled.suspected().clone() {
             let Some(suspicion) = self.suspicion_mut(id) else { continue };
@@ -381,6 +389,17 @@ impl FailureDetection<'_> {
 }
 
 impl DetectionRules<'_> {
+    /// Returns the newest known heartbeat of the node `id`, even if the state of that incarnation is still on its
+    /// way. A report that the node is alive counts only together with a recent heartbeat.
+    fn newest_heartbeat(&self, id: NodeId) -> Option<HeartbeatEntry> {
+        match self.detector.restart_heartbeats.get(&id) {
+            Some(&(HeartbeatState { generation, heartbeat }, authored_at)) => {
+                Some(HeartbeatEntry { id, generation, heartbeat, age: self.now.since(authored_at) })
+            }
+            None => Some(self.cluster.endpoint(id)?.heartbeat_entry(id, self.now)),
+        }
+    }
+
     /// Returns the failed probes of the node `id` in the form in which they are sent to other nodes, or
     /// `None` if there are none. Includes the counts of at most [`INDIRECT_PROBE_HELPERS`] probing nodes:
     /// helpers first, and then the nodes with the most failures.
@@ -448,7 +467,7 @@ impl DetectionRules<'_> {
     /// Builds a refutation, which states that the node `id` was alive at `alive_at`. Returns `None` for an
     /// unknown node.
     pub(super) fn build_refutation(&self, id: NodeId, alive_at: Moment) -> Option<Evidence> {
-        let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
+        let heartbeat = self.newest_heartbeat(id)?;
         let age = self.now.since(alive_at);
         Some(Evidence { head: heartbeat, since: age, until: age, accusers: Vec::new() })
     }

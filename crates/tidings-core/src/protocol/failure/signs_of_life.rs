@@ -54,7 +54,7 @@ impl FailureDetection<'_> {
         let endpoint = self.cluster.endpoint_mut(id)?;
         let known_state = endpoint.heartbeat_state();
         if heartbeat_state.generation > known_state.generation {
-            self.on_later_incarnation_alive(id, authored_at);
+            self.on_later_incarnation_alive(id, heartbeat_state, authored_at);
             return Some(false);
         }
         if heartbeat_state <= known_state {
@@ -75,9 +75,15 @@ impl FailureDetection<'_> {
 
     /// Records that a later incarnation of the node `id`, whose state has not arrived, was alive at
     /// `alive_at`. That keeps a live node live during the transfer. Any other node has to wait for the state.
-    fn on_later_incarnation_alive(&mut self, id: NodeId, alive_at: Moment) {
+    fn on_later_incarnation_alive(&mut self, id: NodeId, heartbeat_state: HeartbeatState, alive_at: Moment) {
         match self.cluster.member_state(id) {
-            Some(MemberState::Live) => self.on_sign_of_life(id, alive_at),
+            Some(MemberState::Live) => {
+                let heartbeats = &mut self.detector.restart_heartbeats;
+                if heartbeats.get(&id).is_none_or(|(known_state, _)| *known_state < heartbeat_state) {
+                    heartbeats.insert(id, (heartbeat_state, alive_at));
+                }
+                self.on_sign_of_life(id, alive_at);
+            }
             Some(MemberState::Unreachable) => drop(self.record_contact(id, alive_at)),
             Some(MemberState::Departed) | None => {}
         }
@@ -212,6 +218,7 @@ impl FailureDetection<'_> {
     /// estimates of how often and how late the node's heartbeats arrive are kept, because they depend on the
     /// network path.
     pub(crate) fn evaluate_restarted_node(&mut self, id: NodeId, is_unreachable: bool) {
+        self.detector.restart_heartbeats.remove(&id);
         let member_state = self.cluster.member_state(id);
         let Some(endpoint) = self.cluster.endpoint_mut(id) else { return };
         let history = &mut endpoint.heartbeat_history;

@@ -99,3 +99,23 @@ fn peer_that_missed_a_verdict_probes_even_if_the_report_seems_weak() {
         assert_eq!(observer.probes_within(5 * SECOND).contains(&peers[0]), is_probed);
     }
 }
+
+#[test]
+fn refutation_counts_while_the_state_of_a_restarted_node_is_on_its_way() {
+    let [mut witness, mut observer] = [(); 2].map(|()| Observer::with_peers(5));
+    let peers = observer.peers.clone();
+    observer.wait(10 * SECOND);
+    observer.fail_probes(&peers[..1], 3);
+
+    witness.wait(11 * SECOND);
+    let mut restarted = witness.node.heartbeat_state(peers[0]).unwrap();
+    restarted.generation.0 += 1;
+    let now = witness.now.moment;
+    witness.detection().on_heartbeat(peers[0], restarted, now);
+    witness.report(peers[0], &peers[1..3], SECOND);
+    let refutations = witness.detection().poll_evidence_broadcast();
+
+    assert!(observer.rules().suspicion(peers[0]).is_some());
+    observer.node.merge_failure_evidence(observer.now, peers[1], &refutations);
+    assert!(observer.rules().suspicion(peers[0]).is_none());
+}

@@ -28,6 +28,7 @@ pub(crate) mod simulator_hooks;
 
 // The protocol.
 mod call_prologue_epilogue;
+mod congestion_notices;
 mod connectivity_check;
 mod duplicate_name_check;
 mod exchange;

@@ -81,6 +81,7 @@ impl Gossiper {
         }
         self.address_tracker().record_source_address(sender, from);
         self.detection_handler(now).on_any_message();
+        self.exchange_congestion_notices(received, &body, transfer);
         match body {
             Body::Syn(syn) => self.receive_syn(received, &syn),
             Body::Ack(mut ack) => self.receive_ack(received, &mut ack)?,
@@ -204,7 +205,7 @@ impl Gossiper {
         let may_send_syn = syn.is_pull || is_alone;
         let syn_allowance = if may_send_syn { reply_allowance / 3 } else { 0 };
         let max_bytes = datagram_size.min(reply_allowance - syn_allowance);
-        let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
+        let max_preceding_datagrams = if is_validated { self.extra_datagrams_for(sender.id) } else { 0 };
         let (outdated, max_ack_bytes) =
             self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
         let (health_notice, max_ack_bytes) = self.health_notice_handler().notice_for_ack(max_ack_bytes);
@@ -225,6 +226,9 @@ impl Gossiper {
             now.moment,
             limits,
         );
+        if self.streams.uploads.has_waiting_peers() {
+            self.refer_backlogs_to_fetches(&mut ack.deltas, &mut ack.large);
+        }
         if (is_truncated || !ack.large.is_empty()) && max_bytes < datagram_size {
             ack.cookie = Some(self.address_validator.cookie(from, now.moment));
         }
@@ -539,7 +543,7 @@ impl Gossiper {
         let datagram_budget = if is_confirming_leave {
             RoundBudget::FULL.extra_datagrams
         } else {
-            self.round_budget.extra_datagrams
+            self.extra_datagrams_for(peer_id)
         };
         let extra_datagrams =
             if self.address_validator.is_validated(to, now.moment) { datagram_budget } else { 0 };

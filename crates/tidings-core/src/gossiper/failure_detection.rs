@@ -149,6 +149,7 @@ impl Gossiper {
         }
         self.on_lagging_owner_answer(now, id);
         self.address_tracker().on_address_answered(id, exchange.peer_address);
+        self.rtt_estimator.congestion.on_exchange_answered(exchange.sent_at);
         self.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
         if !self.awaits_state_to_recover(id, sender.head.generation) {
             self.detection_handler(now).on_probe_answered(id, exchange);

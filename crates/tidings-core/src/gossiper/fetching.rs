@@ -73,14 +73,21 @@ impl Gossiper {
     /// Starts an exchange with a restarted owner whose health keys have arrived, but whose state is not being
     /// fetched. A fetch begins only when a source offers the state, and random rounds are slow to find the only one.
     pub(super) fn ask_restarted_owner(&mut self, now: Time) {
+        // A node that had departed or crashed becomes live only with its state, unless it has stopped again.
+        let may_be_running = |id| {
+            self.cluster.member_state(id) == Some(MemberState::Live)
+                || self.health.owners.get(&id).is_some_and(|owner| {
+                    now.moment.since(owner.used_at) < SOURCE_LIFETIME_INTERVALS * self.config.interval
+                })
+        };
         let unfetched = self.health.changes_ahead_of(&self.cluster).find(|change| {
             change.generation > self.cluster.digest_entry(change.id).generation
                 && self.needs.subjects_to_fetch().all(|subject| subject != Subject::Owner(change.id))
-                && self.cluster.member_state(change.id) == Some(MemberState::Live)
+                && may_be_running(change.id)
                 && self.address_book.can_gossip_with(change.id)
         });
         if let Some(address) = unfetched.and_then(|change| self.routes().sendable_address(change.id))
-            && self.rng.random_below(self.cluster.live_members().len()) < ASKERS_PER_ROUND
+            && self.rng.random_below(self.cluster.live_members().len().max(1)) < ASKERS_PER_ROUND
         {
             self.begin_exchange(now, address, None);
         }
@@ -170,6 +177,7 @@ impl FetchPlanner<'_> {
         if !self.needs.take_fetch_changes() && !is_due {
             return Vec::new();
         }
+        let smoothed_rtt = self.rtt_estimator.smoothed_rtt().unwrap_or_default();
         let demand = Demand {
             routes: self
                 .needs
@@ -182,7 +190,7 @@ impl FetchPlanner<'_> {
                 .filter(|subject| subject.owner().is_some_and(|owner| self.needs.is_oversized(owner)))
                 .collect(),
             is_joining: !self.has_joined,
-            round_trip_time: self.rtt_estimator.smoothed_rtt().unwrap_or_default(),
+            round_trip_time: smoothed_rtt.max(self.rtt_estimator.congestion.own_link_rtt()),
         };
         self.scheduler.plan(now.moment, &demand)
     }

@@ -20,6 +20,7 @@ use crate::protocol::health::pages;
 use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::needs::Needs;
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
@@ -45,6 +46,7 @@ impl Gossiper {
             cluster: &self.cluster,
             address_book: &self.address_book,
             local_health: &self.detector.local_health,
+            rtt_estimator: &self.rtt_estimator,
             routes: RouteTable {
                 now: self.schedule.now,
                 config: &self.config,
@@ -108,6 +110,7 @@ pub(super) struct HealthNoticeHandler<'a> {
     cluster: &'a Cluster,
     address_book: &'a AddressBook,
     local_health: &'a LocalHealth,
+    rtt_estimator: &'a RttEstimator,
     routes: RouteTable<'a>,
     has_joined: bool,
     health: &'a mut HealthState,

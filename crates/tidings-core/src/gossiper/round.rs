@@ -121,6 +121,7 @@ impl Gossiper {
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
+        self.rtt_estimator.congestion.begin_round();
         self.streams.expire(&self.cluster, now.moment);
         if self.streams.uploads.has_waiting_peers() {
             // These datagrams would send further copies over the busy uplink.
@@ -278,6 +279,9 @@ impl Gossiper {
             Some(now.moment + self.rtt_estimator.response_timeout(peer_id, self.config.interval));
         let own_generation = self.cluster.own_endpoint().generation();
         let expected_peer = peer_id.filter(|_| is_live);
+        if is_live {
+            self.rtt_estimator.congestion.on_exchange_started(now.moment);
+        }
         let summary = syn.summary;
         let last_listed_owner = syn.lines.last().map(|digest_entry| digest_entry.id);
         let own_max_version = self.cluster.own_endpoint().max_version();

@@ -7,6 +7,7 @@
 //! The random mode follows Demers et al., and stops spreading a rumor after a fixed count or by a coin toss.
 //! Gossip rounds repair whatever rumors miss.
 
+mod congested_peers;
 mod direct_push;
 mod immediate_push;
 
@@ -134,7 +135,7 @@ impl Gossiper {
         self.rumor_handler().pull_offered_updates(
             now,
             class,
-            OfferingPeer { address: from, offer_token, is_validated },
+            OfferingPeer { id: sender.id, address: from, offer_token, is_validated },
             &offered,
         );
         if class == RumorClass::Topics {
@@ -170,7 +171,7 @@ impl Gossiper {
             digest::build_delta_batch(&self.cluster, digest_entries, now.moment, max_bytes, datagram_size);
         // A peer that asks again without having started a fetch may be waiting for a stream that has stalled.
         if !self.rumors.is_peer_fetching(sender.id, now.moment) || self.streams.uploads.knows(sender.id) {
-            self.refer_backlogs_to_fetches(&mut batch);
+            self.refer_backlogs_to_fetches(&mut batch.deltas, &mut batch.large);
         }
         if batch == DeltaBatch::default() {
             return;
@@ -196,17 +197,17 @@ impl Gossiper {
     }
 
     /// Lists owners as large instead of sending the beginning of a long backlog of keys. Unlike fetches, pulls
-    /// do not adapt to a slow uplink.
-    fn refer_backlogs_to_fetches(&self, batch: &mut DeltaBatch) {
+    /// and exchanges do not adapt to a slow uplink.
+    pub(super) fn refer_backlogs_to_fetches(&self, deltas: &mut Vec<Delta>, large: &mut Vec<DigestEntry>) {
         let has_backlog = |delta: &mut Delta| {
             delta.through < delta.max
                 && !delta.entries.iter().any(|(key, _)| key.is_topic_or_query_key())
-                && batch.large.iter().all(|large| large.id != delta.owner)
+                && large.iter().all(|entry| entry.id != delta.owner)
                 && self.cluster.estimate_missing_bytes(&delta.digest_entry(), MAX_PULLED_BYTES)
                     > MAX_PULLED_BYTES
         };
-        let backlogs: Vec<_> = batch.deltas.extract_if(.., has_backlog).collect();
-        batch.large.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
+        let backlogs: Vec<_> = deltas.extract_if(.., has_backlog).collect();
+        large.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
     }
 }
 
@@ -343,6 +344,7 @@ impl RumorHandler<'_> {
     }
 
     fn spread_rumors_of_class(&mut self, now: Time, class: RumorClass) {
+        self.send_deferred_offers(now, class);
         let lateness = now.moment.since(self.rumors.queue_mut(class).next_send_at());
         if self.rumors.queue_mut(class).next_send_at() > now.moment {
             return;
@@ -529,6 +531,9 @@ impl RumorHandler<'_> {
     }
 
     pub(super) fn send_rumor(&mut self, now: Time, to: NodeId, class: RumorClass, mut rumor: Rumor) {
+        if self.defer_if_congested(now, to, class, &rumor) {
+            return;
+        }
         rumor.is_of_topics = class == RumorClass::Topics;
         let Some(address) = self.routes.sendable_address(to) else { return };
         let digest_bytes: usize = rumor.lines.iter().chain(&rumor.crashed).map(size::digest_entry_len).sum();
@@ -582,13 +587,22 @@ impl RumorHandler<'_> {
         offerer: OfferingPeer,
         offered: &[DigestEntry],
     ) {
-        let retry_at = now.moment + self.pull_timeout();
+        let timeout = self.pull_timeout();
         let mut missing_owners = Vec::new();
         for digest_entry in offered {
             let is_lacking = digest_entry.id != self.cluster.local_id()
                 && self.cluster.compare_digest_entry(digest_entry).is_lt()
                 && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry);
-            if is_lacking && self.needs.record_offer(class, digest_entry, offerer, retry_at) {
+            if is_lacking
+                && self.needs.record_offer(
+                    class,
+                    digest_entry,
+                    offerer,
+                    now.moment,
+                    timeout,
+                    self.rtt_estimator,
+                )
+            {
                 missing_owners.push(digest_entry.id);
             }
         }
@@ -635,7 +649,7 @@ impl RumorHandler<'_> {
         }
         let timeout = self.pull_timeout();
         for ((offerer, class), owners) in
-            self.needs.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS)
+            self.needs.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS, self.rtt_estimator)
         {
             self.send_rumor_pull(now, class, offerer, &owners);
         }

@@ -145,7 +145,8 @@ impl Gossiper {
                 self.transfer_handler().close_stream(stream);
                 return self.receive_wait(now, peer, fetch, delay);
             }
-            Some(TransferSection::Request(_) | TransferSection::Progress(_)) | None => None,
+            Some(TransferSection::Request(_) | TransferSection::Progress(_) | TransferSection::Congested)
+            | None => None,
         };
         let deltas = match &outcome {
             Some(ChunkOutcome::Gap) => return self.abort_stream(now, stream),
@@ -331,7 +332,9 @@ impl Gossiper {
     pub(super) fn receive_wait(&mut self, now: Time, peer: NodeId, fetch: FetchId, delay: Duration) {
         let delay = delay.clamp(MIN_WAIT, MAX_WAIT);
         let until = now.moment + (delay - self.rng.random_fraction_of(delay / 4));
-        self.scheduler.postpone(fetch, peer, until, now.moment);
+        for subject in self.scheduler.postpone(fetch, peer, until, now.moment) {
+            self.needs.refresh_source(subject, peer, now.moment);
+        }
     }
 
     /// Sends `section` in a datagram, on an empty ACK2 that earlier releases ignore.

@@ -549,6 +549,7 @@ mod tests {
     use crate::state::cluster::endpoint_map::tests::take_access_count;
     use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
     use crate::state::cluster::simulation_support::PreloadedMembers;
+    use crate::state::cluster::tests::{delta_with_one_write, single_node_cluster};
     use crate::state::phi_accrual::HeartbeatHistory;
     use crate::state::replica::Replica;
     use crate::types::key_value::{Entry, Key, Value};
@@ -627,6 +628,25 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn backlogs_do_not_crowd_out_a_new_node() {
+        let mut cluster = single_node_cluster("ann", 99);
+        let mut peer_digest = Vec::new();
+        for (name, version_count) in [("bob", 30), ("cid", 30), ("dan", 30), ("eve", 30), ("new", 3)] {
+            for version in 1..=version_count {
+                let mut delta = delta_with_one_write(name, version);
+                let key = Key::new(&format!("{version:0>100}")).unwrap();
+                delta.entries[0].0 = key;
+                cluster.apply_delta(&delta, Moment::default(), std::time::Duration::from_secs(1));
+            }
+            peer_digest.push(delta_with_one_write(name, 1).digest_entry());
+        }
+        let new_node = DigestEntry::unknown(peer_digest.pop().unwrap().id);
+        peer_digest.push(new_node);
+        let (batch, _) = build_delta_batch(&cluster, &peer_digest, Moment::default(), 1_100, 1_200);
+        assert!(batch.deltas.iter().any(|delta| delta.owner == new_node.id && delta.through == delta.max));
     }
 
     /// A seed that is busy with new nodes must answer each of them before that node gives the exchange up.

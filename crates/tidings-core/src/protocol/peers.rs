@@ -6,6 +6,7 @@
 
 pub(crate) mod address_book;
 pub(crate) mod address_validation;
+pub(crate) mod congestion;
 pub(crate) mod join_progress;
 pub(crate) mod name_claims;
 pub(crate) mod name_conflict;

@@ -8,6 +8,7 @@
 
 pub(crate) mod broadcast_tree;
 pub(crate) mod direct_pushes;
+pub(crate) mod paced_offers;
 pub(crate) mod ring_overlay;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 use direct_pushes::DirectPushes;
+use paced_offers::PacedOffers;
 
 /// The maximum number of nodes whose updates one queue holds for spreading. The same limit applies to the
 /// nodes whose updates this node has requested and is waiting for.
@@ -88,6 +90,7 @@ pub(crate) struct RumorQueue {
     pub last_received_update_at: Option<Moment>,
     /// The update to push at the end of the current call, given as its owner's digest entry before the update.
     pub pending_push: Option<DigestEntry>,
+    pub paced_offers: PacedOffers,
 }
 
 /// An update of one owner that this node still has to spread.
@@ -109,6 +112,7 @@ pub(crate) struct HotRumor {
 /// A peer that offered an update in a rumor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OfferingPeer {
+    pub id: NodeId,
     pub address: SocketAddr,
     /// The exchange id of the peer's rumor. Repeating this id in the request validates this node's address to
     /// the peer.
@@ -129,6 +133,7 @@ impl RumorQueue {
             last_own_write_at: None,
             last_received_update_at: None,
             pending_push: None,
+            paced_offers: PacedOffers::default(),
         }
     }
 
@@ -319,7 +324,9 @@ impl Rumors {
     /// Returns the time of the next scheduled rumor, or `Moment::NEVER` if there is none.
     pub(crate) fn next_deadline(&self) -> Moment {
         let next_batch_at = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
-        next_batch_at.min(self.direct_pushes.next_send_at())
+        let pause_ends_at =
+            self.state_queue.paced_offers.next_deadline().min(self.topic_queue.paced_offers.next_deadline());
+        next_batch_at.min(self.direct_pushes.next_send_at()).min(pause_ends_at)
     }
 
     /// Returns the number of queued rumors.

@@ -20,6 +20,7 @@ pub(crate) const MAX_CURSORS: usize = 64;
 const KIND_CHUNK: u8 = 1;
 const KIND_PROGRESS: u8 = 2;
 const KIND_WAIT: u8 = 3;
+const KIND_CONGESTED: u8 = 4;
 
 /// The identifier of a fetch within the fetching node. Ids are never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +37,8 @@ pub(crate) enum TransferSection {
         fetch: FetchId,
         delay: Duration,
     },
+    /// The sender's link is full, so the receiver should send it fewer rumors and retries.
+    Congested,
 }
 
 impl TransferSection {
@@ -140,6 +143,7 @@ pub(super) fn write_section(out: &mut Writer, section: &TransferSection) {
             out.write_varint(fetch.0);
             out.write_varint(saturating_millis(*delay));
         }
+        TransferSection::Congested => out.write_u8(KIND_CONGESTED),
     }
 }
 
@@ -175,6 +179,7 @@ pub(super) fn read_response(reader: &mut Reader<'_>) -> Result<TransferSection, 
             fetch: FetchId(reader.read_varint()?),
             delay: Duration::from_millis(reader.read_varint()?),
         },
+        KIND_CONGESTED => TransferSection::Congested,
         _ => return Err(WireError::Malformed("an unknown kind of transfer section")),
     })
 }

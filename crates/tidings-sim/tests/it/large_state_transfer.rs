@@ -1,6 +1,7 @@
 //! State that is too large for a datagram. It travels over a stream, or in datagram-sized pieces when streams
 //! fail.
 
+mod congested_links;
 mod join_completion;
 mod oversized_state_rejection;
 mod resumption;

@@ -156,16 +156,17 @@ impl HealthNoticeHandler<'_> {
         self.health.view(id).zip(replica).is_some_and(|(view, replica)| view.is_ahead_of(replica))
     }
 
-    /// Records a response about owner `id`, and schedules offers if it has changed a key.
+    /// Records a response about owner `id`, and schedules offers if it has changed a key or shows a restart.
     pub(super) fn on_notice_merged(&mut self, now: Time, id: NodeId) {
         self.needs.on_health_response(id);
         if let Some(trusted) = self.health.trusted_revision(self.cluster, id) {
             self.needs.on_health_revision(id, trusted);
-            if let Some((generation, max)) = self.health_revision(id).filter(|shown| *shown > trusted) {
-                self.needs.on_missing_generation(DigestEntry { id, generation, max }, now.moment);
-            }
         }
-        if self.health.collect_changes(id)
+        // Nobody can pass on a large state before all of it has arrived, so rumors do not tell of such a restart.
+        let is_large_restart = self.health_revision(id).is_some_and(|(generation, max)| {
+            self.replaces_large_replica(&DigestEntry { id, generation, max })
+        });
+        if (self.health.collect_changes(id) || is_large_restart)
             && let Some(owner) = self.health.owners.get_mut(&id)
         {
             owner.next_offer_at = now.moment;
@@ -194,9 +195,11 @@ impl HealthNoticeHandler<'_> {
         for id in self.needs.due_health_polls(now) {
             // A joining node can use the pages only once it has the owner's replica.
             let Some(held) = self.health_revision(id) else { continue };
-            let next_due_at = now + self.health_poll_delay(id);
+            let period = self.health_poll_delay(id);
             let is_lagging = self.is_health_view_ahead(id);
-            if let Some(peer) = self.needs.step_health_poll(id, held, is_lagging, next_due_at) {
+            if let Some(peer) =
+                self.needs.step_health_poll(id, held, is_lagging, now, period, self.rtt_estimator)
+            {
                 self.request_pages(now, id, peer, if request_count == 0 { INITIAL_PAGE_COUNT } else { 1 });
                 request_count += 1;
             }

@@ -50,7 +50,9 @@ impl RumorHandler<'_> {
         }
         let mut peers = self.routes.gossip_partners().into_owned();
         peers.retain(|&peer| {
-            self.detection_rules.is_unsuspected(peer) && !self.rumors.is_peer_fetching(peer, now.moment)
+            self.detection_rules.is_unsuspected(peer)
+                && !self.rumors.is_peer_fetching(peer, now.moment)
+                && !self.rtt_estimator.congestion.is_path_congested(peer)
         });
         peers
     }

@@ -95,8 +95,8 @@ impl UnsentUpdates {
 
 impl<'a> DeltaPacker<'a> {
     /// Creates a packer for a peer whose outdated digest entries are `peer_lacks`. Small deltas are packed
-    /// first, up to half of `max_bytes`. The other deltas follow, ordered by how many versions the peer
-    /// lacks, most first.
+    /// first, up to half of `max_bytes`. The other deltas follow, with nodes that the peer does not know first,
+    /// and then ordered by how many versions the peer lacks, most first.
     pub(super) fn new(
         cluster: &'a Cluster,
         peer_lacks: &[DigestEntry],
@@ -117,7 +117,9 @@ impl<'a> DeltaPacker<'a> {
                 small_delta_budget -= missing_bytes;
                 pending_owners.push_back(*digest_entry);
             } else {
-                larger_owners.push((Reverse(cluster.versions_behind(digest_entry)), index));
+                // A new node has few versions, so backlogs that never end would keep it unknown.
+                let is_known = digest_entry.known_revision().is_some();
+                larger_owners.push(((is_known, Reverse(cluster.versions_behind(digest_entry))), index));
             }
         }
         let sorted_len = larger_owners.len().min(MAX_OWNERS_EXAMINED);

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::congestion::Congestion;
 use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::node_name::NodeId;
 
@@ -17,6 +18,7 @@ pub(crate) struct RttEstimator {
     /// The smoothed round-trip times of the individual peers whose responses take more than two thirds of the
     /// default timeout.
     slow_peer_rtts: BTreeMap<NodeId, Duration>,
+    pub congestion: Congestion,
 }
 
 impl RttEstimator {
@@ -25,11 +27,18 @@ impl RttEstimator {
         self.smoothed_rtt
     }
 
+    /// Returns the time that a response from the node `id` is expected to take, including that in queues.
+    pub(crate) fn peer_rtt(&self, id: NodeId) -> Duration {
+        let measured_rtt = self.slow_peer_rtts.get(&id).copied().or(self.smoothed_rtt);
+        measured_rtt.unwrap_or_default().max(self.congestion.min_rtt(id))
+    }
+
     /// Records that the node `id` responded after `rtt`. Responses that arrive after their timeout count too.
     pub(crate) fn record_sample(&mut self, id: NodeId, rtt: Duration, interval: Duration) {
         // Cap the sample, so that a peer that was paused for a long time does not cause an equally long
         // timeout.
         let rtt = rtt.min(interval.max(Duration::from_secs(1)));
+        self.congestion.record_sample(id, rtt);
         // A single late response should barely move the shared estimate. Many late responses still do.
         let capped_rtt = rtt.min(self.response_timeout(None, interval));
         self.smoothed_rtt = Some(

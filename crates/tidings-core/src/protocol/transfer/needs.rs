@@ -48,6 +48,9 @@ struct Need {
     sources: fetches::Sources,
     lag: Option<lag::Lag>,
     pull: Option<pulls::Pull>,
+    /// When the update that follows the replica was last requested. This outlasts a `pull` that the response
+    /// has ended, because the next offer would only bring the same response.
+    pulled_at: Option<Moment>,
     fetch: Option<fetches::FetchTarget>,
     health_poll: Option<health_polls::HealthPoll>,
     doubt: Option<staleness::ReplicaLag>,
@@ -93,6 +96,7 @@ impl Needs {
     pub(crate) fn on_update(&mut self, cluster: &Cluster, owner: NodeId, now: Moment) {
         self.update(owner, |need| {
             need.drop_reached_targets(owner, cluster, now);
+            need.pulled_at = None;
             if let Some(pull) = &mut need.pull {
                 pull.on_progress(now);
             }

@@ -166,17 +166,25 @@ impl Scheduler {
     }
 
     /// Closes a fetch whose source `peer` has told this node to wait `until` later. Another peer is receiving
-    /// the same state, and will become a source.
-    pub(crate) fn postpone(&mut self, id: FetchId, peer: NodeId, until: Moment, now: Moment) {
+    /// the same state, and will become a source. Returns the subjects of the closed fetch.
+    pub(crate) fn postpone(
+        &mut self,
+        id: FetchId,
+        peer: NodeId,
+        until: Moment,
+        now: Moment,
+    ) -> BTreeSet<Subject> {
         if self.fetches().any(|fetch| (fetch.id, fetch.route.peer) == (id, peer))
             && let Some(fetch) = self.on_end(id, FetchEnd::Failed, now)
         {
             self.actions.push(Action::Close(id));
-            for subject in fetch.subjects {
+            for &subject in &fetch.subjects {
                 self.postponed_until.insert((peer, subject), until);
                 self.search_early(subject, now);
             }
+            return fetch.subjects;
         }
+        BTreeSet::new()
     }
 
     /// Records that all the bytes of a fetch so far have been processed, so closing it would lose nothing.

@@ -70,6 +70,7 @@ fn sections_encode_to_and_decode_from_the_golden_bytes() {
         ("last_chunk", last_chunk),
         ("progress", response(TransferSection::Progress(progress))),
         ("wait", response(TransferSection::Wait { fetch: FETCH, delay: Duration::from_secs(2) })),
+        ("congested", response(TransferSection::Congested)),
     ] {
         let bytes = codec.encode_envelope(&envelope);
         let (message, section) = bytes.split_at(codec.encode(&envelope.message).len());

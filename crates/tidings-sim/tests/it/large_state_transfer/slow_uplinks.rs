@@ -85,6 +85,21 @@ fn fast_owner_serves_many_slow_receivers_at_once() {
     });
 }
 
+/// No peer chooses a departed node for a gossip round, and none can pass on its state yet.
+#[test]
+fn slow_receivers_find_an_owner_that_has_returned() {
+    assert_runs_within(2 * ONE_COPY, |sim| {
+        let nodes = start_with_large_owner(sim, 16);
+        for &node in &nodes[1..] {
+            sim.network.limit_bandwidth(Links::ToAny([node].into()), kbit_per_second(256));
+        }
+        sim.leave(nodes[0]);
+        sim.run(5 * SECOND);
+        restart_with_marker(sim, nodes[0]);
+        time_until_marker(sim, nodes[0], &nodes)
+    });
+}
+
 #[test]
 fn peers_without_another_source_are_all_served() {
     assert_runs_within(7 * ONE_COPY, |sim| {

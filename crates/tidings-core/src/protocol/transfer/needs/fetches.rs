@@ -89,6 +89,16 @@ impl Needs {
         self.update(source.held.id, |need| need.sources.insert(source));
     }
 
+    /// Records that `peer`, if it is a source of `subject`, has just confirmed that.
+    pub(crate) fn refresh_source(&mut self, subject: Subject, peer: NodeId, now: Moment) {
+        let Some(&source) = self.sources(subject).iter().find(|source| source.peer == peer) else { return };
+        let source = Source { heard_at: now, ..source };
+        match subject {
+            Subject::Owner(_) => self.add_source(source),
+            Subject::Everything => self.request_full_fetch(source),
+        }
+    }
+
     /// Forgets that `peer` is a source of `subject`, until the peer says so again. Returns whether other
     /// sources remain.
     pub(crate) fn remove_source(&mut self, subject: Subject, peer: NodeId) -> bool {

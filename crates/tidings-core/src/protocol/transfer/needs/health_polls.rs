@@ -5,8 +5,11 @@
 //! turn, so that one that is slow, unreachable or of an earlier release delays a notice by just one period.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::Needs;
+use crate::protocol::peers::congestion::Congestion;
+use crate::protocol::peers::rtt::RttEstimator;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
@@ -55,13 +58,20 @@ impl HealthPoll {
         self.sources.iter().any(|(_, revision)| Some(*revision) > held.known_revision())
     }
 
+    /// Returns the period at which the quickest source can respond before its next turn.
+    fn min_period(&self, rtts: &RttEstimator) -> Duration {
+        let shortest_rtt =
+            self.sources.iter().map(|&(peer, _)| rtts.peer_rtt(peer)).min().unwrap_or_default();
+        shortest_rtt / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX)
+    }
+
     fn on_response(&mut self) {
         self.unanswered_requests = 0;
     }
 
     /// Takes the next step for a node that has the health keys up to `held`. `is_lagging` says that the replica
     /// is already known to be behind them, so that waiting for it is pointless.
-    fn step(&mut self, held: Revision, is_lagging: bool) -> PollStep {
+    fn step(&mut self, held: Revision, is_lagging: bool, congestion: &Congestion) -> PollStep {
         self.sources.retain(|(_, revision)| *revision > held);
         let Some(newest) = self.sources.iter().map(|(_, revision)| *revision).max() else {
             return PollStep::End;
@@ -71,6 +81,11 @@ impl HealthPoll {
         }
         if std::mem::replace(&mut self.awaited, newest) <= held && !is_lagging {
             return PollStep::Wait;
+        }
+        if self.unanswered_requests == 0 {
+            // A congested source is spared for as long as the others respond.
+            let index = self.sources.iter().position(|&(peer, _)| !congestion.is_peer_congested(peer));
+            self.sources.rotate_left(index.unwrap_or(0));
         }
         self.unanswered_requests += 1;
         let (peer, _) = self.sources[0];
@@ -119,13 +134,15 @@ impl Needs {
         owner: NodeId,
         held: Revision,
         is_lagging: bool,
-        next_due_at: Moment,
+        now: Moment,
+        period: Duration,
+        rtts: &RttEstimator,
     ) -> Option<NodeId> {
         let mut peer_to_ask = None;
         self.update(owner, |need| {
             let Some(poll) = &mut need.health_poll else { return };
-            poll.due_at = next_due_at;
-            match poll.step(held, is_lagging) {
+            poll.due_at = now + period.max(poll.min_period(rtts));
+            match poll.step(held, is_lagging, &rtts.congestion) {
                 PollStep::Ask(peer) => peer_to_ask = Some(peer),
                 PollStep::Wait => {}
                 PollStep::End => need.health_poll = None,

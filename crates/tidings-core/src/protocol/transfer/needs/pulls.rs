@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Needs, raise_target};
+use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::{MAX_TRACKED_OWNERS, OfferingPeer, RumorClass};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -38,22 +39,37 @@ impl Pull {
     }
 }
 
+/// Returns when `peer` may be asked for an update that was last requested at `pulled_at`. Asking before it could
+/// have responded would fill a slow link with copies.
+fn earliest_request_at(pulled_at: Option<Moment>, peer: &OfferingPeer, rtts: &RttEstimator) -> Moment {
+    pulled_at.map_or(Moment::default(), |at| at + rtts.peer_rtt(peer.id) * 3 / 2)
+}
+
 impl Needs {
     /// Records that `offerer` has offered `offered_entry`, which is newer than the local replica. Returns
-    /// whether to request the update now, in which case a retry is scheduled for `retry_at`. Returns `false`
-    /// if a request is already pending, or if too many updates are awaited.
+    /// whether to request the update now, in which case a retry is scheduled after `retry_delay`. Returns `false`
+    /// if a request is pending or was too recent, or if too many updates are awaited.
     pub(crate) fn record_offer(
         &mut self,
         class: RumorClass,
         offered_entry: &DigestEntry,
         offerer: OfferingPeer,
-        retry_at: Moment,
+        now: Moment,
+        retry_delay: Duration,
+        rtts: &RttEstimator,
     ) -> bool {
         let is_new = !self.is_update_awaited(offered_entry.id);
         if is_new && self.pull_count() >= MAX_TRACKED_OWNERS {
             return false;
         }
+        let mut should_request = false;
         self.update_or_insert(offered_entry.id, |need| {
+            let earliest_at = earliest_request_at(need.pulled_at, &offerer, rtts);
+            should_request = is_new && earliest_at <= now;
+            if should_request {
+                need.pulled_at = Some(now);
+            }
+            let retry_at = earliest_at.max(now + retry_delay);
             let pull = need.pull.get_or_insert(Pull {
                 class,
                 target: *offered_entry,
@@ -61,6 +77,8 @@ impl Needs {
                 request_count: 1,
                 next_request_at: retry_at,
             });
+            // The pull may be waiting for a slower peer.
+            pull.next_request_at = pull.next_request_at.min(retry_at);
             if class == RumorClass::MembershipAndKeys {
                 pull.class = class;
             }
@@ -73,7 +91,7 @@ impl Needs {
                 pull.offering_peers.push(offerer);
             }
         });
-        is_new
+        should_request
     }
 
     /// Returns whether this node is waiting for an update of `owner` that a rumor with the exchange id
@@ -103,6 +121,7 @@ impl Needs {
         now: Moment,
         retry_delay: Duration,
         max_requests: u32,
+        rtts: &RttEstimator,
     ) -> RequestsByOfferingPeer {
         let due_entries = self.pull_schedule.iter().take_while(|(request_at, _)| *request_at <= now);
         let mut due_owners: Vec<_> = due_entries.map(|&(_, owner)| owner).collect();
@@ -117,6 +136,13 @@ impl Needs {
                     return;
                 }
                 pull.offering_peers.rotate_left(1);
+                let earliest_at = |peer: &OfferingPeer| earliest_request_at(need.pulled_at, peer, rtts);
+                let Some(index) = pull.offering_peers.iter().position(|peer| earliest_at(peer) <= now) else {
+                    pull.next_request_at = pull.offering_peers.iter().map(earliest_at).min().unwrap_or(now);
+                    return;
+                };
+                pull.offering_peers.rotate_left(index);
+                need.pulled_at = Some(now);
                 requests.entry((pull.offering_peers[0], pull.class)).or_default().push(owner);
                 pull.next_request_at = now + retry_delay + retry_delay * pull.request_count / 4;
                 pull.request_count += 1;

@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use super::fetches::{Bulk, Source};
 use super::*;
+use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::{MAX_TRACKED_OWNERS, OfferingPeer, RumorClass};
 use crate::protocol::transfer::scheduler::Subject;
 use crate::state::cluster::tests::{delta_with_one_write, single_node_cluster};
@@ -9,9 +10,26 @@ use crate::types::snapshot::MemberState;
 
 const RETRY_DELAY: Duration = Duration::from_millis(15);
 const CLASS: RumorClass = RumorClass::MembershipAndKeys;
+const SLOW_PEER: u16 = 9;
 
 fn offering_peer(port: u16) -> OfferingPeer {
-    OfferingPeer { address: ([10, 0, 0, 1], port).into(), offer_token: port.into(), is_validated: true }
+    let address = ([10, 0, 0, 1], port).into();
+    OfferingPeer { id: NodeId(port.into()), address, offer_token: port.into(), is_validated: true }
+}
+
+/// Returns round-trip times of almost a second for the [`SLOW_PEER`], and of a few milliseconds for the others.
+fn rtts() -> RttEstimator {
+    let mut rtts = RttEstimator::default();
+    for (peer, millis, count) in [(1, 1, 1), (SLOW_PEER, 1_000, 4), (1, 1, 40)] {
+        for _ in 0..count {
+            rtts.record_sample(NodeId(peer.into()), Duration::from_millis(millis), Duration::from_secs(1));
+        }
+    }
+    rtts
+}
+
+fn offer(needs: &mut Needs, entry: &DigestEntry, peer: u16, millis: u64) -> bool {
+    needs.record_offer(CLASS, entry, offering_peer(peer), at_millis(millis), RETRY_DELAY, &rtts())
 }
 
 fn source(peer: u64, held: DigestEntry) -> Source {
@@ -35,16 +53,55 @@ fn apply(needs: &mut Needs, cluster: &mut Cluster, version: u64, now: Moment) {
 #[test]
 fn update_requests_rotate_among_offering_peers_until_retry_limit() {
     let mut needs = Needs::default();
-    assert!(needs.record_offer(CLASS, &version(2), offering_peer(1), at_millis(15)));
-    assert!(!needs.record_offer(CLASS, &version(2), offering_peer(2), at_millis(16)));
-    assert!(needs.poll_due_update_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
+    assert!(offer(&mut needs, &version(2), 1, 0));
+    assert!(!offer(&mut needs, &version(2), 2, 1));
+    assert!(needs.poll_due_update_requests(at_millis(14), RETRY_DELAY, 3, &rtts()).is_empty());
     for (now, expected_port) in [(15, 2), (34, 1)] {
-        let requests = needs.poll_due_update_requests(at_millis(now), RETRY_DELAY, 3);
+        let requests = needs.poll_due_update_requests(at_millis(now), RETRY_DELAY, 3, &rtts());
         assert_eq!(requests, BTreeMap::from([((offering_peer(expected_port), CLASS), vec![version(2).id])]));
     }
-    assert!(needs.poll_due_update_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
+    assert!(needs.poll_due_update_requests(at_millis(57), RETRY_DELAY, 3, &rtts()).is_empty());
     assert!(needs.by_owner.is_empty(), "it is given up");
     assert_eq!(needs.next_pull_at(), None);
+}
+
+#[test]
+fn slow_peer_is_asked_once_per_round_trip_but_delays_no_other() {
+    let mut needs = Needs::default();
+    let asked_at = |needs: &mut Needs, millis| {
+        let requests = needs.poll_due_update_requests(at_millis(millis), RETRY_DELAY, 12, &rtts());
+        Vec::from_iter(requests.keys().map(|(peer, _)| peer.address.port()))
+    };
+    needs.record_lag(version(2), at_millis(0));
+    assert!(offer(&mut needs, &version(2), SLOW_PEER, 0));
+    assert!((1..1_000).all(|millis| asked_at(&mut needs, millis).is_empty()));
+    // The response says that the update is too large for a datagram.
+    needs.stop_awaiting_update(version(2).id);
+    assert!(!offer(&mut needs, &version(3), SLOW_PEER, 1_000));
+    assert_eq!(asked_at(&mut needs, 1_500), [SLOW_PEER]);
+    assert!(asked_at(&mut needs, 1_600).is_empty());
+    offer(&mut needs, &version(3), 1, 1_600);
+    assert_eq!(asked_at(&mut needs, 1_615), [1]);
+}
+
+#[test]
+fn health_polls_slow_down_only_if_all_sources_are_slow() {
+    for (peers, expected_count) in [(&[SLOW_PEER][..], 2), (&[SLOW_PEER, 1], 6)] {
+        let mut needs = Needs::default();
+        for &peer in peers {
+            needs.poll_health(NodeId(peer.into()), &version(2), at_millis(0));
+        }
+        let held = (version(1).generation, version(1).max);
+        let mut request_count = 0;
+        for now in (0..1_500).step_by(125).map(at_millis) {
+            for owner in needs.due_health_polls(now) {
+                let peer =
+                    needs.step_health_poll(owner, held, true, now, Duration::from_millis(250), &rtts());
+                request_count += usize::from(peer.is_some());
+            }
+        }
+        assert_eq!(request_count, expected_count);
+    }
 }
 
 #[test]
@@ -54,7 +111,7 @@ fn each_reason_ends_at_its_own_target() {
     let subject = Subject::Owner(version(1).id);
     needs.set_join_targets([version(1)]);
     needs.set_join_targets([version(3)]);
-    needs.record_offer(CLASS, &version(2), offering_peer(1), at_millis(15));
+    offer(&mut needs, &version(2), 1, 0);
     needs.request_fetch(source(1, version(3)), Bulk::Oversized);
     needs.add_source(source(2, version(2)));
     assert!(!needs.has_reached_join_targets());
@@ -96,7 +153,7 @@ fn claims_about_unknown_owners_fill_a_bounded_table() {
     let cluster = single_node_cluster("bob", 9);
     for id in 0..3_000 {
         let entry = DigestEntry { id: NodeId(id), ..version(1) };
-        needs.record_offer(CLASS, &entry, offering_peer(1), at_millis(1));
+        offer(&mut needs, &entry, 1, 0);
         needs.request_fetch(source(id, entry), Bulk::Oversized);
         needs.request_full_fetch(source(id, entry));
         needs.add_source(source(id, entry));

@@ -70,13 +70,20 @@ impl Contender {
             unapplied_bytes: 0,
             total_bytes: 0,
             last_bytes_at: now,
-            next_report_at: now + 2 * REPORT_INTERVAL + SLOW_START_ROUND_TRIPS * round_trip_time,
+            next_report_at: now + first_report_delay(round_trip_time),
             useful_at: None,
             unneeded_since: None,
         }
     }
 
     pub(super) fn on_bytes(&mut self, len: usize, now: Moment) {
+        if self.total_bytes == 0 {
+            // The estimate for all peers includes the queues of other transfers. A stream's first bytes have
+            // taken at least two round trips to its own source.
+            let round_trip_time = now.since(self.started_at) / 2;
+            self.next_report_at =
+                self.next_report_at.min(self.started_at + first_report_delay(round_trip_time));
+        }
         self.last_bytes_at = now;
         self.measured_bytes = self.measured_bytes.saturating_add(len);
         self.unapplied_bytes = self.unapplied_bytes.saturating_add(len);
@@ -273,6 +280,10 @@ impl Race {
         self.measured_since = now;
         self.was_last_trial_free = was_free;
     }
+}
+
+fn first_report_delay(round_trip_time: Duration) -> Duration {
+    2 * REPORT_INTERVAL + SLOW_START_ROUND_TRIPS * round_trip_time
 }
 
 fn doubled_wait(doublings: u32) -> Duration {

@@ -1,7 +1,7 @@
 //! The competition between the peers that fetch one owner's state from this node.
 //!
 //! A node cannot tell a slow uplink from slow receivers without serving more of them. It begins with one place,
-//! adds more as long as that does not slow the fastest upload down, and otherwise goes back.
+//! adds more as long as the total speed grows with them, and otherwise goes back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,23 @@ use crate::types::time::Moment;
 use crate::wire::transfer_section::FetchId;
 
 /// The time over which speeds are measured.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which no place is added after uploads have slowed each other down. It grows each time that this
-/// happens again, up to twice as long while an untried peer is waiting, and otherwise six times.
-const GROWTH_PAUSE: Duration = Duration::from_secs(2);
-/// The share of its recent speed below which the fastest upload counts as slowed down by the others.
-const MIN_SPEED_SHARE: f64 = 0.8;
-/// How many times as fast as the fastest one all uploads must be to show that the receivers are the bottleneck.
-const MIN_SPEEDUP: f64 = 1.6;
+/// happens again, up to three times as long.
+const GROWTH_PAUSE: Duration = Duration::from_secs(4);
+/// The speed that each further upload must add, as a share of the fastest peer's, for the uplink not to count as
+/// full. On a full uplink it adds nothing, whereas losses can cost a slow receiver half of its speed.
+const MIN_GAIN: f64 = 0.4;
+/// The same for the receivers to count as the bottleneck.
+const CLEAR_GAIN: f64 = 0.6;
+/// The share of the fastest peer's speed that one upload must keep for a newcomer to get a second review.
+const MIN_SPEED_SHARE: f64 = 0.75;
+/// The factor by which the total speed may rise between two reviews, and still count as steady.
+const MAX_STEADY_RISE: f64 = 1.4;
+/// How many times as fast as a single upload the refused fetches must have been, for all peers to get a trial.
+const MIN_REFUSED_SPEEDUP: f64 = 2.0;
+/// The bytes that they must have received. Even a slow uplink lets a short burst through.
+const MIN_REFUSED_BYTES: usize = 64 << 10;
 /// The time for which a place is reserved for a fetch that has not reported yet.
 const RESERVATION_TIME: Duration = Duration::from_millis(1_500);
 /// The time without a report after which a peer loses its place.
@@ -37,6 +46,13 @@ pub(super) struct Places {
     waiting: BTreeMap<NodeId, WaitingPeer>,
     place_count: usize,
     reviewed_at: Moment,
+    /// The highest speed of any peer since one was last served alone, in bytes per second. Uploads that began side
+    /// by side never show how fast one of them could be.
+    best_peak_rate: f64,
+    /// The bytes that fetches have received before they were refused a place, since the last review.
+    refused_bytes: usize,
+    /// The highest total speed of such fetches since a place was last added, in bytes per second.
+    refused_rate: f64,
     shrunk_at: Option<Moment>,
     shrink_count: u32,
 }
@@ -63,7 +79,9 @@ struct Upload {
     turn_bytes: usize,
     /// The time and the `turn_bytes` from which the next review measures.
     mark: (Moment, usize),
-    /// The speed that the peer has recently shown, in bytes per second.
+    /// The bytes per second in the last review.
+    last_rate: Option<f64>,
+    /// The highest speed that the peer has recently sustained, in bytes per second.
     peak_rate: f64,
 }
 
@@ -77,11 +95,18 @@ enum UploadState {
 }
 
 impl Upload {
-    /// Returns the bytes per second since the last call.
-    fn take_rate(&mut self, now: Moment) -> f64 {
-        let end = self.heard_at.max(now - REVIEW_INTERVAL / 2);
+    /// Returns the bytes per second since the last call, and updates the peak. The peak falls only while the
+    /// upload `is_alone`, because otherwise the others may be what slows it down.
+    fn take_rate(&mut self, is_alone: bool, now: Moment) -> f64 {
+        let end = self.heard_at.max(now - REVIEW_INTERVAL / 4);
         let (start, start_bytes) = std::mem::replace(&mut self.mark, (end, self.turn_bytes));
-        (self.turn_bytes - start_bytes) as f64 / end.since(start).max(REVIEW_INTERVAL / 4).as_secs_f64()
+        let rate =
+            (self.turn_bytes - start_bytes) as f64 / end.since(start).max(REVIEW_INTERVAL / 2).as_secs_f64();
+        // After a loss, TCP holds back seconds of data and then delivers it at once, which is no real peak.
+        let sustained_rate = self.last_rate.replace(rate).map_or(rate, |last_rate| last_rate.min(rate));
+        let peak_rate = if is_alone { (7.0 * self.peak_rate + rate) / 8.0 } else { self.peak_rate };
+        self.peak_rate = peak_rate.max(sustained_rate);
+        rate
     }
 
     /// Estimates the seconds until the peer's turn ends. A peer whose turn is over ranks last.
@@ -148,6 +173,7 @@ impl Places {
             reported_bytes: 0,
             turn_bytes: 0,
             mark: (now, 0),
+            last_rate: None,
             peak_rate: 0.0,
         };
         self.uploads.insert(peer, upload);
@@ -167,12 +193,11 @@ impl Places {
         upload.reported_bytes = upload.reported_bytes.max(bytes);
         if upload.state == UploadState::Starting && placed_count < self.place_count {
             upload.state = UploadState::Placed;
-            upload.turn_bytes = 0;
-            upload.mark = (now, 0);
             // The newcomer needs some time before it can be compared.
-            self.reviewed_at = self.reviewed_at.max(now - REVIEW_INTERVAL / 4);
+            self.reviewed_at = self.reviewed_at.max(now - REVIEW_INTERVAL / 2);
         } else if upload.state == UploadState::Starting {
             upload.state = UploadState::Dismissed;
+            self.refused_bytes = self.refused_bytes.saturating_add(bytes);
         }
         self.review(now);
         let is_dismissed = self.uploads.get(&peer)?.state == UploadState::Dismissed;
@@ -189,10 +214,6 @@ impl Places {
 
     fn placed_count(&self) -> usize {
         self.uploads.values().filter(|upload| upload.state == UploadState::Placed).count()
-    }
-
-    fn is_untried_peer_waiting(&self) -> bool {
-        self.waiting.values().any(|waiting| waiting.speed == Speed::Unknown)
     }
 
     fn has_place_for(&self, peer: NodeId, speed: Speed, now: Moment) -> bool {
@@ -231,30 +252,41 @@ impl Places {
         }
         self.reviewed_at = now;
         self.expire(now);
-        let pause = GROWTH_PAUSE * self.shrink_count.min(if self.is_untried_peer_waiting() { 2 } else { 6 });
-        // Fetches without a place take bandwidth too, and would make the others seem slower than they are.
-        let is_undisturbed = self.uploads.values().all(|upload| {
-            upload.state == UploadState::Placed || now.since(upload.heard_at) > REVIEW_INTERVAL
-        });
+        let pause = GROWTH_PAUSE * self.shrink_count.min(3);
+        let refused_bytes = std::mem::take(&mut self.refused_bytes);
+        if refused_bytes >= MIN_REFUSED_BYTES {
+            self.refused_rate = self.refused_rate.max(refused_bytes as f64 / REVIEW_INTERVAL.as_secs_f64());
+        }
         let mut placed: Vec<_> =
             self.uploads.values_mut().filter(|upload| upload.state == UploadState::Placed).collect();
-        let mut total_rate = 0.0;
-        let mut best_rate = 0.0;
-        let mut best_peak_rate = 0.0;
-        for upload in &mut placed {
-            let rate = upload.take_rate(now);
-            total_rate += rate;
-            best_rate = rate.max(best_rate);
-            best_peak_rate = upload.peak_rate.max(best_peak_rate);
-            upload.peak_rate = rate.max((7.0 * upload.peak_rate + rate) / 8.0);
-        }
-        if placed.len() < 2 || best_rate >= MIN_SPEED_SHARE * best_peak_rate {
+        let is_alone = placed.len() == 1;
+        let has_newcomer = placed.iter().any(|upload| upload.last_rate.is_none());
+        let earlier_total_rate: f64 = placed.iter().filter_map(|upload| upload.last_rate).sum();
+        let mut total_rate: f64 = placed.iter_mut().map(|upload| upload.take_rate(is_alone, now)).sum();
+        // A peak lags one period behind, which would make an upload that is still speeding up look slow.
+        let mean_rate = total_rate / placed.len().max(1) as f64;
+        let min_peak_rate = if is_alone { mean_rate } else { mean_rate.max(self.best_peak_rate) };
+        let best_peak_rate = placed.iter().map(|upload| upload.peak_rate).fold(min_peak_rate, f64::max);
+        self.best_peak_rate = best_peak_rate;
+        let further_count = placed.len().saturating_sub(1) as f64;
+        let reaches = |gain: f64| total_rate >= best_peak_rate * (1.0 + gain * further_count);
+        if placed.len() < 2 || reaches(MIN_GAIN) {
             let may_grow = self.shrunk_at.is_none_or(|at| now.since(at) >= pause);
-            if may_grow && total_rate > MIN_SPEEDUP * best_peak_rate.max(best_rate) {
+            // The next trial is judged by this speed, which refused fetches would lower and a burst would raise.
+            let is_steady =
+                refused_bytes == 0 && (!is_alone || total_rate <= MAX_STEADY_RISE * earlier_total_rate);
+            if may_grow && placed.len() > 1 && reaches(CLEAR_GAIN) {
                 self.place_count = placed.len() * placed.len();
-            } else if may_grow && is_undisturbed {
-                self.place_count = placed.len() + 1;
+            } else if may_grow && is_steady {
+                let refused_rate = std::mem::take(&mut self.refused_rate);
+                let is_uplink_fast = is_alone && refused_rate > MIN_REFUSED_SPEEDUP * best_peak_rate;
+                self.place_count = if is_uplink_fast { MAX_PEERS } else { placed.len() + 1 };
             }
+            return;
+        }
+        // A new stream often stalls after its first losses, which does no harm while another runs at full speed.
+        let full_rate = Some(MIN_SPEED_SHARE * best_peak_rate);
+        if has_newcomer && placed.iter().any(|upload| upload.last_rate >= full_rate) {
             return;
         }
         // Keep the most promising peers, one fewer than the uplink seems to serve at full speed. The peak may

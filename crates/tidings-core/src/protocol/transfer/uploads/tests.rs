@@ -49,8 +49,8 @@ fn fast_uplink_serves_all_slow_peers() {
 
 #[test]
 fn stalled_peer_loses_its_place() {
-    let served = serve(8_000, |tick| vec![if tick < 16 { 8_000 } else { 0 }, 8_000], 40);
-    assert_eq!([&served[15], &served[39]], [&[0], &[1]]);
+    let served = serve(8_000, |tick| vec![if tick < 8 { 8_000 } else { 0 }, 8_000], 32);
+    assert_eq!([&served[7], &served[31]], [&[0], &[1]]);
 }
 
 #[test]
@@ -73,4 +73,39 @@ fn small_fetches_and_fast_peers_never_wait() {
 fn bad_first_measurement_is_corrected() {
     let served = serve(8_000, |tick| vec![if tick < 12 { 1_000 } else { 8_000 }; 8], 120);
     assert!(served[40..].iter().any(|peers| peers.len() == 1), "{served:?}");
+}
+
+/// After a loss, TCP delivers nothing for a while, and then all that it has held back.
+#[test]
+fn bursts_of_slow_peers_do_not_cost_them_their_places() {
+    let downlink = |tick: u32, peer: u32| match (tick + 5 * peer) % 24 {
+        0..7 => 100,
+        7 => 55_000,
+        _ => 7_000,
+    };
+    let served = serve(1_000_000, |tick| (0..12).map(|peer| downlink(tick, peer)).collect(), 200);
+    assert!(served[80..].iter().all(|peers| peers.len() == 12), "{served:?}");
+}
+
+#[test]
+fn refused_fetches_show_that_the_uplink_is_fast() {
+    let served = serve(1_000_000, |tick| vec![if tick < 2 { 30_000 } else { 7_000 }; 12], 36);
+    assert_eq!(served[35].len(), 12, "{served:?}");
+}
+
+#[test]
+fn burst_of_the_first_peer_does_not_spoil_the_trial_of_the_second() {
+    let first_downlink = |tick| match tick {
+        0..10 => 1_000,
+        10..18 => 13_000,
+        _ => 7_000,
+    };
+    let served = serve(1_000_000, |tick| vec![first_downlink(tick), 7_000], 80);
+    assert!(served[30..].iter().all(|peers| peers.len() == 2), "{served:?}");
+}
+
+#[test]
+fn newcomer_may_stall_while_the_first_peer_keeps_its_speed() {
+    let served = serve(1_000_000, |tick| vec![7_000, if tick < 26 { 1_000 } else { 7_000 }], 80);
+    assert!(served[22..].iter().all(|peers| peers.len() == 2), "{served:?}");
 }

@@ -1,0 +1,40 @@
+//! Sends and receives the notices with which a node on a full link asks its peers to send less.
+
+use super::Gossiper;
+use crate::types::node_name::NodeId;
+use crate::wire::message::Body;
+use crate::wire::transfer_section::TransferSection;
+use crate::wire::transport::DatagramMetadata;
+
+impl Gossiper {
+    /// Records a notice in the `received` datagram, or answers the datagram with one if its sender could send less.
+    pub(super) fn exchange_congestion_notices(
+        &mut self,
+        received: &DatagramMetadata,
+        body: &Body,
+        transfer: Option<&TransferSection>,
+    ) {
+        let &DatagramMetadata { now, source_address: from, sender, .. } = received;
+        if !matches!(body, Body::Rumor(_) | Body::Ask(_) | Body::Ack2(_))
+            || !self.routes().is_live_at(sender.id, from)
+        {
+            return;
+        }
+        if transfer == Some(&TransferSection::Congested) {
+            self.rtt_estimator.congestion.on_notice(sender.id);
+        } else if (matches!(body, Body::Rumor(_)) || self.address_validator.is_validated(from, now.moment))
+            && self.rtt_estimator.congestion.try_notify(sender.id)
+        {
+            self.send_transfer_section(from, TransferSection::Congested);
+        }
+    }
+
+    /// Returns how many datagrams an exchange with `peer` may take beyond the usual ones.
+    pub(super) fn extra_datagrams_for(&self, peer: NodeId) -> usize {
+        if self.rtt_estimator.congestion.is_path_congested(peer) {
+            0
+        } else {
+            self.round_budget.extra_datagrams
+        }
+    }
+}

@@ -9,7 +9,7 @@ use super::cluster_model::ClusterModel;
 use super::data_volume::Transfer;
 use super::link_capacity::Bottleneck;
 use crate::fault_plan::SHORT_GRACE_SECS;
-use crate::run_history::ClusterCondition::ShortRetention;
+use crate::run_history::ClusterCondition::{MessageBurst, ShortRetention};
 use crate::run_history::{HOSTS, Node};
 use crate::time_set::{ElapsedSecs, Span, TimeSet};
 
@@ -17,19 +17,27 @@ use crate::time_set::{ElapsedSecs, Span, TimeSet};
 const STEP_SECS: f64 = 0.1;
 
 impl ClusterModel<'_> {
-    /// Returns the times at which no other node can have all the data of the host `owner` yet. Its peers then
-    /// have no other source, so they share the owner's link.
+    /// Returns the times at which no other node can have all the data of the host `owner` yet.
     pub(super) fn upload_backlog(&self, owner: Node) -> TimeSet {
         let timeline = &self.nodes[&owner];
         let mut transfers: Vec<_> = self.volumes[&owner].writes().collect();
         transfers.extend(self.whole_states(owner, timeline.restarts().spans().map(|restart| restart.start)));
         transfers.extend(self.catch_ups(owner, &timeline.isolated.union(&timeline.paused)));
+        let limited = self.capacity.limited_at(Bottleneck::Link(owner));
+        // Messages could expire, so nobody waits for a turn once they are part of the backlog.
+        let bursts = self.history.times(MessageBurst(owner)).intersection(&limited);
+        let rest_of_limit = |burst: Span| Some(Span { start: burst.start, ..limited.span_at(burst.start)? });
+        let without_turns =
+            timeline.on_previous_release.union(&bursts.spans().filter_map(rest_of_limit).collect());
         let rate_at = |time| {
             let peers =
                 self.nodes.iter().filter(|&(&node, peer)| node != owner && peer.process.contains(time));
-            self.capacity.rate_at(Bottleneck::Link(owner), time) / peers.count().max(1) as f64
+            let (relaying, others): (Vec<_>, Vec<_>) = peers.partition(|(_, peer)| {
+                peer.dependable_source.contains(time) && !without_turns.contains(time)
+            });
+            let copy_count = others.len() + relaying.len().min(1);
+            self.capacity.rate_at(Bottleneck::Link(owner), time) / copy_count.max(1) as f64
         };
-        let limited = self.capacity.limited_at(Bottleneck::Link(owner));
         self.busy_times(&limited, &transfers, rate_at, |time| self.volumes[&owner].state_bytes(time))
     }
 

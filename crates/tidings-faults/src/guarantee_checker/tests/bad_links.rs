@@ -51,8 +51,9 @@ fn a_write_waits_only_as_long_as_the_bytes_before_it_need() {
     assert_deadline(15.0 + 2.5, UpdatesPropagate, |secs_ago| {
         stale_read(&slow_observer, MessageBurst(OWNER), secs_ago)
     });
-    // Four peers share the owner's link.
-    assert_write_deadline(15.0 + 80.0, &slow(&[OWNER]));
+    assert_write_deadline(15.0 + 20.0, &slow(&[OWNER]));
+    // The previous release serves all four peers at once.
+    assert_write_deadline(15.0 + 80.0, &slow(&[OWNER]).with(PreviousRelease(OWNER), since(150.0)));
     let lossy = Scenario::new().with(PacketLoss, since(150.0)).with(LossPercent(3), since(150.0));
     assert_write_deadline(15.0 + 20.0, &lossy);
 }
@@ -143,7 +144,9 @@ fn health_waits_only_if_every_node_that_knows_runs_the_previous_release() {
 #[test]
 fn a_backlog_justifies_a_gap_only_if_it_outlasts_the_retention() {
     let accepts_gap = |node| {
-        let scenario = slow(&[node]).with(Ballast(OWNER), since(104.0));
+        // The previous release sends each peer its own copy, which makes a backlog at the owner long enough.
+        let scenario =
+            slow(&[node]).with(PreviousRelease(OWNER), since(NOW)).with(Ballast(OWNER), since(104.0));
         accepts_deliveries(&scenario, &[Message(0), Gap(Some(2)), Message(3)])
     };
     assert!(accepts_gap(OWNER));

@@ -177,8 +177,10 @@ impl FetchPlanner<'_> {
         if !self.needs.take_fetch_changes() && !is_due {
             return Vec::new();
         }
-        let smoothed_rtt = self.rtt_estimator.smoothed_rtt().unwrap_or_default();
-        let demand = Demand {
+        let congestion = &self.rtt_estimator.congestion;
+        // A joining node has few samples, and the first may come from the very peer that should be challenged.
+        let rtt = if self.has_joined { self.rtt_estimator.smoothed_rtt() } else { congestion.base_rtt() };
+        let mut demand = Demand {
             routes: self
                 .needs
                 .subjects_to_fetch()
@@ -190,8 +192,11 @@ impl FetchPlanner<'_> {
                 .filter(|subject| subject.owner().is_some_and(|owner| self.needs.is_oversized(owner)))
                 .collect(),
             is_joining: !self.has_joined,
-            round_trip_time: smoothed_rtt.max(self.rtt_estimator.congestion.own_link_rtt()),
+            round_trip_time: rtt.unwrap_or_default().max(congestion.own_link_rtt()),
         };
+        if congestion.is_own_link_congested() {
+            demand.defer_oversized();
+        }
         self.scheduler.plan(now.moment, &demand)
     }
 

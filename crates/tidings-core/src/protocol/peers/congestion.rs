@@ -90,6 +90,11 @@ impl Congestion {
         });
     }
 
+    /// Returns the round-trip time to the quickest peer, or `None` before the first response.
+    pub(crate) fn base_rtt(&self) -> Option<Duration> {
+        self.base_rtt
+    }
+
     /// Returns the round-trip time over this node's link if that is congested, and otherwise zero.
     pub(crate) fn own_link_rtt(&self) -> Duration {
         if self.is_own_link_congested() { self.shared_rtt } else { Duration::ZERO }
@@ -99,7 +104,7 @@ impl Congestion {
         self.congested_peers.contains_key(&peer)
     }
 
-    fn is_own_link_congested(&self) -> bool {
+    pub(crate) fn is_own_link_congested(&self) -> bool {
         self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt) && self.is_lossy
     }
 

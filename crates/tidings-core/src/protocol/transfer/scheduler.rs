@@ -77,6 +77,13 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// Leaves out the oversized subjects while others are wanted, because they will probably be rejected again.
+    pub(crate) fn defer_oversized(&mut self) {
+        if self.routes.len() > self.oversized.len() {
+            self.routes.retain(|subject, _| !self.oversized.contains(subject));
+        }
+    }
+
     fn routes_to(&self, subject: Subject) -> impl Iterator<Item = Route> {
         self.routes.get(&subject).into_iter().flatten().copied()
     }
@@ -287,6 +294,7 @@ impl Scheduler {
             return;
         }
         let race = &mut self.races[index];
+        race.update_startup_time(demand.round_trip_time);
         let loser = match race.judge(now) {
             Verdict::Undecided => None,
             Verdict::ChallengerWins => race.promote_challenger(now),

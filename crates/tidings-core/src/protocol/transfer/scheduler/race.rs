@@ -163,8 +163,7 @@ pub(super) struct Race {
     pub measured_since: Moment,
     pub trial_ends_at: Moment,
     pub next_search_at: Moment,
-    /// The time that a new stream needs before it delivers. It is fixed when the race starts, because the
-    /// transfer itself fills queues and so inflates later round trips.
+    /// The time that a new stream needs before it delivers.
     startup_time: Duration,
     challenge_count: u32,
     search_count: u32,
@@ -191,6 +190,16 @@ impl Race {
 
     pub(super) fn fetches(&self) -> impl Iterator<Item = &PlannedFetch> {
         [&self.leader].into_iter().chain(&self.challenger).map(|contender| &contender.fetch)
+    }
+
+    /// Follows the estimate of the round-trip time. A rise counts only until the leader delivers, because the
+    /// transfer itself fills queues and so inflates later round trips.
+    pub(super) fn update_startup_time(&mut self, round_trip_time: Duration) {
+        let startup_time = STARTUP_ROUND_TRIPS * round_trip_time;
+        if startup_time < self.startup_time || self.leader.total_bytes <= MAX_SILENT_BYTES {
+            self.next_search_at = self.next_search_at + startup_time - self.startup_time;
+            self.startup_time = startup_time;
+        }
     }
 
     /// Returns until when this race may keep the place that is reserved for trials.

@@ -266,3 +266,41 @@ fn a_leader_at_200_kbit_per_second_is_challenged_every_five_seconds() {
         }
     }
 }
+
+/// Starts a race at a round trip of `first_millis`, which then becomes `later_millis`. Returns the milliseconds until
+/// the first challenge.
+fn millis_until_challenge(first_millis: u64, later_millis: u64, leader_bytes: usize) -> Option<u64> {
+    let routes = [(OWNERS[0], vec![route(0, Transport::Stream), route(1, Transport::Stream)])].into();
+    let mut demand =
+        Demand { routes, round_trip_time: Duration::from_millis(first_millis), ..Demand::default() };
+    let mut scheduler = Scheduler::default();
+    scheduler.plan(Moment::default(), &demand);
+    scheduler.on_bytes(FetchId(1), leader_bytes, Moment::default());
+    demand.round_trip_time = Duration::from_millis(later_millis);
+    (0..10_000).step_by(100).find(|&millis| {
+        let actions = scheduler.plan(Moment::default() + Duration::from_millis(millis), &demand);
+        actions.iter().any(|action| matches!(action, Action::Start(_)))
+    })
+}
+
+#[test]
+fn race_follows_the_round_trip_unless_its_own_data_inflates_it() {
+    assert_eq!(millis_until_challenge(1_000, 0, 5_000), Some(1_000));
+    assert_eq!(millis_until_challenge(0, 1_000, 0), Some(5_000));
+    assert_eq!(millis_until_challenge(0, 1_000, 5_000), Some(1_000));
+}
+
+#[test]
+fn deferred_fetch_of_an_oversized_owner_yields_only_to_other_subjects() {
+    let routes = vec![route(0, Transport::Stream)];
+    let mut demand = Demand { oversized: [OWNERS[0]].into(), ..Demand::default() };
+    let mut scheduler = Scheduler::default();
+    for (secs, owner, expected) in
+        [(0, OWNERS[0], [true, false]), (1, OWNERS[1], [true, true]), (2, OWNERS[0], [false, true])]
+    {
+        demand.routes.insert(owner, routes.clone());
+        demand.defer_oversized();
+        scheduler.plan(Moment::default() + Duration::from_secs(secs), &demand);
+        assert_eq!(OWNERS.map(|owner| scheduler.is_fetching(owner)), expected);
+    }
+}

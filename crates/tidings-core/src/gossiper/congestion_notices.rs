@@ -20,6 +20,7 @@ impl Gossiper {
         {
             return;
         }
+        self.rtt_estimator.congestion.on_rumor_bytes(received.datagram_len);
         if transfer == Some(&TransferSection::Congested) {
             self.rtt_estimator.congestion.on_notice(sender.id);
         } else if (matches!(body, Body::Rumor(_)) || self.address_validator.is_validated(from, now.moment))

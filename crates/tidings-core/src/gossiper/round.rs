@@ -121,7 +121,7 @@ impl Gossiper {
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
-        self.rtt_estimator.congestion.begin_round();
+        self.rtt_estimator.congestion.begin_round(self.scheduler.take_fetched_bytes());
         self.streams.expire(&self.cluster, now.moment);
         if self.streams.uploads.has_waiting_peers() {
             // These datagrams would send further copies over the busy uplink.

@@ -24,6 +24,10 @@ const MAX_UNANSWERED: usize = 16;
 const BASE_RTT_DRIFT: Duration = Duration::from_millis(2);
 /// The number of rounds in which a delay must be seen. The responses that waited out a pause end sooner.
 const MIN_DELAYED_ROUNDS: u32 = 2;
+/// The number of rounds in which rumors must outweigh a running fetch to count as starving it.
+const MIN_STARVED_ROUNDS: u32 = 3;
+/// The bytes of rumors per round below which they starve nothing.
+const MIN_STARVING_BYTES: usize = 4 << 10;
 /// The number of rounds for which a peer counts as congested after it has said so. If its queue fills up again
 /// afterwards, it needs about half as long to notice that.
 const NOTICE_ROUNDS: u32 = 8;
@@ -47,6 +51,9 @@ pub(crate) struct Congestion {
     answered_count: f64,
     lost_count: f64,
     is_lossy: bool,
+    /// The bytes that have arrived in this round, in messages of which peers could send fewer.
+    rumor_bytes: usize,
+    starved_rounds: u32,
     notified_peers: BTreeSet<NodeId>,
     /// The number of rounds for which each of these known nodes still counts as congested.
     congested_peers: BTreeMap<NodeId, u32>,
@@ -67,7 +74,7 @@ impl Congestion {
         self.answered_count = LOSS_DECAY * self.answered_count + 1.0;
         self.lost_count = LOSS_DECAY * self.lost_count + earlier_count as f64;
         let min_share = if self.is_own_link_congested() { MIN_LASTING_LOSS_SHARE } else { MIN_LOSS_SHARE };
-        self.is_lossy = self.lost_count >= min_share * (self.lost_count + self.answered_count);
+        self.is_lossy = self.loses(min_share);
     }
 
     pub(crate) fn record_sample(&mut self, peer: NodeId, rtt: Duration) {
@@ -81,7 +88,15 @@ impl Congestion {
         self.base_rtt.is_some_and(|base_rtt| rtt >= base_rtt + MIN_QUEUE_DELAY)
     }
 
-    pub(crate) fn begin_round(&mut self) {
+    pub(crate) fn on_rumor_bytes(&mut self, len: usize) {
+        self.rumor_bytes = self.rumor_bytes.saturating_add(len);
+    }
+
+    /// Ends a round in which fetches have brought `fetched_bytes`, or `None` if no fetch is running.
+    pub(crate) fn begin_round(&mut self, fetched_bytes: Option<usize>) {
+        let rumor_bytes = std::mem::take(&mut self.rumor_bytes);
+        let is_starved = fetched_bytes.is_some_and(|bytes| rumor_bytes > bytes.max(MIN_STARVING_BYTES));
+        self.starved_rounds = if is_starved { self.starved_rounds.saturating_add(1) } else { 0 };
         self.delayed_rounds = self.delayed_rounds.saturating_add(u32::from(self.delayed_rounds > 0));
         self.notified_peers.clear();
         self.congested_peers.retain(|_, rounds_left| {
@@ -105,7 +120,14 @@ impl Congestion {
     }
 
     pub(crate) fn is_own_link_congested(&self) -> bool {
-        self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt) && self.is_lossy
+        let has_long_queue = self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt);
+        // No delay shows if the queue is short, or was already full when this node started.
+        let is_fetch_starved = self.starved_rounds >= MIN_STARVED_ROUNDS;
+        has_long_queue && self.is_lossy || is_fetch_starved && self.loses(MIN_LASTING_LOSS_SHARE)
+    }
+
+    fn loses(&self, share: f64) -> bool {
+        self.lost_count > share * (self.lost_count + self.answered_count)
     }
 
     /// Returns whether this node's link or that of `peer` is congested.
@@ -142,7 +164,7 @@ mod tests {
         let mut congestion = Congestion::default();
         let mut now = Moment::default();
         for samples in rounds {
-            congestion.begin_round();
+            congestion.begin_round(None);
             for &(peer, millis) in *samples {
                 for _ in 0..=u8::from(is_lossy) {
                     now = now + Duration::from_millis(1);
@@ -153,6 +175,28 @@ mod tests {
             }
         }
         congestion.try_notify(PEER)
+    }
+
+    #[test]
+    fn link_is_congested_while_rumors_starve_a_fetch_and_exchanges_are_lost() {
+        let is_congested = |lost_count: u64, rumor_bytes, fetched_bytes| {
+            let mut congestion = Congestion::default();
+            let moment = |millis| Moment::default() + Duration::from_millis(millis);
+            for millis in 0..=lost_count {
+                congestion.on_exchange_started(moment(millis));
+            }
+            congestion.on_exchange_answered(moment(lost_count));
+            for _ in 0..3 {
+                congestion.on_rumor_bytes(rumor_bytes);
+                congestion.begin_round(fetched_bytes);
+            }
+            congestion.try_notify(PEER)
+        };
+        assert!(is_congested(1, 12_000, Some(1_000)));
+        assert!(!is_congested(0, 12_000, Some(1_000)), "the source is slow");
+        assert!(!is_congested(1, 12_000, Some(20_000)), "the fetch has its share");
+        assert!(!is_congested(1, 12_000, None), "nothing is fetched");
+        assert!(!is_congested(1, 2_000, Some(0)), "there are few rumors");
     }
 
     #[test]

@@ -138,6 +138,7 @@ pub(crate) struct Scheduler {
     /// Until when each subject that has lost its place must not take the place for trials.
     displaced_until: BTreeMap<Subject, Moment>,
     last_early_search_at: Option<Moment>,
+    fetched_bytes: usize,
     actions: Vec<Action>,
     next_plan_at: Option<Moment>,
 }
@@ -162,8 +163,14 @@ impl Scheduler {
             || self.postponed_until.keys().any(|(other, _)| *other == peer)
     }
 
+    /// Returns the bytes that have arrived since the last call, or `None` if no fetch is running.
+    pub(crate) fn take_fetched_bytes(&mut self) -> Option<usize> {
+        Some(std::mem::take(&mut self.fetched_bytes)).filter(|_| !self.is_idle())
+    }
+
     /// Records that `len` bytes have arrived for a fetch.
     pub(crate) fn on_bytes(&mut self, id: FetchId, len: usize, now: Moment) {
+        self.fetched_bytes = self.fetched_bytes.saturating_add(len);
         if let Some(contender) = self.contender_mut(id) {
             contender.on_bytes(len, now);
             let report = contender.poll_report(now);

@@ -84,6 +84,7 @@ regression_tests! {
     leave_with_a_lower_generation_is_not_falsely_confirmed: "leave-with-a-lower-generation-is-not-falsely-confirmed";
     leaving_node_hands_its_whole_backlog_to_one_peer: "leaving-node-hands-its-whole-backlog-to-one-peer";
     checker_allows_a_delete_and_collection_in_one_call: "checker-allows-a-delete-and-collection-in-one-call";
+    checker_allows_a_watch_handshake_at_the_end: "checker-allows-a-watch-handshake-at-the-end";
     checker_allows_a_delete_to_wait_behind_a_requested_write: "checker-allows-a-delete-to-wait-behind-a-requested-write";
     checker_allows_joining_without_an_oversized_unreachable_owner: "checker-allows-joining-without-an-oversized-unreachable-owner";
     hub_of_a_star_keeps_its_watch_connections: "hub-of-a-star-keeps-its-watch-connections";

@@ -50,6 +50,9 @@ const MAX_STABILITY_WAIT_INTERVALS: u32 = 10 * STABLE_MEMBERSHIP_INTERVALS;
 /// for ten seconds before it is closed. A state fetch that received no data is then not retried for another
 /// ten seconds.
 const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
+/// The time until the first message of a new watch connection arrives. Before that, a node cannot tell the
+/// connection from a stream that it serves.
+const MAX_WATCH_HANDSHAKE_TIME: Duration = Duration::from_secs(1);
 /// The time within which a node stops serving a stream that has failed silently. The node waits one minute,
 /// plus one second for each KiB that it has sent.
 const MAX_TIME_TO_CLOSE_ABANDONED_STREAM: Duration = Duration::from_secs(6 * 60);
@@ -206,14 +209,16 @@ impl Simulation {
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
         // a while. An owner may also collect tombstones at any time, which is a new change.
         let max_wait_intervals = 2 * MAX_INTERVALS_TO_REFUTE_SUSPICION;
-        for _ in 0..max_wait_intervals {
+        for waited_intervals in 0..max_wait_intervals {
             let last_update_at = self.checker.as_ref().map_or(self.now, |checker| checker.last_own_update_at);
             let is_update_recent = self.now.since(last_update_at) < max_wait_intervals * interval;
             let has_recent_activity = |&node_index: &NodeIndex| {
                 let stats = self
                     .core(node_index)
                     .bookkeeping_stats(self.nodes[node_index.0].local_monotonic_time(self.now));
-                stats.accused + stats.acquitted > 0 || is_update_recent && stats.recent > stats.certificates
+                stats.accused + stats.acquitted > 0
+                    || is_update_recent && stats.recent > stats.certificates
+                    || stats.serving > 0 && waited_intervals * interval < MAX_WATCH_HANDSHAKE_TIME
             };
             if !self.running_nodes().iter().any(has_recent_activity) {
                 break;

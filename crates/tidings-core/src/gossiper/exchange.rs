@@ -181,8 +181,7 @@ impl Gossiper {
             self.maintain_sketch();
         }
         // A peer that relays heartbeats expects heartbeats in return.
-        let is_idle = syn.summary == self.cluster.summary() && syn.heads.is_empty();
-        let mut piggyback = if is_idle {
+        let mut piggyback = if syn.summary == self.cluster.summary() && syn.heads.is_empty() {
             self.piggyback_for_in_sync_peer(now, sender)
         } else {
             self.liveness_piggyback(now, Some(sender))

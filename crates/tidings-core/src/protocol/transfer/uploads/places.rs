@@ -21,7 +21,7 @@ const GROWTH_PAUSE: Duration = Duration::from_secs(4);
 const MIN_GAIN: f64 = 0.4;
 /// The same for the receivers to count as the bottleneck.
 const CLEAR_GAIN: f64 = 0.6;
-/// The share of the fastest peer's speed that one upload must keep for a newcomer to get a second review.
+/// The share of the fastest peer's speed that one upload must keep to count as undisturbed.
 const MIN_SPEED_SHARE: f64 = 0.75;
 /// The factor by which the total speed may rise between two reviews, and still count as steady.
 const MAX_STEADY_RISE: f64 = 1.4;
@@ -270,12 +270,19 @@ impl Places {
         self.best_peak_rate = best_peak_rate;
         let further_count = placed.len().saturating_sub(1) as f64;
         let reaches = |gain: f64| total_rate >= best_peak_rate * (1.0 + gain * further_count);
-        if placed.len() < 2 || reaches(MIN_GAIN) {
+        // A full uplink slows its fastest upload first. While that keeps its speed, the others run at their own.
+        let full_rate = Some(MIN_SPEED_SHARE * best_peak_rate);
+        let has_full_rate = placed.iter().any(|upload| upload.last_rate >= full_rate);
+        let are_receivers_slow = has_full_rate && total_rate >= best_peak_rate * (1.0 + CLEAR_GAIN);
+        if are_receivers_slow {
+            self.best_peak_rate = 0.0;
+        }
+        if placed.len() < 2 || reaches(MIN_GAIN) || are_receivers_slow {
             let may_grow = self.shrunk_at.is_none_or(|at| now.since(at) >= pause);
             // The next trial is judged by this speed, which refused fetches would lower and a burst would raise.
             let is_steady =
                 refused_bytes == 0 && (!is_alone || total_rate <= MAX_STEADY_RISE * earlier_total_rate);
-            if may_grow && placed.len() > 1 && reaches(CLEAR_GAIN) {
+            if may_grow && placed.len() > 1 && (reaches(CLEAR_GAIN) || are_receivers_slow) {
                 self.place_count = placed.len() * placed.len();
             } else if may_grow && is_steady {
                 let refused_rate = std::mem::take(&mut self.refused_rate);
@@ -285,8 +292,7 @@ impl Places {
             return;
         }
         // A new stream often stalls after its first losses, which does no harm while another runs at full speed.
-        let full_rate = Some(MIN_SPEED_SHARE * best_peak_rate);
-        if has_newcomer && placed.iter().any(|upload| upload.last_rate >= full_rate) {
+        if has_newcomer && has_full_rate {
             return;
         }
         // Keep the most promising peers, one fewer than the uplink seems to serve at full speed. The peak may

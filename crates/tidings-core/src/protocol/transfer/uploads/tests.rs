@@ -109,3 +109,13 @@ fn newcomer_may_stall_while_the_first_peer_keeps_its_speed() {
     let served = serve(1_000_000, |tick| vec![7_000, if tick < 26 { 1_000 } else { 7_000 }], 80);
     assert!(served[22..].iter().all(|peers| peers.len() == 2), "{served:?}");
 }
+
+#[test]
+fn slow_peers_keep_their_places_beside_a_faster_one() {
+    let downlinks = |tick| match tick {
+        0..2 => vec![30_000; 8],
+        _ => vec![4_000, 4_000, 4_000, 4_000, 4_000, 4_000, 4_000, 30_000],
+    };
+    let served = serve(1_000_000, downlinks, 80);
+    assert!(served[40..].iter().all(|peers| peers.len() == 8), "{served:?}");
+}

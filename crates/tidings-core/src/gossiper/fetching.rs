@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
@@ -23,6 +24,9 @@ use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::wire::message::Sender;
 use crate::wire::transfer_section::{FetchId, TransferSection};
+
+/// How much longer than the quickest round trip others can take without a queue.
+const MAX_JITTER: Duration = Duration::from_millis(250);
 
 /// The number of peers that one search for further sources contacts.
 const PEERS_PER_SEARCH: usize = 3;
@@ -179,7 +183,10 @@ impl FetchPlanner<'_> {
         }
         let congestion = &self.rtt_estimator.congestion;
         // A joining node has few samples, and the first may come from the very peer that should be challenged.
-        let rtt = if self.has_joined { self.rtt_estimator.smoothed_rtt() } else { congestion.base_rtt() };
+        let mut rtt = self.rtt_estimator.smoothed_rtt();
+        if !self.has_joined {
+            rtt = rtt.min(congestion.base_rtt().map(|base_rtt| base_rtt + MAX_JITTER));
+        }
         let mut demand = Demand {
             routes: self
                 .needs

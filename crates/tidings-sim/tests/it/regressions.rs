@@ -115,5 +115,8 @@ regression_tests! {
     overload_of_a_large_cluster_ends_with_its_cause: "overload-of-a-large-cluster-ends-with-its-cause";
     restart_of_a_rejected_owner_is_noticed: "restart-of-a-rejected-owner-is-noticed";
     restarted_helper_is_asked_again: "restarted-helper-is-asked-again";
+    new_node_detects_a_crash_at_a_short_interval: "new-node-detects-a-crash-at-a-short-interval";
+    verdict_does_not_wait_for_an_overloaded_witness: "verdict-does-not-wait-for-an-overloaded-witness";
+    joiner_gives_distant_peers_a_fair_trial: "joiner-gives-distant-peers-a-fair-trial";
     paused_node_hears_nothing_from_its_disk: "paused-node-hears-nothing-from-its-disk";
 }

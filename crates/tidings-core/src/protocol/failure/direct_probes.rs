@@ -36,7 +36,9 @@ impl FailureDetection<'_> {
             }
             return;
         }
-        let min_spacing = self.smoothed_rtt.unwrap_or(MIN_PROBE_SPACING).max(MIN_PROBE_SPACING);
+        // With a very short interval, the usual spacing would make probes no quicker than silence.
+        let spacing = (self.config.interval / 2).clamp(MIN_PROBE_SPACING / 2, MIN_PROBE_SPACING);
+        let min_spacing = self.smoothed_rtt.unwrap_or_default().max(spacing);
         let retry_delay = self.config.interval / 10;
         let failed_probes = self.update_trouble(id, |trouble| {
             let suspicion =

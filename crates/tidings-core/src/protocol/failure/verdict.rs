@@ -176,6 +176,9 @@ fn reaches_threshold(phi: f64, threshold: f64) -> bool {
 /// marked as unreachable only once the failure has lasted equally long.
 const FLAP_DAMPING_INTERVALS: u32 = 60;
 
+/// The gossip intervals after the patience for which a verdict waits for the last of several witnesses.
+const WITNESS_TIMEOUT_INTERVALS: u32 = 8;
+
 /// The methods that gather the facts for deciding whether a node is unreachable.
 impl DetectionRules<'_> {
     /// Gathers the facts for a verdict on the node `id`. Returns `None` if the node is not live.
@@ -276,7 +279,12 @@ impl DetectionRules<'_> {
             .detector
             .recent_contacts
             .witness_count_since(self.witness_window_start(first_failure_at), id);
-        let required_reporters = u32::try_from(1 + witness_count).expect("four at most");
+        // An overloaded witness keeps running, but may hardly probe.
+        let witness_timeout =
+            self.config.patience_duration() + WITNESS_TIMEOUT_INTERVALS * self.config.interval;
+        let is_one_excused = witness_count > 1 && self.now.since(first_failure_at) >= witness_timeout;
+        let required_reporters =
+            u32::try_from(1 + witness_count - usize::from(is_one_excused)).expect("four at most");
         (self.config.threshold / f64::from(required_reporters)).max(2.0)
     }
 

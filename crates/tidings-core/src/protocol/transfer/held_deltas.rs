@@ -63,12 +63,13 @@ impl HeldDeltas {
         owners.iter().filter_map(|owner| self.0.remove(owner)).collect()
     }
 
-    /// Returns the addresses to probe now. Each owner then has `timeout` to respond.
+    /// Returns the addresses to probe now. An owner has `timeout` to respond to the first probe. That time
+    /// doubles with each further one, because the owner's link may have a far longer queue than the known ones.
     pub(crate) fn poll_probes(&mut self, now: Moment, timeout: Duration) -> Vec<SocketAddr> {
         let mut addresses = Vec::new();
         for held in self.0.values_mut().filter(|held| held.due_at <= now && held.probes_left > 0) {
+            held.due_at = now + timeout * (1 << (PROBES_PER_OWNER - held.probes_left));
             held.probes_left -= 1;
-            held.due_at = now + timeout;
             addresses.extend(held.delta.introduction.as_ref().map(|introduction| introduction.address));
         }
         addresses

@@ -70,6 +70,7 @@ const ASSETS: &[EmbeddedAsset] = embed_assets![
     "screens/service.js",
     "screens/services.js",
     "screens/trace.js",
+    "shared-keys.js",
     "single-node.js",
     "sse.js",
     "store.js",

@@ -84,6 +84,14 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {string} topic
  * @property {{node: string, seq: number, at?: string, kept: number}[]} publishers ordered by their latest message, newest first
  *
+ * @typedef SharedKey A key that belongs to the cluster, as `/v1/shared` lists it.
+ * @property {string} key
+ * @property {string} [value]
+ * @property {string} [value_base64] replaces `value` if the value is not UTF-8
+ * @property {string} writer
+ * @property {string} written_at
+ * @property {number} [flags] a 64-bit integer, which parsing may have rounded
+ *
  * @typedef Seed A configured seed, and whether it answers.
  * @property {string} address
  * @property {number} attempts the number of attempts since the last answer
@@ -199,6 +207,18 @@ export function defineFeeds(app) {
         app.history = body;
       },
     },
+    shared: {
+      path: () => "v1/shared",
+      // The listing can be large, so it is polled rarely. `onStatus` refreshes it when it changes.
+      intervalMs: () => (app.shared.error ? 2_000 : 30_000),
+      onResponse: (body) => {
+        app.shared = body;
+      },
+      onError(error) {
+        app.shared.error = error;
+        app.redraw();
+      },
+    },
     topics: {
       path: () => "v1/topics",
       intervalMs: () => 3_000,
@@ -258,6 +278,8 @@ function onStatus(app, status) {
   const recentSamples = app.trafficSamples.filter(
     (sample) => sample.sampledAt > latest.sampledAt - 60_000 && sample.rounds <= rounds,
   );
+  const previousShared = app.status?.shared;
+  if (status.shared?.index !== previousShared?.index || status.shared?.ready !== previousShared?.ready) app.refreshFeed("shared");
   app.status = status;
   app.trafficSamples = [...recentSamples, latest];
   const oldest = app.trafficSamples[0];

@@ -46,6 +46,8 @@ import * as traceScreen from "./screens/trace.js";
  *   if the agent cannot query the other nodes
  * @property {Map<number, Set<string>>} confirmedWrites the nodes that have confirmed each write batch, by batch id
  * @property {import("./endpoints.js").HistoryEntry[] | null} history
+ * @property {{keys?: import("./endpoints.js").SharedKey[], warning?: string, error?: unknown}} shared the last good listing of
+ *   the shared keys, with the error of the latest request if that failed
  * @property {import("./endpoints.js").Topic[] | null} topics
  * @property {import("./endpoints.js").Instance[] | null} services
  * @property {import("./endpoints.js").Instance[] | null} checks the instances of the failing or displayed service, with their checks
@@ -117,6 +119,7 @@ const app = {
   views: undefined,
   confirmedWrites: new Map(),
   history: null,
+  shared: {},
   topics: null,
   services: null,
   checks: null,

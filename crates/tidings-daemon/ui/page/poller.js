@@ -7,6 +7,7 @@ import { ApiError, fetchJson } from "./api.js";
  * @property {() => string} path
  * @property {() => number} intervalMs returns the delay between a response and the next request
  * @property {(body: any, requestedAt: number) => void} onResponse
+ * @property {(error: unknown) => void} [onError] is called if a request fails for any reason
  * @property {() => void} [onUnsupported] is called if the agent does not have this route
  */
 
@@ -53,6 +54,7 @@ export function createPoller(feeds, callbacks) {
       callbacks.onUpdate();
     } catch (error) {
       if (activePolls.get(name) !== activePoll) return;
+      feed.onError?.(error);
       if (error instanceof ApiError && error.kind === "no-such-route") {
         unsupportedFeeds.add(name);
         activePolls.delete(name);

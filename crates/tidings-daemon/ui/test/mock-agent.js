@@ -1,6 +1,7 @@
 /** Implements a mock agent, for cluster sizes that one machine cannot run and for states that are hard to produce. */
 
 import { DAY, mockRoutes, seededRandom } from "./mock-routes.js";
+import { createMockSharedKeys } from "./mock-shared-keys.js";
 
 /** @import { Seed, TimelineChange } from "../page/endpoints.js" */
 /** @import { ServerResponse } from "node:http" */
@@ -22,6 +23,7 @@ import { DAY, mockRoutes, seededRandom } from "./mock-routes.js";
  * @property {(Omit<TimelineChange, "at"> & {ago: number})[]} [changes] earlier changes, oldest first
  * @property {Omit<Seed, "answered_at">[]} [seeds] seeds that never answered
  * @property {string[]} [warnings]
+ * @property {import("./mock-shared-keys.js").MockSharedKeys | null} [sharedKeys] by default, the agent does not support them
  * @property {number} [uptime] how long the agent has been running
  * @property {number} [writesPerSecond]
  * @property {boolean} [isFirstRelease] whether the agent has only the routes and fields of the first release
@@ -89,6 +91,7 @@ function buildMockCluster({ nodes, zones, ...scenario }) {
     changes: [],
     seeds: [],
     warnings: [],
+    sharedKeys: null,
   };
   const timeDefaults = { unreachableFor: 14_000, failingFor: 14_000, uptime: 3 * DAY, writesPerSecond: 0 };
   const cluster = {
@@ -131,7 +134,8 @@ function initialEntries({ nodeNames, departed, createdAt, unreachableFor, uptime
 export function createMockAgent(scenario) {
   const cluster = buildMockCluster(scenario);
   const { nodeNames, unreachable, departed, createdAt, uptime, writesPerSecond, entries } = cluster;
-  const routes = mockRoutes(cluster);
+  const shared = createMockSharedKeys(cluster.sharedKeys ?? {}, nodeNames);
+  const routes = mockRoutes(cluster, cluster.sharedKeys ? shared.status : undefined);
   /** @type {Set<ServerResponse>} */
   const subscribers = new Set();
   /** @type {Map<string, number>} */
@@ -179,6 +183,7 @@ export function createMockAgent(scenario) {
   function handleRequest(request, response) {
     const url = new URL(request.url ?? "/", "http://localhost");
     if (url.pathname === "/v1/events") return streamEvents(response);
+    if (cluster.sharedKeys && url.pathname.startsWith("/v1/shared")) return shared.handleRequest(request, response);
     const path = decodeURIComponent(url.pathname);
     const hasRoute = path in routes;
     response.writeHead(hasRoute ? 200 : 404, { "content-type": "application/json" });
@@ -186,5 +191,5 @@ export function createMockAgent(scenario) {
       JSON.stringify(hasRoute ? routes[path](url) : { type: "urn:tidings:problem:no-such-route", detail: "there is none" }),
     );
   }
-  return { handleRequest, emitWrite, nodeNames };
+  return { handleRequest, emitWrite, nodeNames, shared };
 }

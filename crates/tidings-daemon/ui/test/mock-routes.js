@@ -232,10 +232,11 @@ function mockTimeline(cluster) {
 /**
  * Returns the handlers of the mock agent, keyed by path.
  * @param {MockCluster} cluster
+ * @param {object} [sharedStatus] the `shared` field of `/v1/status`
  * @returns {Record<string, (url: URL) => unknown>}
  */
 // eslint-disable-next-line max-lines-per-function -- This is one table of all routes.
-export function mockRoutes(cluster) {
+export function mockRoutes(cluster, sharedStatus) {
   const { nodeNames, unreachable, suspected, behind, seeds, warnings, createdAt, uptime, isFirstRelease, entries } = cluster;
   const isLive = (/** @type {string} */ name) => memberState(cluster, name) === "live";
   const accusers = nodeNames
@@ -275,6 +276,7 @@ export function mockRoutes(cluster) {
         dropped: {},
         warnings,
         reasons: warnings,
+        shared: sharedStatus,
         ...(isFirstRelease ? {} : { seeds: seedStatuses }),
       };
     },

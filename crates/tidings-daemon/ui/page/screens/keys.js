@@ -7,6 +7,7 @@ import { h } from "../dom.js";
 import { formatBytes, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
 import { entryId, formatExpiry, metadataLookup, refreshMetadata } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
+import { focusSharedKeys, renderSharedKeys } from "../shared-keys.js";
 import { allEntries } from "../store.js";
 import { columnWidths, compareNaturally, searchRows } from "../tables/columns.js";
 import { keyColumns } from "../tables/key-columns.js";
@@ -35,7 +36,8 @@ const MAX_ROWS = 1_000;
 /** Metadata, such as the write time and the time to live, is fetched only for this many keys at the top of the table. */
 const MAX_METADATA_ROWS = 60;
 
-export const requiredFeeds = () => [];
+/** @param {App} app */
+export const requiredFeeds = (app) => (app.status?.shared ? ["shared"] : []);
 
 /**
  * Renders the Keys screen.
@@ -80,6 +82,8 @@ export function render(app) {
       "div",
       { class: "toolbar" },
       searchField(app, "Key, node, value"),
+      app.status?.shared &&
+        h("button", { key: "shared", type: "button", class: "small", onclick: focusSharedKeys }, "Go to shared keys"),
       sortAgainButton(app, "keys", movedCount),
       isNarrowScreen(app) ? null : h("p", { class: "grouping" }, writeButton),
     ),
@@ -87,7 +91,7 @@ export function render(app) {
     uiState.form.statusMessage ? h("p", { role: "status" }, uiState.form.statusMessage) : null,
     shownRows.length
       ? renderKeyTable(app, shownRows, columns, sort, uiState)
-      : h("p", { class: "muted" }, entries.length ? "No keys match your search." : "No keys have been written yet."),
+      : h("p", { class: "muted" }, entries.length ? "No node's own keys match your search." : "No node has keys of its own yet."),
     rows.length > shownRows.length
       ? h(
           "p",
@@ -96,6 +100,7 @@ export function render(app) {
         )
       : null,
     isNarrowScreen(app) ? h("p", { class: "actions" }, writeButton) : null,
+    renderSharedKeys(app),
   ];
 }
 

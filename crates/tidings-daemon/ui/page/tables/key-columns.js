@@ -68,3 +68,21 @@ export const keyColumns = (timeContext) => [
     widthChars: 13,
   },
 ];
+
+/**
+ * Returns the columns of the table of shared keys.
+ * @type {(now: number) => import("./columns.js").Column<import("../endpoints.js").SharedKey>[]}
+ */
+export const sharedKeyColumns = (now) => [
+  { id: "key", title: "Key", text: (row) => row.key },
+  { id: "value", title: "Value", text: (row) => truncate(row.value ?? "(binary)", 80), searchText: (row) => row.value ?? "" },
+  { id: "writer", title: "Writer", text: (row) => row.writer },
+  {
+    id: "written",
+    title: "Written",
+    text: (row) => formatTimestamp(row.written_at, { now, agentStartedAt: null }),
+    sortValue: (row) => Date.parse(row.written_at),
+    searchText: () => "",
+    isNumber: true,
+  },
+];

@@ -40,11 +40,12 @@ export const isNarrowScreen = ({ width }) => width < 1000;
  * @param {import("./columns.js").Column<T>[]} columns
  * @param {string} sortKey
  * @param {string} defaultSortKey the sort key that applies when the URL has none
+ * @param {string} [param] the URL parameter that stores the sort key
  */
-export function sortableHeaders(app, columns, sortKey, defaultSortKey) {
+export function sortableHeaders(app, columns, sortKey, defaultSortKey, param = "sort") {
   const sortHandler = (/** @type {string} */ id) => () => {
     const nextKey = nextSortKey(sortKey, id);
-    app.setRouteParams({ sort: nextKey === defaultSortKey ? "" : nextKey });
+    app.setRouteParams({ [param]: nextKey === defaultSortKey ? "" : nextKey });
   };
   return columns.map(({ id, title, isNumber }) => {
     const direction = sortKey === id ? "ascending" : sortKey === `-${id}` ? "descending" : null;

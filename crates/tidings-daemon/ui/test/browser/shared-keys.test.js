@@ -1,0 +1,129 @@
+/** Tests the shared keys on the Keys screen, against the mock agent. */
+
+import assert from "node:assert/strict";
+import { after, afterEach, before, test } from "node:test";
+
+import {
+  accessibilityViolations,
+  cleanUpAll,
+  closeAllPages,
+  launchBrowser,
+  openScreen,
+  servePage,
+  waitForText,
+} from "../harness.js";
+import { createMockAgent } from "../mock-agent.js";
+
+/** @type {import("playwright-core").Browser} */
+let chromium;
+before(async () => {
+  chromium = await launchBrowser();
+});
+afterEach(() => closeAllPages(chromium));
+after(cleanUpAll);
+
+/**
+ * Opens the Keys screen of a mock agent that has `sharedKeys`.
+ * @param {import("../mock-shared-keys.js").MockSharedKeys | null} sharedKeys
+ */
+async function openSharedKeys(sharedKeys, { width = 1_440, ready = true, writable = true } = {}) {
+  const { shared, handleRequest } = createMockAgent({ nodes: 3, sharedKeys });
+  Object.assign(shared.status, { ready, writable });
+  const page = await openScreen(chromium, await servePage(handleRequest), "keys", { viewport: { width, height: 900 } });
+  const section = page.getByRole("region", { name: "Shared keys" });
+  const button = (/** @type {string} */ name) => section.getByRole("button", { name, exact: true });
+  return { shared, page, section, button };
+}
+
+test("a shared key can be written with a token, and an unconfirmed delete shows its warning", async () => {
+  const { shared, page, section, button } = await openSharedKeys({});
+  const key = "a/<b>?#%ü";
+  shared.behaviour.token = "secret";
+  await waitForText(page, "0 shared keys. Keepers: api-1, web-1, db-1.");
+  await button("Write a shared key").click();
+  await section.getByLabel("Key", { exact: true }).fill(key);
+  await section.getByLabel("Value").fill("<i>text</i>");
+  await button("Write").click();
+  await page.getByLabel("Token", { exact: true }).fill("secret");
+  await page.keyboard.press("Enter");
+  await button(key).click();
+  assert.equal(await section.locator("pre").textContent(), "<i>text</i>");
+  shared.behaviour.confirms = false;
+  await button("Delete…").click();
+  await button("Delete").click();
+  await waitForText(page, "0 shared keys.");
+  await waitForText(page, "No other node has confirmed the write.");
+});
+
+test("an edit survives refreshes and errors, and keeps the key's flags", async () => {
+  const { shared, page, section, button } = await openSharedKeys({ color: { value: "green", flags: 42 } });
+  await button("color").click();
+  await button("Edit").click();
+  await section.getByRole("textbox", { name: "Value" }).fill("bl");
+  shared.set("color", { value: "crimson", flags: 42 });
+  await waitForText(page, "crimson");
+  shared.status.ready = false;
+  await section.getByRole("alert").waitFor();
+  await waitForText(page, "This list may be stale");
+  assert.equal(await button("color").count(), 1);
+  await page.keyboard.type("ue");
+  await button("Write").click();
+  await section.locator("form").getByRole("alert").waitFor();
+  shared.status.ready = true;
+  await button("Write").click();
+  await section.getByRole("cell", { name: "blue" }).waitFor();
+  await section.getByText("may be stale").waitFor({ state: "detached" });
+  assert.equal(shared.keys.get("color")?.flags, 42);
+});
+
+test("keys that are not known yet never look like an empty list", async () => {
+  const { shared, page, section } = await openSharedKeys({}, { ready: false });
+  await waitForText(page, "Start a keeper.");
+  assert.match(await section.innerText(), /not known yet/);
+  shared.status.ready = true;
+  await waitForText(page, "0 shared keys.");
+  Object.assign(shared.status, { ready: false, waiting_for: ["db-1"] });
+  await waitForText(page, "waiting for db-1");
+  assert.doesNotMatch(await section.innerText(), /0 shared keys/);
+});
+
+test("a key that the form would corrupt can be deleted but not edited", async () => {
+  const keys = { binary: { value_base64: "/wA=" }, crlf: { value: "a\r\nb" }, flags: { value: "a", flags: 2 ** 53 } };
+  const { section, button } = await openSharedKeys(keys);
+  for (const name of Object.keys(keys)) {
+    await button(name).click();
+    await section.getByRole("button", { name, expanded: true }).waitFor();
+    assert.equal(await button("Delete…").count(), 1, name);
+    assert.equal(await button("Edit").count(), 0, name);
+  }
+});
+
+test("a read-only agent offers no editing, and an agent without shared keys has no section", async () => {
+  const { section, button } = await openSharedKeys({ color: { value: "green" } }, { writable: false });
+  await button("color").click();
+  await section.locator("pre").waitFor();
+  assert.equal(await section.getByRole("button", { name: /Write a|Edit|Delete/ }).count(), 0);
+  const { page } = await openSharedKeys(null);
+  await page.waitForResponse(/v1\/status/);
+  await page.waitForResponse(/v1\/status/);
+  assert.doesNotMatch(await page.getByRole("main").innerText(), /shared/i);
+});
+
+test("a full map can be scrolled and searched, is accessible, and fits the viewport", async () => {
+  const keys = Object.fromEntries(
+    Array.from({ length: 2_048 }, (_, i) => [`k${i}/${"n".repeat(200)}`, { value: "v".repeat(200) }]),
+  );
+  for (const width of [1_440, 390]) {
+    const { page, section, button } = await openSharedKeys(keys, { width });
+    await page.getByRole("button", { name: "Go to shared keys" }).click();
+    await section.getByRole("button", { name: "k0/" }).waitFor();
+    assert.ok((await section.getByRole("row").count()) < 100);
+    await page.evaluate("scrollTo(0, document.body.scrollHeight)");
+    await section.getByRole("button", { name: "k2047/" }).click();
+    await page.getByRole("searchbox").fill("k2047/");
+    await waitForText(page, "1 of 2,048 shared keys.");
+    await button("Write a shared key").click();
+    assert.deepEqual(await accessibilityViolations(page), []);
+    assert.equal(await page.evaluate("document.documentElement.scrollWidth"), width);
+  }
+});

@@ -1,0 +1,47 @@
+/** Implements the mock agent's routes for shared keys. */
+
+import { text } from "node:stream/consumers";
+
+/** @import { SharedKey } from "../page/endpoints.js" */
+/** @typedef {Record<string, Partial<SharedKey>>} MockSharedKeys */
+
+/**
+ * Creates a map of shared keys. A test may change its `status` and `behaviour` at any time.
+ * @param {MockSharedKeys} initialKeys
+ * @param {string[]} nodeNames
+ */
+export function createMockSharedKeys(initialKeys, nodeNames) {
+  /** @type {Map<string, SharedKey>} */
+  const keys = new Map();
+  const status = {
+    ready: true,
+    index: 1,
+    waiting_for: /** @type {string[]} */ ([]),
+    keepers: nodeNames.slice(0, 3),
+    writable: true,
+  };
+  const behaviour = { confirms: true, token: "" };
+  const set = (/** @type {string} */ key, /** @type {Partial<SharedKey>} */ fields) => {
+    keys.set(key, { key, writer: nodeNames[0], written_at: new Date().toISOString(), ...fields });
+    status.index++;
+  };
+  for (const [key, fields] of Object.entries(initialKeys)) set(key, fields);
+
+  /** @type {import("./serve.js").RequestHandler} */
+  async function handleRequest(request, response) {
+    const reply = (/** @type {number} */ code, /** @type {object} */ body) =>
+      void response.writeHead(code, { "content-type": "application/json" }).end(JSON.stringify(body));
+    if (!status.ready) return reply(503, { detail: "no keeper has sent its copy", fix: "start a keeper" });
+    if (request.method === "GET") return reply(200, { index: status.index, keys: [...keys.values()] });
+    if (behaviour.token && request.headers.authorization !== `Bearer ${behaviour.token}`)
+      return reply(401, { detail: "a token is required" });
+    const url = new URL(request.url ?? "/", "http://localhost");
+    const key = decodeURIComponent(url.pathname.slice("/v1/shared/".length));
+    if (request.method === "PUT")
+      set(key, { value: await text(request), flags: Number(url.searchParams.get("flags")) || undefined });
+    else if (keys.delete(key)) status.index++;
+    const warning = behaviour.confirms ? undefined : "no other node has confirmed the write";
+    return reply(warning ? 202 : 200, { key, stamp: Date.now(), confirmed: behaviour.confirms, warning });
+  }
+  return { keys, status, behaviour, set, handleRequest };
+}

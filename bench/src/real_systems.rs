@@ -12,6 +12,7 @@ pub(crate) mod load;
 mod protobuf;
 pub(crate) mod serf;
 mod server_process;
+pub(crate) mod shared_keys;
 pub(crate) mod store;
 pub(crate) mod system;
 pub(crate) mod tidings;

@@ -17,6 +17,7 @@ mod real_catalog;
 mod real_crash_detection;
 mod real_health_query;
 mod real_message_throughput;
+mod real_shared_write;
 mod real_write_cost;
 mod real_write_latency;
 mod real_write_load;
@@ -106,7 +107,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
 pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
-pub(crate) const ALL_WORKLOADS: [Workload; 22] = [
+pub(crate) const ALL_WORKLOADS: [Workload; 23] = [
     idle_exchange::WORKLOAD,
     change_reconciliation::WORKLOAD,
     cpu_instruction_count::WORKLOAD,
@@ -124,6 +125,7 @@ pub(crate) const ALL_WORKLOADS: [Workload; 22] = [
     real_write_latency::WORKLOAD,
     real_write_load::WORKLOAD,
     real_write_spread::WORKLOAD,
+    real_shared_write::WORKLOAD,
     real_crash_detection::WORKLOAD,
     real_message_throughput::WORKLOAD,
     real_health_query::WORKLOAD,

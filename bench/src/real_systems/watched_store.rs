@@ -56,6 +56,11 @@ impl WatchedStore {
             System::Valkey => Box::new(ValkeyCluster::start(program, count, storage).await?),
             System::Serf | System::Consul => bail!("there is no client for watching keys"),
         };
+        Self::watch(store, watcher_count).await
+    }
+
+    /// Watches a running store on `watcher_count` of its nodes.
+    pub(crate) async fn watch(store: Box<dyn Store>, watcher_count: usize) -> Result<Self> {
         let (sender, notifications) = mpsc::unbounded_channel();
         let mut watchers = JoinSet::new();
         for watcher in wait_for("the watches", store.watchers()).await?.into_iter().rev().take(watcher_count)

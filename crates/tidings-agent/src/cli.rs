@@ -16,6 +16,7 @@ use tidings_cli::member_filter::MemberFilter;
 use tidings_cli::output::OutputArgs;
 use tidings_cli::pubsub_commands::{PublishArgs, QueryArgs, SubscribeArgs};
 use tidings_cli::service_commands::{ServiceCommand, ServicesArgs, parse_service_name};
+use tidings_cli::shared_command::SharedCommand;
 use tidings_cli::timeline_command::TimelineArgs;
 use tidings_cli::trace_write_command::TraceArgs;
 use tidings_cli::wait_command::WaitArgs;
@@ -171,6 +172,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
+    /// Read and write keys that belong to the cluster, such as feature flags
+    #[command(subcommand)]
+    Shared(SharedCommand),
     /// Manage the encryption keys that protect gossip traffic
     #[command(subcommand)]
     Keyring(KeyringCommand),

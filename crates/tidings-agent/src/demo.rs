@@ -19,7 +19,7 @@ use tidings_daemon::agent::node_error_to_cli_error;
 use tidings_daemon::limits;
 use tidings_daemon::runtime::build_runtime;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, Interval, interval, sleep_until};
+use tokio::time::{Instant, Interval, interval, sleep_until, timeout_at};
 
 use crate::demo::cluster::{DemoCluster, ObservedEvent};
 use crate::demo::printer::{DemoPrinter, DemoStep};
@@ -288,10 +288,27 @@ impl Walkthrough {
         self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
     }
 
+    /// Makes `writer` set a shared key, and waits until another node keeps it.
+    async fn write_shared_key(&mut self, writer: &str) -> Result<(), CliError> {
+        let write = async {
+            let shared = self.cluster.node(writer).ok_or(tidings::Error::Stopped)?.shared()?;
+            shared.ready().await?;
+            shared.set(SHARED_KEY, "on").await?.confirmed().await
+        };
+        let result = timeout_at(self.deadline, write)
+            .await
+            .map_err(|_| self.timeout_error("no node confirmed the shared key"))?;
+        result.map_err(|error| node_error_to_cli_error(&error))?;
+        self.printer.print_text(&format!(
+            "   {writer} sets the shared key {SHARED_KEY}, which belongs to the cluster."
+        ))
+    }
+
     /// Kills the last node, waits until all others mark it as unreachable, and checks that the key that the
     /// killed node wrote is still readable.
     async fn run_crash_phase(&mut self) -> Result<(), CliError> {
         let victim = self.cluster.last_node_name().to_owned();
+        self.write_shared_key(&victim).await?;
         self.begin_phase("kill", &web_actions::kill_announcement(&victim)).await?;
         self.cluster.kill(&victim).await;
         self.page_state.update_from_cluster(&self.cluster);
@@ -332,6 +349,10 @@ impl Walkthrough {
         }
         self.report_step("readable", format!("still readable: {} = {address}", cluster::SERVICE_ADDRESS_KEY))
             .await?;
+        self.wait_until("the shared key did not reach every node", has_shared_key).await?;
+        self.printer.print_text(&format!(
+            "   The shared key {SHARED_KEY} has outlived {victim}, and any node can change it."
+        ))?;
         if self.printer.has_live_table() {
             // Pause, so that the user has time to see the unreachable node in the table.
             self.redraw_table_until(Instant::now() + PAUSE_AFTER_CRASH).await?;
@@ -540,6 +561,16 @@ fn has_key_with_value(node: &NodeState, key: &str, value: &str) -> bool {
     node.entries.get(key).and_then(|entry| entry.value.as_str()) == Some(value)
 }
 
+async fn has_shared_key(cluster: &DemoCluster) -> bool {
+    for (_, node) in cluster.running_nodes() {
+        let record = async { node.shared()?.get(SHARED_KEY).await };
+        if !matches!(record.await, Ok(Some(_))) {
+            return false;
+        }
+    }
+    true
+}
+
 /// Returns "both" for a count of two, and otherwise a phrase such as "all 5".
 fn format_count_as_all_or_both(count: usize) -> String {
     if count == 2 { "both".to_owned() } else { format!("all {count}") }
@@ -587,6 +618,7 @@ const INTERACTIVE_MODE_MESSAGE: &str =
     "You can now inject faults: kill nodes, split the network or drop datagrams.";
 
 const GREETING_KEY: &str = "greeting";
+const SHARED_KEY: &str = "flags/beta";
 
 const NOT_CONVERGED_MESSAGE: &str = "the nodes did not converge";
 

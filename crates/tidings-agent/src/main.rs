@@ -10,7 +10,7 @@ use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
 use tidings_cli::{
     join_command, key_and_status_commands, keyring_command, maintenance_command, member_commands,
-    pubsub_commands, reload_command, restart_command, service_commands, timeline_command,
+    pubsub_commands, reload_command, restart_command, service_commands, shared_command, timeline_command,
     trace_write_command, wait_command, watch_command, why_and_views_commands,
 };
 use tidings_daemon::process;
@@ -80,6 +80,7 @@ fn run_command(command: Command) -> ExitCode {
         Command::Status { check, verbose, client_args } => {
             key_and_status_commands::run_status(check, verbose, &client_args)
         }
+        Command::Shared(command) => shared_command::run(command),
         Command::Keyring(command) => keyring_command::run(&command),
         Command::Service(command) => service_commands::run_service(&command),
         Command::Services(args) => service_commands::run_services(&args),

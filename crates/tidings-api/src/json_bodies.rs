@@ -18,6 +18,7 @@ use tidings::services::Instance;
 use tidings::{KeyRecord, Member, MemberState, NodeState, Value, VersionedValue};
 
 use crate::listen_address::ApiAddress;
+use crate::shared_keys::SharedStatusBody;
 use crate::text_format::{format_count, format_truncated_list};
 use crate::timestamps::{saturating_millis, timestamp_ago};
 
@@ -475,6 +476,9 @@ pub struct StatusBody {
     /// affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loopback: Option<LoopbackNotice>,
+    /// The state of the shared keys. Absent in releases that have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<SharedStatusBody>,
     /// Whether the node is in maintenance, which takes all its service instances out of service. This does
     /// not affect `ok`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -705,6 +709,7 @@ impl StatusBody {
             unanswered: Vec::new(),
             missing: Vec::new(),
             loopback: None,
+            shared: None,
             maintenance: false,
         }
     }

@@ -20,6 +20,7 @@ pub mod json_bodies;
 pub mod likely_mistakes;
 pub mod listen_address;
 pub mod node_maintenance;
+pub mod shared_keys;
 pub mod text_format;
 pub mod timeline;
 pub mod timeouts;

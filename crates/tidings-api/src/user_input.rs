@@ -24,8 +24,13 @@ const MAX_DURATION_YEARS: u64 = 10_000;
 
 /// Reads the file at `path`. Fails beyond 16 MiB, because the path may name a device or a pipe that never ends.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited(File::open(path)?)
+}
+
+/// Reads `input` to its end, with the same limit as [`read_file`].
+pub fn read_limited(input: impl io::Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
+    if input.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
         let message = format!("the file is larger than the limit of {} MiB", MAX_FILE_BYTES >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }

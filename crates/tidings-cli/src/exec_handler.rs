@@ -15,9 +15,11 @@ use crate::watch_command::{KeyFilter, RECONNECT_DELAY};
 
 mod join_tracker;
 mod process;
+mod shared_source;
 mod sources;
 
 use join_tracker::JoinTracker;
+use shared_source::SharedSource;
 use sources::{InstanceSource, KeySource};
 
 /// A list that a handler can watch.
@@ -74,10 +76,33 @@ pub(crate) fn watch_instances(command: &str, path: String, client: &AgentClient)
     run(command, client, &InstanceSource { path })
 }
 
-/// Runs `command` with the current list of `source`, and again after each change.
+/// Runs `tidings shared watch` for the list at the URL `path`. Without a `command`, each list goes to `print`.
+pub(crate) fn watch_shared_keys(
+    command: Option<&str>,
+    path: String,
+    client: &AgentClient,
+    print: impl FnMut(&str) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let source = SharedSource { path, index: 0.into() };
+    match command {
+        Some(command) => run(command, client, &source),
+        None => follow("show the shared keys", client, &source, print),
+    }
+}
+
+fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result<(), CliError> {
+    follow("run the --exec command", client, source, |json| process::run_handler(command, json))
+}
+
+/// Calls `handle` with the current list of `source`, and again after each change. Warnings name the `purpose`.
 ///
 /// Returns only with an error: if the agent is unreachable at the start, or rejects a request for good.
-fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result<(), CliError> {
+fn follow(
+    purpose: &str,
+    client: &AgentClient,
+    source: &impl WatchSource,
+    mut handle: impl FnMut(&str) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     // Later outages are waited out, but this one probably means that `--api` is wrong.
     match client.get("/v1/status") {
         Ok(_) | Err(RequestError::ErrorResponse(_)) => {}
@@ -86,9 +111,10 @@ fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result
     let mut join_tracker = JoinTracker::default();
     let mut last_fingerprint = None;
     loop {
-        let Snapshot { json, fingerprint } = wait_for_complete_list(client, source, &mut join_tracker)?;
+        let Snapshot { json, fingerprint } =
+            wait_for_complete_list(purpose, client, source, &mut join_tracker)?;
         if last_fingerprint.as_ref() != Some(&fingerprint) {
-            process::run_handler(command, &json)?;
+            handle(&json)?;
         }
         source.wait_for_change(client, &fingerprint);
         last_fingerprint = Some(fingerprint);
@@ -97,6 +123,7 @@ fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result
 
 /// Fetches the list, retrying while the agent is down or does not know the cluster's state.
 fn wait_for_complete_list(
+    purpose: &str,
     client: &AgentClient,
     source: &impl WatchSource,
     join_tracker: &mut JoinTracker,
@@ -110,7 +137,7 @@ fn wait_for_complete_list(
             Err(FetchError::InvalidResponse(error)) => return Err(error),
         };
         if reason != last_reason {
-            print_warning(&format!("waiting to run the --exec command: {reason}"));
+            print_warning(&format!("waiting to {purpose}: {reason}"));
             last_reason = reason;
         }
         sleep(RECONNECT_DELAY);

@@ -139,9 +139,13 @@ pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Resu
     if !client_args.output_args.output.is_human_readable() {
         return output::print_line(&body);
     }
-    let entry: KeyEntryBody = output::parse_response(&body)?;
+    print_value(&output::parse_response::<KeyEntryBody>(&body)?.value)
+}
+
+/// Prints the exact bytes of `value`, or an escaped line on a terminal.
+pub(crate) fn print_value(value: &ValueBody) -> Result<(), CliError> {
     if io::stdout().is_terminal() {
-        return output::print_line(&match &entry.value {
+        return output::print_line(&match value {
             ValueBody::Text(text) => escape_for_terminal(text),
             ValueBody::Base64(text) => format!("(base64) {text}"),
         });
@@ -150,7 +154,7 @@ pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Resu
         let message = format!("cannot decode the value that the agent sent as base64: {error}");
         CliError::new(ExitKind::Failed, message, "use an agent of the same version as this command")
     };
-    output::print_bytes(&entry.value.to_bytes().map_err(invalid_base64_error)?)
+    output::print_bytes(&value.to_bytes().map_err(invalid_base64_error)?)
 }
 
 /// Runs `tidings set`, which writes a key. A `value` of `-` is read from stdin.

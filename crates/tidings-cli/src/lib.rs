@@ -22,6 +22,7 @@ pub mod reload_command;
 pub mod restart_command;
 pub mod service_commands;
 mod service_health;
+pub mod shared_command;
 mod suspicion_table;
 pub mod timeline_command;
 pub mod trace_write_command;

@@ -12,10 +12,11 @@ use serde::Serialize;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
 use tidings_api::likely_mistakes::parse_duration_arg;
-use tidings_api::text_format::{escape_for_terminal, format_count};
+use tidings_api::text_format::{escape_for_terminal, format_count, format_truncated_list};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
 use crate::output;
+use crate::shared_command::earlier_agent_error;
 use own_instances::OwnInstancesCondition;
 
 mod own_instances;
@@ -23,7 +24,7 @@ mod own_instances;
 /// The arguments of `tidings wait`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("condition").required(true).multiple(true)
-          .args(["members", "at_least", "converged", "ready", "own_instances", "services", "keys"]))]
+          .args(["members", "at_least", "converged", "ready", "shared", "own_instances", "services", "keys"]))]
 pub struct WaitArgs {
     /// Wait until exactly this many nodes are live, including this node
     #[arg(long, value_name = "NUMBER")]
@@ -37,6 +38,9 @@ pub struct WaitArgs {
     /// Wait until this node has joined its cluster and is ready to serve lookups, as reported by /readyz
     #[arg(long)]
     pub(crate) ready: bool,
+    /// Wait until this node has the cluster's shared keys. Use this on a new node before you stop an old one
+    #[arg(long)]
+    pub(crate) shared: bool,
     /// Wait until every service instance of this node has passed its health check or is in maintenance, and
     /// all live nodes have confirmed that they know. Use this between the nodes of a rolling restart
     #[arg(long)]
@@ -168,6 +172,18 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     }
 }
 
+fn evaluate_shared_keys(client: &AgentClient) -> Result<ConditionResult, CliError> {
+    let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
+    let shared = status.shared.ok_or_else(earlier_agent_error)?;
+    let asked = "shared keys known".to_owned();
+    let found = match shared.waiting_for.as_slice() {
+        _ if shared.ready => asked.clone(),
+        [] => "shared keys not known yet".to_owned(),
+        nodes => format!("shared keys expected from {}", format_truncated_list(nodes, 5)),
+    };
+    Ok(ConditionResult { asked, holds: shared.ready, found })
+}
+
 fn parse_key_conditions(args: &WaitArgs) -> Result<Vec<KeyCondition>, CliError> {
     let parse = |text: &String| {
         let with_owner = args.owner.as_ref().map_or_else(|| text.clone(), |owner| format!("{owner}/{text}"));
@@ -225,6 +241,9 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
     }
     if args.ready {
         conditions.push(evaluate_readiness(fetch_readiness_problem(client)?));
+    }
+    if args.shared {
+        conditions.push(evaluate_shared_keys(client)?);
     }
     for ServiceCondition { name, min_instances: min_count } in &args.services {
         let live_count = match client.get(&format!("/v1/services/{}?live=true", percent_encode(name))) {

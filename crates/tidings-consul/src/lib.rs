@@ -26,7 +26,7 @@ pub use check_options::{CheckOptions, GrpcTarget};
 pub use check_parser::{parse_check_id, validate_check};
 pub use error::RequestError;
 pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
-pub use request::{AgentCommand, ApiRequest, ReadRequest, WriteRequest};
+pub use request::{AgentCommand, ApiRequest, KvRequest, ReadRequest, WriteRequest};
 pub use response::{LatestCheckOutputs, ReadResponse};
 pub use service_catalog::{Directory, Host, ServiceEndpoint, WatchScope};
 pub use service_instance::definition_file::directory::DefinitionDirectory;

@@ -1,9 +1,11 @@
 //! Parses the method, path and query of a Consul API request into a read or a write.
 //!
-//! Features that need consensus, such as key-value writes, sessions and transactions, are rejected with 403,
-//! as are the service mesh and cluster administration. Reads of keys and sessions succeed, but find nothing.
+//! Features that need consensus, such as sessions and transactions, are rejected with 403,
+//! as are the service mesh and cluster administration. Reads of sessions succeed, but find nothing. Unless the
+//! agent passes `kv/` to [`KvRequest`], keys are treated like sessions.
 
 mod agent_command;
+mod kv;
 mod query_params;
 
 use std::time::Duration;
@@ -18,6 +20,7 @@ use crate::health_check::Status;
 use crate::json_fields::{self, JsonFields};
 use crate::service_catalog::{WatchScope, lowercase_service_name};
 pub use agent_command::AgentCommand;
+pub use kv::KvRequest;
 use query_params::QueryParams;
 
 /// A parsed request to the Consul API.
@@ -216,8 +219,8 @@ fn reject_unsupported_route(method: &str, segments: &[&str]) -> Result<(), Reque
     let is_read = method == "GET";
     let reason = match *segments {
         ["kv", ..] if !is_read => {
-            "Tidings does not support writes to Consul's KV store, because it has no strongly \
-             consistent storage: keep this data in another system"
+            "this Tidings agent does not serve Consul's KV store: turn on its `consul_kv` setting, unless the \
+             data needs strong consistency"
                 .to_owned()
         }
         ["session", ..] if is_read => return Ok(()),

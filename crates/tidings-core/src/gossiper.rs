@@ -120,6 +120,7 @@ pub struct Identity {
 /// | [Topics](#topics) | Publish messages to all nodes, and read them in order. | [`publish`](Self::publish), [`topic_reader`](Self::topic_reader) |
 /// | [Requests](#requests) | Ask another node to change one of its keys. | [`request`](Self::request) |
 /// | [Queries](#queries) | Ask all nodes a question and collect the replies. | [`query`](Self::query) |
+/// | [Shared keys](#shared-keys) | Read and write keys that belong to the cluster. | [`enable_shared_keys`](Self::enable_shared_keys), [`write_shared`](Self::write_shared) |
 /// | [Node descriptions](#node-descriptions) | Share metadata about each node. | [`describe`](Self::describe) |
 /// | [Persistence](#persistence) | Save state to disk, if [`Config::durable`] is set. | [`poll_persist`](Self::poll_persist) |
 /// | [Streams and addresses](#streams-and-addresses) | Report stream activity and network changes. | [`handle_stream`](Self::handle_stream) |

@@ -1,5 +1,5 @@
-//! The features built on top of the gossip protocol, called *programs*: requests, queries, topics and node
-//! descriptions.
+//! The features built on top of the gossip protocol, called *programs*: requests, queries, topics, shared
+//! keys and node descriptions.
 //!
 //! A program stores what other nodes need to know in reserved keys of its own node, so ordinary gossip
 //! replicates it. It acts through a [`ProgramKernel`](crate::gossiper::kernel::ProgramKernel), which gives it
@@ -12,23 +12,27 @@ pub(crate) mod write_request;
 
 pub(crate) mod query;
 
+pub(crate) mod shared;
+
 pub(crate) mod node_description;
 
 use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
+use crate::programs::shared::SharedState;
 use crate::programs::topic::Topic;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
 use crate::types::node_name::NodeId;
 use crate::types::version::Generation;
 
-/// The local state of each program (a feature built on gossip): requests, queries, topics and node
-/// descriptions.
+/// The local state of each program (a feature built on gossip): requests, queries, topics, shared keys
+/// and node descriptions.
 #[derive(Debug)]
 pub(crate) struct ProgramStates {
     pub requests: RequestsState,
     pub queries: QueriesState,
     pub topics: TopicsState,
+    pub shared: SharedState,
     pub descriptions: DescriptionChanges,
 }
 
@@ -39,6 +43,9 @@ impl ProgramStates {
     pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
         self.topics.forget_node(id, unfinished_topics);
         self.requests.forget_node(id);
+        if let Some(shared) = &mut self.shared {
+            shared.forget_node(id);
+        }
     }
 
     /// Notifies the programs (features built on gossip, such as topics) that this node has started a new
@@ -72,6 +79,12 @@ impl ProgramState for QueriesState {
 impl ProgramState for TopicsState {
     fn select(states: &mut ProgramStates) -> &mut Self {
         &mut states.topics
+    }
+}
+
+impl ProgramState for SharedState {
+    fn select(states: &mut ProgramStates) -> &mut Self {
+        &mut states.shared
     }
 }
 

@@ -281,6 +281,7 @@ fn build_app_config(
         access_control: access,
         allowed_hosts: config.api_allowed_hosts.clone(),
         is_ui_enabled: config.is_ui_enabled,
+        accepts_shared_writes: config.accepts_shared_writes,
         max_watchers: limits::max_watchers(),
         ready_without_join_after: config.ready_without_join_after,
         registry: Arc::clone(registry),
@@ -323,6 +324,7 @@ fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         .forget_after(config.forget_node_after)
         .patience(config.patience_intervals)
         .crash_watch(config.is_crash_watch_enabled)
+        .shared_keys(true)
         .compression(config.is_compression_enabled)
         .datagram(config.max_datagram_bytes)
         .state_limits(config.max_keys_per_node, config.max_state_bytes_per_node)

@@ -63,6 +63,7 @@ pub struct AgentConfig {
     pub api_tls_key_file: Option<PathBuf>,
     /// Whether the agent serves its web page.
     pub is_ui_enabled: bool,
+    pub accepts_shared_writes: bool,
     pub cluster_name: String,
     /// The file with the keys that encrypt traffic between nodes. `None` if traffic is not encrypted.
     pub encryption_key_file: Option<PathBuf>,
@@ -85,6 +86,8 @@ pub struct AgentConfig {
     /// The datacentre name that the Consul-compatible API reports.
     #[cfg(feature = "consul")]
     pub consul_datacenter: String,
+    #[cfg(feature = "consul")]
+    pub serves_consul_kv: bool,
     /// The directory with Consul's service definition files. Always `None` without the `consul` feature.
     pub consul_config_dir: Option<PathBuf>,
     /// Whether checks in `consul_config_dir` may run scripts.
@@ -154,6 +157,7 @@ impl Default for AgentConfig {
             api_tls_cert_file: None,
             api_tls_key_file: None,
             is_ui_enabled: true,
+            accepts_shared_writes: true,
             cluster_name: core_defaults.cluster,
             encryption_key_file: None,
             encryption: Encryption::On,
@@ -168,6 +172,8 @@ impl Default for AgentConfig {
             consul_address: None,
             #[cfg(feature = "consul")]
             consul_datacenter: "dc1".to_owned(),
+            #[cfg(feature = "consul")]
+            serves_consul_kv: false,
             consul_config_dir: None,
             allows_consul_scripts: false,
             previous_node_name: None,

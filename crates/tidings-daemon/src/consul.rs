@@ -38,6 +38,7 @@ struct BoundConsulListener {
     api_address: ApiAddress,
     datacenter: String,
     has_data_dir: bool,
+    serves_kv: bool,
 }
 
 /// The state shared by all Consul API request handlers.
@@ -47,6 +48,8 @@ pub(crate) struct ConsulApi {
     catalog: Arc<ServiceCatalog>,
     datacenter: String,
     catalog_view: CatalogView,
+    /// Whether the shared keys are served under `kv/`.
+    serves_kv: bool,
     reload_sender: mpsc::Sender<ReloadRequest>,
     /// The warnings about registrations that are in the log already.
     logged_warnings: Mutex<BTreeSet<String>>,
@@ -105,6 +108,7 @@ impl ConsulListener {
             api_address,
             datacenter,
             has_data_dir,
+            serves_kv: config.serves_consul_kv,
         })))
     }
 
@@ -124,7 +128,8 @@ impl ConsulListener {
         definitions: &DefinitionDirectory,
         reload_sender: mpsc::Sender<ReloadRequest>,
     ) -> Option<Arc<ConsulApi>> {
-        let BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir } = self.0?;
+        let BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir, serves_kv } =
+            self.0?;
         if !has_data_dir {
             tracing::warn!(
                 "this agent has no data directory, so services registered through the Consul API \
@@ -145,6 +150,7 @@ impl ConsulListener {
             catalog: Arc::clone(catalog),
             catalog_view: CatalogView::new(node.clone(), &datacenter),
             datacenter,
+            serves_kv,
             app_state: Arc::clone(state),
             reload_sender,
             logged_warnings: Mutex::default(),

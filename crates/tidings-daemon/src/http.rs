@@ -61,6 +61,8 @@ mod route_builder;
 mod route_table;
 mod server;
 mod service_handlers;
+pub(crate) mod shared_access;
+mod shared_handlers;
 mod stall_timeouts;
 mod startup_gate;
 mod timeline_handler;

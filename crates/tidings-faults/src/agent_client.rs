@@ -49,6 +49,12 @@ impl AgentClient {
         serde_json::from_slice(&body).with_context(|| format!("unexpected response to {path}"))
     }
 
+    pub(crate) fn send_for_json(&self, method: &str, path: &str, body: &str) -> Result<serde_json::Value> {
+        let request =
+            ureq::http::Request::builder().method(method).uri(format!("http://{HTTP_ADDRESS}{path}"));
+        Ok(serde_json::from_slice(&self.0.run(request.body(body)?)?.into_body().read_to_vec()?)?)
+    }
+
     /// Sends a POST without a body to the native API, and returns the response.
     pub(crate) fn post_json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let body = self.0.post(format!("http://{HTTP_ADDRESS}{path}")).send("")?.into_body().read_to_vec()?;

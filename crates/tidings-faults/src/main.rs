@@ -45,6 +45,7 @@ mod service_layout;
 mod service_lookup;
 mod service_polling;
 mod service_registration;
+mod shared_ledger;
 mod stalls;
 mod test_run;
 mod time_set;
@@ -57,7 +58,7 @@ const EXIT_INCONCLUSIVE: u8 = 2;
 
 /// Runs real agents under random faults, and checks their responses against the guarantees in the manual.
 ///
-/// Requires Linux, root, iproute2 and nftables. Exits with 0 if all guarantees held, 1 if a guarantee was violated, and 2
+/// Requires Linux, root, iproute2, nftables and faketime. Exits with 0 if all guarantees held, 1 if a guarantee was violated, and 2
 /// if the test could not run or was inconclusive.
 #[derive(Parser)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -84,6 +85,9 @@ struct Args {
     /// Run only the second part of the test, in which agents restart while something else changes
     #[arg(long)]
     only_changes: bool,
+    /// Run only the third part of the test, in which shared keys have to outlive nodes and disks
+    #[arg(long, conflicts_with = "only_changes")]
+    only_shared: bool,
     /// Output directory. The agents' logs and the recorded responses go into its subdirectory `seed-N`
     #[arg(long, value_name = "DIR", default_value = "target/faults")]
     out: PathBuf,
@@ -150,16 +154,21 @@ fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
             status.code().and_then(|exit_code| u8::try_from(exit_code).ok()).unwrap_or(EXIT_INCONCLUSIVE),
         )
     };
-    let first = run_part(&["--isolated"])?;
-    let second = if args.only_changes { 0 } else { run_part(&["--isolated", "--only-changes"])? };
+    let mut exit_codes = vec![run_part(&["--isolated"])?];
+    if !args.only_changes && !args.only_shared {
+        for part in ["--only-changes", "--only-shared"] {
+            exit_codes.push(run_part(&["--isolated", part])?);
+        }
+    }
     // A violation outweighs an inconclusive part.
-    Ok([first, second].into_iter().filter(|&exit_code| exit_code != 0).min().unwrap_or(0).into())
+    Ok(exit_codes.into_iter().filter(|&exit_code| exit_code != 0).min().unwrap_or(0).into())
 }
 
 fn run_test(args: &Args) -> Result<ExitCode> {
     isolation::init_child()?;
     let seed = args.seed;
-    let output_dir = args.out.join(format!("seed-{seed}{}", if args.only_changes { "/changes" } else { "" }));
+    let mut output_dir = args.out.join(format!("seed-{seed}"));
+    output_dir.extend(args.only_changes.then_some("changes").or(args.only_shared.then_some("shared")));
     if output_dir.exists() {
         fs::remove_dir_all(&output_dir)?;
     }
@@ -174,14 +183,10 @@ fn run_test(args: &Args) -> Result<ExitCode> {
         ..
     } = plan;
     let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
-    if args.only_changes {
+    if args.only_changes || args.only_shared {
+        let run = if args.only_changes { trials::changes::run } else { trials::shared_keys::run };
         let previous = args.previous.as_deref().filter(|_| has_mixed_releases);
-        return trials::changes::run(
-            args.binary.as_ref().expect("it is required"),
-            previous,
-            seed,
-            &output_dir,
-        );
+        return run(args.binary.as_ref().expect("it is required"), previous, seed, &output_dir);
     }
     let fault_count = plan.planned_faults.len();
     println!(
@@ -194,7 +199,9 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     let exit_code = judge_history(&history, &format!("seed {seed}"));
     history_file::save(history, &output_dir.join("history.jsonl"))?;
     println!("The logs are in {}", output_dir.display());
-    Ok(exit_code)
+    let are_shared_keys_clean =
+        run.shared_ledger.report(&format!("seed {seed}, shared keys under these faults"));
+    Ok(if are_shared_keys_clean { exit_code } else { ExitCode::FAILURE })
 }
 
 /// Checks a history, prints the report, and returns the exit code for its outcome.

@@ -24,6 +24,7 @@ use crate::poll_pace::PollPace;
 use crate::run_history::ClusterCondition::{Registered, ShortRetention, Stall};
 use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port};
 use crate::service_layout::{CheckKind, Instance, Service};
+use crate::shared_ledger::{SharedLedger, has_shared_keys};
 use crate::time_set::Span;
 use crate::workload::{self, send_until_acknowledged};
 use crate::{event_mirror, name_resolver, service_definitions, service_polling, service_registration};
@@ -43,6 +44,7 @@ pub(crate) struct TestRun {
     pub(crate) output_dir: PathBuf,
     pub(crate) plan: FaultPlan,
     pub(crate) recorder: HistoryRecorder,
+    pub(crate) shared_ledger: SharedLedger,
     hosts: [Host; HOSTS.len()],
     services: Vec<HostedService>,
     /// Every short-lived node (pod) started so far, with the simulated machine that it ran on.
@@ -89,6 +91,7 @@ impl TestRun {
             output_dir,
             plan,
             recorder,
+            shared_ledger: SharedLedger::default(),
             hosts: Default::default(),
             services,
             pods: Mutex::default(),
@@ -154,6 +157,12 @@ impl TestRun {
         }))?;
 
         let faults_start_at = self.recorder.now() + 5.0;
+        let machines = HOSTS.map(Machine::from_host);
+        for machine in machines {
+            self.shared_ledger.start_clients(machine, 5.0, rng.fork());
+        }
+        sleep_secs(3.0);
+        self.shared_ledger.settle(machines.into_iter().filter(has_shared_keys));
         thread::scope(|scope| {
             let mut fault_threads = Vec::new();
             for step in &self.plan.planned_faults {
@@ -172,6 +181,7 @@ impl TestRun {
         // The clients need a moment to record the requests that were in progress.
         sleep_secs(2.0);
         let history = History { ended_at, ..std::mem::take(&mut *self.recorder.lock_history()) };
+        self.shared_ledger.settle(machines.into_iter().filter(has_shared_keys));
         // The cluster would otherwise compete with the checker, and with parallel runs, for the processors.
         for host in HOSTS {
             self.lock_agent(host).stop(self, Signal::KILL)?;

@@ -14,6 +14,7 @@ pub(crate) mod detection;
 pub(crate) mod measurement;
 mod parallel;
 pub(crate) mod restarts;
+pub(crate) mod shared_keys;
 pub(crate) mod storm;
 mod summary;
 pub(crate) mod transfers;

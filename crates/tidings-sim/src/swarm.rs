@@ -10,6 +10,7 @@ mod cluster_faults;
 mod crash_watch_faults;
 mod heavy_transfers;
 mod scenario_generator;
+mod shared_writes;
 mod shrink;
 mod state_transfer_faults;
 mod stress_scenarios;

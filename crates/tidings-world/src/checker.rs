@@ -40,6 +40,8 @@
 //! | B3 | rate | a node starts no more exchanges per interval than two rounds allow; after convergence, it starts only those of its rounds; it reports at most eight crashes at a time; rumors stay within their budgets, and rumors that carry only publications use the budget for topics (C4) |
 //! | B5 | queues | each queue is within its limit, exchanges end within ten intervals, a node watches at most five peers, and no output remains after the driver has polled everything |
 //!
+//! S1, S2, S7, S9 and L1 also stand for the corresponding promises of shared keys.
+//!
 //! PROTOCOL.md says when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R
 //! grows with the diameter of the cluster.
 
@@ -63,6 +65,7 @@ mod node_fault_history;
 mod replicas;
 mod replication_progress;
 mod resource_bounds;
+mod shared_keys;
 mod topic_delivery;
 
 use std::collections::BTreeMap;
@@ -153,6 +156,7 @@ pub(crate) struct Checker {
     node_faults: node_fault_history::NodeFaultHistory,
     /// When lookups and member states were last compared with the truth.
     detection_judged_at: Moment,
+    shared: shared_keys::SharedOracle,
     topic_oracle: topic_delivery::TopicOracle,
     /// Maps the exchange number of a SYN to its sender, for SYNs from nodes that had not joined yet.
     joining_nodes_by_exchange: BTreeMap<u32, NodeIndex>,

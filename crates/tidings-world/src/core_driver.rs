@@ -56,6 +56,12 @@ impl Simulation {
         };
         let mut core = core.expect("the configuration is valid");
         core.set_interner(self.node_record_interner.clone());
+        if self.has_shared_keys && !node.has_legacy_driver {
+            core.enable_shared_keys(time, Some(node.shared_disk.load()));
+            if let Some(checker) = &mut self.checker {
+                checker.on_shared_boot(node_index, &core);
+            }
+        }
         node.core = Some(core);
         node.cached_state_hash.take();
         node.next_timer_at = Moment::NEVER;
@@ -256,6 +262,7 @@ impl Simulation {
         }
         self.with_observer(|observer, sim| observer.on_step(sim, node_index, first_event));
         self.deliver_publications(node_index);
+        self.drain_shared_output(node_index);
         let Some(core) = self.nodes[node_index.0].core_mut() else { return };
         if let Some(save) = core.poll_save(MAX_INCREMENTAL_SAVE_BYTES) {
             let node = &mut self.nodes[node_index.0];

@@ -119,6 +119,7 @@ impl Simulation {
         };
         match event {
             SimEvent::SaveCompleted { .. }
+            | SimEvent::SharedSaveCompleted { .. }
             | SimEvent::SegmentDue(_)
             | SimEvent::PortCheckAttempted(_)
             | SimEvent::ProcessorFreed { .. } => return Some(event),
@@ -195,6 +196,7 @@ impl Simulation {
                 }
                 SimEvent::PortsFoundClosed(check) => self.on_ports_found_closed(node_index, check),
                 SimEvent::SaveCompleted { .. }
+                | SimEvent::SharedSaveCompleted { .. }
                 | SimEvent::SegmentDue(_)
                 | SimEvent::PortCheckAttempted(_)
                 | SimEvent::TimerFired { .. }

@@ -21,6 +21,7 @@ mod port_checks;
 mod preconverged_cluster;
 mod pubsub;
 mod run_observer;
+mod shared_keys;
 mod sim_node;
 mod sim_streams;
 mod simulation;

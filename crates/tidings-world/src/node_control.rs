@@ -15,6 +15,7 @@ use tidings_core::{
 
 use crate::checker::WriteBatch;
 use crate::host_cpu_scheduler::NodeSchedulingState;
+use crate::shared_keys::SharedDisk;
 use crate::sim_node::{DiskAfterCrash, NodeIndex, PauseState, PausedDelivery, SimNode};
 use crate::simulation::Simulation;
 
@@ -56,6 +57,7 @@ impl Simulation {
             state_on_disk: None,
             earlier_disk_states: VecDeque::new(),
             pending_save: None,
+            shared_disk: SharedDisk::default(),
             disk_is_broken: false,
             disk_hangs: false,
             clock_skew_ms: 0,
@@ -398,6 +400,7 @@ impl Simulation {
         assert!(disk.is_some(), "there is nothing to copy");
         let node_index = self.add_node(&name, config, seeds);
         self.nodes[node_index.0].state_on_disk = disk;
+        self.nodes[node_index.0].shared_disk = self.nodes[original.0].shared_disk.clone();
         self.boot(node_index);
         node_index
     }

@@ -29,6 +29,7 @@
 mod action_execution;
 mod link_limit;
 mod runner;
+mod shared_write;
 mod step;
 mod toml_file;
 mod validate;
@@ -43,6 +44,7 @@ pub use crate::run_observer::{
 };
 pub use link_limit::LinkLimit;
 pub use runner::{Outcome, run, run_with_trace};
+pub use shared_write::SharedWrite;
 pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
 pub use toml_file::{ScenarioFile, Setup};
 

@@ -15,6 +15,7 @@ use tidings_core::{
 use tidings_encryption::DatagramCipher;
 
 use crate::host_cpu_scheduler::NodeSchedulingState;
+use crate::shared_keys::SharedDisk;
 
 /// The zero-based index of a node within a simulation. It stays the same across restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,6 +91,7 @@ pub(crate) struct SimNode {
     pub(crate) earlier_disk_states: VecDeque<SavedState>,
     /// The save that the core has requested and the disk has not completed yet.
     pub(crate) pending_save: Option<SaveRequest>,
+    pub(crate) shared_disk: SharedDisk,
     /// Whether every save fails.
     pub(crate) disk_is_broken: bool,
     /// Whether saves hang instead of completing.
@@ -218,6 +220,7 @@ impl SimNode {
     /// Changes the disk's contents to the condition `outcome`, as a crash would leave them. Returns whether
     /// saved data was lost.
     pub(crate) fn apply_crash_to_disk(&mut self, outcome: DiskAfterCrash) -> bool {
+        self.shared_disk.apply_crash(outcome);
         match outcome {
             DiskAfterCrash::Kept => {}
             DiskAfterCrash::Lost => self.state_on_disk = None,

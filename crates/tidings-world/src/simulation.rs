@@ -67,6 +67,7 @@ pub struct Simulation {
     pub(crate) extended_config: ExtendedConfig,
     /// Whether nodes that are added from now on have a legacy driver.
     pub(crate) has_legacy_driver: bool,
+    pub(crate) has_shared_keys: bool,
     /// The nodes to which a scenario gives a legacy driver. They do not have to exist yet.
     pub(crate) legacy_nodes: BTreeSet<NodeIndex>,
     /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
@@ -99,6 +100,7 @@ impl Simulation {
             accepts_plaintext: false,
             extended_config: ExtendedConfig::default(),
             has_legacy_driver: false,
+            has_shared_keys: false,
             legacy_nodes: BTreeSet::new(),
             captured_datagrams: None,
             nodes_to_recheck: None,
@@ -382,6 +384,9 @@ impl Simulation {
             SimEvent::SaveCompleted { boot_count } if self.nodes[node_index.0].boot_count == boot_count => {
                 self.on_save_completed(node_index);
             }
+            SimEvent::SharedSaveCompleted { boot_count, records } => {
+                self.on_shared_save_completed(node_index, boot_count, records);
+            }
             SimEvent::TimerFired { boot_count }
                 if self.nodes[node_index.0].boot_count == boot_count
                     && self.nodes[node_index.0].next_timer_at == due_at =>
@@ -412,7 +417,9 @@ impl Simulation {
         {
             return Some(self.now + SimNode::PAUSED_STREAM_RETRY_DELAY);
         }
-        if node.processing_delay.is_zero() || matches!(event, SimEvent::SaveCompleted { .. }) {
+        if node.processing_delay.is_zero()
+            || matches!(event, SimEvent::SaveCompleted { .. } | SimEvent::SharedSaveCompleted { .. })
+        {
             return None;
         }
         if node.busy_until > self.now {

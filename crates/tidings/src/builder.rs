@@ -90,6 +90,7 @@ pub struct Builder {
     /// Whether the node must meet another node before it counts as joined.
     expects_other_nodes: bool,
     data_dir: Option<PathBuf>,
+    has_shared_keys: bool,
     renamed_from: Option<String>,
     rng_seed: Option<u64>,
     packet_loss: f64,
@@ -131,6 +132,7 @@ impl Builder {
             saved_seed_addresses: SavedAnswers::new(),
             expects_other_nodes: false,
             data_dir: None,
+            has_shared_keys: false,
             renamed_from: None,
             rng_seed: None,
             packet_loss: 0.0,

@@ -17,6 +17,7 @@ mod pending_replies;
 mod persistence;
 mod receive;
 mod seed_retry_socket;
+mod shared_keys;
 mod transmitter;
 mod unresponsive_node_waiters;
 
@@ -108,6 +109,7 @@ pub(crate) struct Driver {
     accept_paused_until: Option<Instant>,
     streams: PeerStreams,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
+    shared_keys: shared_keys::SharedKeysIo,
     /// The running tests of other nodes' ports. Each task returns its check if the ports are closed.
     port_checks: JoinSet<Option<PortCheck>>,
     disk: Option<Arc<Disk>>,
@@ -229,6 +231,7 @@ impl Driver {
             accept_paused_until: None,
             streams,
             stream_events,
+            shared_keys: shared_keys::SharedKeysIo::default(),
             port_checks: JoinSet::new(),
             disk: disk.map(Arc::new),
             state_save_task: None,
@@ -413,6 +416,7 @@ impl Driver {
                     self.state_saver().on_peers_saved(result);
                     self.state_saver().save_peers_if_awaited();
                 }
+                result = join_task_if_running(&mut self.shared_keys.save_task) => self.on_shared_keys_saved(result),
                 result = join_task_if_running(&mut self.keyring_save_task) => self.keyring_manager().on_keys_saved(result),
                 (request, decision) = join_task_if_running(&mut self.change_request_decision_task) => {
                     self.core.handle_decision(self.clock.now(), &request, decision);
@@ -503,6 +507,7 @@ impl Driver {
                 NetworkAction::Close { stream } => self.streams.close(stream),
             }
         }
+        self.flush_shared_keys();
         self.start_port_checks();
         self.complete_pending_writes();
         self.complete_pending_change_requests();

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings_core::{
-    ConfigError, Key, KeyError, NameError, NodeName, PublishError, RemoveError, RequestError, TopicError,
-    WriteError,
+    ConfigError, Key, KeyError, NameError, NodeName, PublishError, RemoveError, RequestError, SharedError,
+    TopicError, WriteError,
 };
 use tidings_services::limit::InvalidLimit;
 use tidings_services::{InvalidRegistration, LabelError, LookupError};
@@ -255,6 +255,9 @@ pub enum Error {
     /// The node's encryption keys came from memory, so it could not save rotated ones.
     #[error("this node has no key file in which to save new encryption keys")]
     KeysInMemory,
+    /// A shared key cannot be read or written.
+    #[error(transparent)]
+    Shared(#[from] SharedError),
 }
 
 /// Reports an invalid key as a rejected write.
@@ -316,6 +319,7 @@ impl Error {
                 "check that this process can read the key file, and that each line holds one \
                  encryption key (32 random bytes in base64)"
             }
+            Self::Shared(error) => crate::shared::warnings::suggest_fix(error)?,
             Self::KeysInMemory => {
                 "rotate with three rolling restarts: add the new key as the second line, make it the first, and \
                  then remove the old key"

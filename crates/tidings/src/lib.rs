@@ -69,6 +69,7 @@ pub mod rate_limit;
 pub mod requests;
 pub mod routing;
 pub mod services;
+pub mod shared;
 pub mod testing;
 pub mod topics;
 pub mod transport;

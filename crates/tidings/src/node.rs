@@ -21,6 +21,8 @@ mod pubsub;
 
 mod change_requests;
 
+mod shared_keys;
+
 mod join;
 
 mod administration;
@@ -48,6 +50,7 @@ use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
+use crate::shared::ChangeSignal;
 use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
@@ -65,6 +68,7 @@ use crate::status_builder::DriverStateView;
 /// | [Reading state and members](#reading-state-and-members) | [`get`](Self::get), [`members`](Self::members) |
 /// | [Watching for changes](#watching-for-changes) | [`live_nodes`](Self::live_nodes), [`watch`](Self::watch) |
 /// | [Services](#services) | [`register`](Self::register), [`balancer`](Self::balancer) |
+/// | [Shared keys](#shared-keys) | [`shared`](Self::shared) |
 /// | [Topics and queries](#topics-and-queries) | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
 /// | [Requests to other owners](#requests-to-other-owners) | [`request_set`](Self::request_set) |
 /// | [Joining](#joining) | [`join`](Self::join) |
@@ -147,6 +151,8 @@ struct SharedNode {
     /// when the driver stops.
     events: broadcast::WeakSender<Arc<Event>>,
     runtime: NodeRuntime,
+    /// `None` if the node only relays shared keys.
+    shared_key_changes: Option<ChangeSignal>,
     load_reports: LoadReports,
     rate_limits: RateLimitRegistry,
     /// The snapshot of the cluster that the driver publishes for readers, initialised on first use.
@@ -211,7 +217,7 @@ impl Node {
         cluster: String,
         address: SharedAdvertisedAddress,
         commands: mpsc::Sender<Command>,
-        events: broadcast::WeakSender<Arc<Event>>,
+        (events, shared_key_changes): (broadcast::WeakSender<Arc<Event>>, Option<ChangeSignal>),
         runtime: NodeRuntime,
         (network, rng_seed): (Option<Network>, u64),
     ) -> Self {
@@ -223,6 +229,7 @@ impl Node {
             address,
             events,
             runtime,
+            shared_key_changes,
             load_reports: LoadReports::default(),
             rate_limits: RateLimitRegistry::default(),
             live_snapshot: AssertUnwindSafe(OnceLock::new()),

@@ -46,6 +46,19 @@ const MAX_RECEIPT_REQUESTS: usize = 64;
 type ConfirmedNodes = Mutex<BTreeSet<NodeName>>;
 
 impl Node {
+    /// Gives the shared keys that this leaving node publishes time to reach its peers. Only a query proves that,
+    /// because a health receipt can overtake them.
+    pub(crate) async fn hand_over_shared_keys(&self) -> Result<(), Error> {
+        if !self.call_driver(Command::BeginSharedHandover).await? {
+            return Ok(());
+        }
+        let confirmed = ConfirmedNodes::default();
+        tokio::select! {
+            Ok(()) = self.confirm_by_query(&confirmed, DRAIN_ON_LEAVE_TIMEOUT) => Ok(()),
+            result = self.runtime().sleep(DRAIN_ON_LEAVE_TIMEOUT) => result,
+        }
+    }
+
     /// Takes all of this node's healthy service instances out of service before the node leaves. Returns once
     /// all live nodes have confirmed the change, or after [`DRAIN_ON_LEAVE_TIMEOUT`].
     pub(crate) async fn drain_all_instances(&self) -> Result<(), Error> {

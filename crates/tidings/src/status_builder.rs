@@ -22,6 +22,7 @@ use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessage
 use crate::runtime_stalls::StallDetector;
 use crate::seeds::ResolvedSeeds;
 use crate::seeds::contact_attempts::SeedContactAttempts;
+use crate::shared::warnings::SharedWarnings;
 use crate::shared_directory::SharedDirectory;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
@@ -103,6 +104,7 @@ pub(crate) struct DriverStats {
     pub(crate) lost_address_warning: Option<String>,
     /// The warnings that the application added to the status, by subject.
     pub(crate) custom_warnings: BTreeMap<String, Vec<String>>,
+    pub(crate) shared_warnings: SharedWarnings,
     /// The number of events that the driver has emitted since the start.
     pub(crate) emitted_event_count: u64,
     /// The fingerprints of this node's keys, primary key first. Empty if the node does not encrypt.
@@ -330,6 +332,7 @@ impl DriverStateView<'_> {
                  disk and its free space"
             ));
         }
+        warnings.extend(self.stats.shared_warnings.current(self.core));
         warnings.extend(self.stats.custom_warnings.values().flatten().cloned());
         warnings
     }

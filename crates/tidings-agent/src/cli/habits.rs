@@ -16,7 +16,8 @@ const COMMAND_FIXES: [(&[&str], &str); 17] = [
     (&["version"], "run `tidings --version`, or `tidings status` for the version of the running agent"),
     (
         &["kv"],
-        "use `tidings get`, `tidings set` or `tidings delete` for one key, and `tidings state` to list keys",
+        "use `tidings get`, `tidings set` or `tidings delete` for one key, and `tidings state` to list keys; \
+         `tidings shared` has the keys that belong to the cluster",
     ),
     (&["info", "endpoint"], "run `tidings status --verbose` for the agent's health and gossip statistics"),
     (&["put"], "write a key with `tidings set KEY VALUE`"),

@@ -96,6 +96,7 @@ pub(super) async fn serve(
         access_control: AccessControl::load(&config)?,
         allowed_hosts: Vec::new(),
         is_ui_enabled: true,
+        accepts_shared_writes: true,
         max_watchers: limits::max_watchers(),
         ready_without_join_after: None,
         registry: registry.map_err(|error| node_error_to_cli_error(&error))?,

@@ -28,6 +28,7 @@ impl Gossiper {
         self.schedule_fetches(now);
         self.refute_generation_claims(now);
         self.program_kernel(now).process_request_changes();
+        self.program_kernel(now).advance_shared_keys();
         for AliveReport { recipient, subject, alive_at } in std::mem::take(&mut self.outbox.alive_reports) {
             self.detection_handler(now).send_probe_report(
                 recipient,

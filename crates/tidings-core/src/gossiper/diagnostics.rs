@@ -36,12 +36,14 @@ impl Gossiper {
     }
 
     /// Returns the size of the part of this node's state that counts against `max_keys` and `max_bytes`. That
-    /// includes tombstones, but not topic messages, queries or the node's description.
+    /// includes tombstones, but not topic messages, queries, shared keys or the node's description.
     #[must_use]
     pub fn own_state_usage(&self, now: Moment) -> StateSize {
         let replica = self.cluster.own_endpoint().replica();
         let mut exempt = self.topics().state_usage(&self.config, now);
-        for prefix in [Key::QUERY_PREFIX, Key::NODE_DESCRIPTION_KEY] {
+        for prefix in
+            [Key::QUERY_PREFIX, Key::NODE_DESCRIPTION_KEY, Key::SHARED_RECORD_PREFIX, Key::SHARED_ROLE_PREFIX]
+        {
             for (key, entry) in replica.entries_with_prefix(prefix) {
                 exempt.keys += 1;
                 exempt.bytes += key.len() + entry.value.as_ref().map_or(0, |value| value.len());

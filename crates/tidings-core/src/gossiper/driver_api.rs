@@ -114,6 +114,7 @@ impl Gossiper {
                 requests,
                 queries: QueriesState::default(),
                 topics,
+                shared: None,
                 descriptions: DescriptionChanges::default(),
             },
             flow_control: FlowControl::new(&config),
@@ -286,6 +287,9 @@ impl Gossiper {
             self.scheduler.next_deadline(),
             self.needs.next_pull_at(),
             self.programs.requests.next_expiry(),
+            self.shared_state()
+                .filter(|_| self.leave_state.is_none())
+                .and_then(|state| state.next_deadline()),
         ];
         optional_deadlines
             .into_iter()

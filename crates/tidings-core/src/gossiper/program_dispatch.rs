@@ -35,6 +35,10 @@ enum ProgramKey<'a> {
     Request,
     /// The key in which the node reports the outcomes of change requests to the named requester.
     RequestOutcomes(&'a str),
+    /// A key that holds the record of a shared key.
+    SharedRecord,
+    /// A key in which the node states its role for the shared keys.
+    SharedRole,
 }
 
 impl<'a> ProgramKey<'a> {
@@ -51,6 +55,8 @@ impl<'a> ProgramKey<'a> {
                 QueryEntry::parse_slot(key).map(Self::Query)
             }
             key_text if key_text.starts_with(Key::CHANGE_REQUEST_PREFIX) => Some(Self::Request),
+            key_text if key_text.starts_with(Key::SHARED_RECORD_PREFIX) => Some(Self::SharedRecord),
+            key_text if key_text.starts_with(Key::SHARED_ROLE_PREFIX) => Some(Self::SharedRole),
             key_text => key_text.strip_prefix(Key::CHANGE_RESPONSE_PREFIX).map(Self::RequestOutcomes),
         }
     }
@@ -100,6 +106,17 @@ impl Gossiper {
                 }
                 Some(ProgramKey::RequestOutcomes(requester)) => {
                     self.program_kernel(now).on_acknowledgement_changed(id, requester, value.as_ref());
+                }
+                Some(ProgramKey::SharedRecord | ProgramKey::SharedRole) if id == self.cluster.local_id() => {}
+                Some(ProgramKey::SharedRecord) => {
+                    if let Some((shared, value)) = self.programs.shared.as_mut().zip(value) {
+                        shared.on_record(key, value, now);
+                    }
+                }
+                Some(ProgramKey::SharedRole) => {
+                    if let Some(shared) = &mut self.programs.shared {
+                        shared.on_announcement(&self.cluster, id);
+                    }
                 }
                 None => {}
             }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::Gossiper;
 use crate::programs::ProgramState;
+use crate::programs::shared::Participant;
 use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::Cluster;
 use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
@@ -19,6 +20,7 @@ use crate::types::config::Config;
 use crate::types::key_value::{Key, WriteError};
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
+use crate::types::state_size::key_value_bytes;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Revision, Version};
 use crate::wire::message::Body;
@@ -98,6 +100,11 @@ impl Gossiper {
         &self.cluster
     }
 
+    /// Returns the state of the shared keys, if this node takes part in them.
+    pub(crate) fn shared_state(&self) -> Option<&Participant> {
+        self.programs.shared.as_deref()
+    }
+
     /// Returns the state of the topics program.
     pub(crate) fn topics(&self) -> &TopicsState {
         &self.programs.topics
@@ -109,6 +116,14 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
     /// read access to the node.
     pub(crate) fn context(&mut self) -> ProgramContext<'_, P> {
         self.gossiper.program_context()
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        self.gossiper.has_joined()
+    }
+
+    pub(crate) fn has_rejected_owners(&self) -> bool {
+        !self.gossiper.rejected_owners().is_empty()
     }
 
     // Writing keys of this node.
@@ -151,6 +166,14 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
     /// call [`check_publish_rate`](Self::check_publish_rate) first.
     pub(crate) fn write_immediately(&mut self, write: WriteBatch) {
         self.gossiper.stage_write(self.now, StateChange::VolatileWrite(write));
+    }
+
+    /// Writes keys [immediately](Self::write_immediately) for a program that limits their size and rate itself.
+    /// The write takes nothing from the application's share of flow control.
+    pub(crate) fn write_paced(&mut self, write: WriteBatch) {
+        let bytes = write.iter().map(|(key, entry)| key_value_bytes(key, entry.value.as_ref())).sum();
+        self.gossiper.flow_control.count_paced_write(bytes);
+        self.write_immediately(write);
     }
 
     /// Deletes keys that the calling feature, such as topics or queries, no longer needs. Flow control does

@@ -216,6 +216,9 @@ impl LocalOwner {
         } else {
             replica.size_after_writes(new_values)
         };
+        if new_size.is_within(StateSize { keys: config.max_keys, bytes: config.max_bytes }) {
+            return Ok(());
+        }
         let old_size = replica.size_after_writes(std::iter::empty());
         // Writes of reserved keys get extra capacity, so that the protocol can still respond when the
         // application has used up its limit. Other nodes accept replicas of up to twice the limit.
@@ -229,18 +232,20 @@ impl LocalOwner {
             let max_query_usage = limit / 2 - WriteLimitHeadroom::Volatile.extra_capacity(limit);
             limit + headroom.extra_capacity(limit) + query_usage.min(max_query_usage)
         };
-        // The node's description does not count against the application's limits.
-        let description = replica.entry(Key::NODE_DESCRIPTION_KEY).and_then(|entry| entry.value.as_ref());
-        let description_bytes =
-            description.map_or(0, |value| Key::NODE_DESCRIPTION_KEY.len() + value.as_bytes().len());
-        let max_keys = effective_limit(config.max_keys, query_keys)
-            + usize::from(description.is_some())
-            + topic_usage.keys;
+        // The node's description and its role for the shared keys do not count against the application's limits.
+        let exempt = [Key::NODE_DESCRIPTION_KEY, Key::SHARED_ROLE_PREFIX]
+            .map(|prefix| replica.entries_with_prefix(prefix));
+        let exempt =
+            exempt.into_iter().flatten().filter(|(_, entry)| entry.value.is_some() || !collects_tombstones);
+        let exempt_lens: Vec<_> =
+            exempt.map(|(key, entry)| key_value_bytes(key, entry.value.as_ref())).collect();
+        let max_keys = effective_limit(config.max_keys, query_keys) + exempt_lens.len() + topic_usage.keys;
         if new_size.keys > max_keys.max(old_size.keys) {
             return Err(WriteError::TooManyKeys { most: config.max_keys });
         }
-        let max_bytes =
-            effective_limit(config.max_bytes, query_bytes) + description_bytes + topic_usage.bytes;
+        let max_bytes = effective_limit(config.max_bytes, query_bytes)
+            + exempt_lens.iter().sum::<usize>()
+            + topic_usage.bytes;
         if new_size.bytes > max_bytes.max(old_size.bytes) && !planted!(IgnoresByteLimit) {
             return Err(WriteError::TooManyBytes { most: config.max_bytes });
         }
@@ -400,7 +405,7 @@ impl LocalOwner {
 
 /// Returns the number of keys and bytes that cluster-wide queries, which are stored under reserved keys,
 /// would occupy after `write`. These keys are temporary, so they do not count against the application's
-/// limits.
+/// limits. The records of shared keys use the same allowance, and are included.
 fn query_usage_after_write(
     replica: &Replica,
     write: &WriteBatch,
@@ -414,9 +419,10 @@ fn query_usage_after_write(
         .iter()
         .map(|(key, entry)| (key, entry))
         .filter(|(key, _)| key.as_str().starts_with(Key::QUERY_PREFIX));
+    let shared = replica.entries_with_prefix(Key::SHARED_RECORD_PREFIX);
     let mut key_count = 0;
     let mut byte_count = 0;
-    for (key, entry) in existing.chain(written).filter(|(_, entry)| is_counted(entry)) {
+    for (key, entry) in existing.chain(written).chain(shared).filter(|(_, entry)| is_counted(entry)) {
         key_count += 1;
         byte_count += key_value_bytes(key, entry.value.as_ref());
     }

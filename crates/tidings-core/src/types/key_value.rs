@@ -90,6 +90,12 @@ impl Key {
 
     /// The prefix of the keys that hold the queries that a node sends to all nodes.
     pub(crate) const QUERY_PREFIX: &'static str = "tidings/query/";
+    /// The prefix of the records of shared keys.
+    pub(crate) const SHARED_RECORD_PREFIX: &'static str = "tidings/shared/";
+    /// The prefix of the keys in which a node states its role for the shared keys.
+    pub(crate) const SHARED_ROLE_PREFIX: &'static str = "tidings/map/";
+    /// The key that marks a node as a holder of the shared keys.
+    pub(crate) const SHARED_HOLDER_KEY: &'static str = "tidings/map/held";
 
     /// Returns whether this key holds a published message.
     pub(crate) fn is_publication(&self) -> bool {

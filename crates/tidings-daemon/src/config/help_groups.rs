@@ -22,6 +22,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
             "api_cert",
             "api_key",
             "allow_requests",
+            "shared_writes",
         ],
     ),
     (
@@ -32,6 +33,7 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
             "dns",
             "consul",
             "consul_datacenter",
+            "consul_kv",
             "consul_config_dir",
             "consul_local_script_checks",
         ],

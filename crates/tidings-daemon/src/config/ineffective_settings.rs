@@ -25,7 +25,7 @@ pub(super) fn describe_missing_effect(key: &str, config: &AgentConfig) -> Option
             needs("api_token_file, so no request needs a token")
         }
         "api_token_file" | "api_cert" | "api_host" if !serves_tcp => needs("a TCP address in `api`"),
-        "consul_datacenter" if !config.serves_consul() => needs("consul"),
+        "consul_datacenter" | "consul_kv" if !config.serves_consul() => needs("consul"),
         "consul_local_script_checks"
             if config.allows_consul_scripts && config.consul_config_dir.is_none() =>
         {

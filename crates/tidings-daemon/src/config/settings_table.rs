@@ -250,6 +250,18 @@ pub const SETTINGS: &[SettingSpec] = &[
         to_json: |config| json!(config.api_tls_key_file),
     },
     SettingSpec {
+        key: "shared_writes",
+        value_name: "ON|OFF",
+        help: "Whether clients may set and delete shared keys through this agent. The agent still receives the \
+               writes that other nodes accept",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.accepts_shared_writes, parse_on_off(value)?)
+        },
+        to_json: |config| json!(if config.accepts_shared_writes { "on" } else { "off" }),
+    },
+    SettingSpec {
         key: "ui",
         value_name: "ON|OFF",
         help: "Whether to serve the web page at the API address",
@@ -451,6 +463,17 @@ pub const SETTINGS: &[SettingSpec] = &[
             text => store_parsed_value(&mut config.consul_address, Some(parse_server_address(text, 8500)?)),
         },
         to_json: |config| config.consul_address.map_or_else(|| json!("off"), |consul| json!(consul)),
+    },
+    #[cfg(feature = "consul")]
+    SettingSpec {
+        key: "consul_kv",
+        value_name: "ON|OFF",
+        help: "Whether the Consul-compatible API serves the shared keys as its KV store. Unlike Consul's, that \
+               store is eventually consistent, and has no locks",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| store_parsed_value(&mut config.serves_consul_kv, parse_on_off(value)?),
+        to_json: |config| json!(if config.serves_consul_kv { "on" } else { "off" }),
     },
     #[cfg(feature = "consul")]
     SettingSpec {

@@ -5,6 +5,7 @@
 
 mod agent_commands;
 mod host_info;
+mod kv;
 
 use std::sync::{Arc, PoisonError};
 
@@ -18,7 +19,8 @@ use serde_json::Value;
 use tidings::services::{Directory, Label, LookupState};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_consul::{
-    AgentCommand, ApiRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
+    AgentCommand, ApiRequest, KvRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError,
+    WatchScope,
 };
 
 use crate::consul::ConsulApi;
@@ -78,6 +80,11 @@ impl ConsulApi {
         })?;
         // HEAD is handled like GET, because the server strips the response body.
         let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
+        if let Some(key) = path.strip_prefix(&["kv".to_owned()]).filter(|_| self.serves_kv) {
+            let request = KvRequest::parse(method.as_str(), key, &query, &self.datacenter)
+                .map_err(request_error_response)?;
+            return Ok(self.handle_kv_request(&method, &request, &body).await);
+        }
         let command = AgentCommand::parse(method.as_str(), &path, &query).map_err(request_error_response)?;
         if let Some(command) = command {
             self.run_agent_command(command).await.map_err(request_error_response)?;

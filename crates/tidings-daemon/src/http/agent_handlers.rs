@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::{Member, MemberState};
 use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
+use tidings_api::shared_keys::SharedStatusBody;
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::parse_query;
@@ -38,6 +39,10 @@ pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
         unanswered: one_way_nodes,
         missing: state.catalog.state_gaps().await?.missing,
         loopback: state.loopback_notice(),
+        shared: Some(SharedStatusBody::new(
+            &state.node.shared()?.status().await?,
+            state.accepts_shared_writes,
+        )),
         ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
     };
     if body.maintenance {

@@ -42,6 +42,7 @@ pub struct AppState {
     pub(super) allowed_hosts: Vec<String>,
     /// Whether the web UI is served.
     pub(super) is_ui_enabled: bool,
+    pub(super) accepts_shared_writes: bool,
     /// The API's tokens and TLS certificate, which are replaced when their files are reloaded.
     access_control: watch::Sender<Arc<AccessControl>>,
     /// The permits for event streams and blocking queries, one per client. There are `max_watchers` in total.
@@ -68,6 +69,7 @@ pub struct AppConfig {
     pub access_control: AccessControl,
     pub allowed_hosts: Vec<String>,
     pub is_ui_enabled: bool,
+    pub accepts_shared_writes: bool,
     pub max_watchers: usize,
     pub ready_without_join_after: Option<Duration>,
     pub registry: Arc<ServiceRegistry>,
@@ -86,6 +88,7 @@ impl AppState {
             access_control: access,
             allowed_hosts,
             is_ui_enabled,
+            accepts_shared_writes,
             max_watchers: max_readers,
             ready_without_join_after: ready_alone_after,
             registry,
@@ -113,6 +116,7 @@ impl AppState {
             access_control: watch::Sender::new(Arc::new(access)),
             allowed_hosts,
             is_ui_enabled,
+            accepts_shared_writes,
             watcher_permits: reader_permits,
             max_watchers: max_readers,
             started_at,

@@ -14,6 +14,7 @@ use cpu_time::ProcessTime;
 use tidings::diagnostics::{DiskHealth, Status, Traffic};
 use tidings::membership::UnreachableCause;
 use tidings::services::{Health, Label};
+use tidings::shared::SharedStatus;
 use tidings_core::StateSize;
 
 use crate::http::app_state::AppState;
@@ -106,6 +107,7 @@ pub(super) async fn get_metrics(
     );
     add_activity_metrics(&mut writer, &status, &state);
     add_state_size_metrics(&mut writer, state.node.state_size_and_limits().await?);
+    add_shared_key_metrics(&mut writer, &state.node.shared()?.status().await?);
     add_service_metrics(&mut writer, state.registry.list_instance_health().await);
     #[cfg(feature = "cassandra")]
     add_cassandra_metrics(&mut writer);
@@ -119,6 +121,29 @@ pub(super) async fn get_metrics(
         "text/plain; version=0.0.4; charset=utf-8"
     };
     Ok(([(header::CONTENT_TYPE, content_type)], writer.text))
+}
+
+fn add_shared_key_metrics(writer: &mut MetricsWriter, status: &SharedStatus) {
+    let gauges = [
+        (
+            "ready",
+            "1 if this node has the cluster's shared keys, otherwise 0.",
+            status.not_ready.is_none().into(),
+        ),
+        ("missing_copies", "How many more nodes should publish the shared keys.", status.missing_copies),
+        (
+            "unconfirmed_writes",
+            "Shared keys whose last write here is not confirmed.",
+            status.unconfirmed_writes,
+        ),
+        ("keys", "Names of shared keys, including deleted ones.", status.size.keys),
+        ("keys_max", "The limit on names of shared keys.", status.limit.keys),
+        ("bytes", "The size of the shared keys.", status.size.bytes),
+        ("bytes_max", "The limit on the size of the shared keys.", status.limit.bytes),
+    ];
+    for (name, help, value) in gauges {
+        writer.add_gauge(&format!("tidings_shared_{name}"), help, to_f64(value as u64));
+    }
 }
 
 fn add_membership_metrics(

@@ -165,6 +165,12 @@ impl OpenApiBuilder {
             ok_response["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
         }
         let mut responses = Map::from_iter([("200".to_owned(), ok_response)]);
+        if route.may_be_unconfirmed {
+            responses.insert(
+                "202".to_owned(),
+                json!({"description": "Done, but not confirmed", "content": content}),
+            );
+        }
         if route.supports_preconditions && route.method == "get" {
             responses.insert("304".to_owned(), json!({"description": "Not modified"}));
         }

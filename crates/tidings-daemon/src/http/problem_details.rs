@@ -12,6 +12,7 @@ use clap::ValueEnum;
 use rustix::io::Errno;
 use tidings::membership::RemoveError;
 use tidings::requests::RequestError;
+use tidings::shared::SharedError;
 use tidings::topics::PublishError;
 use tidings::{Error, WriteError};
 use tidings_api::json_bodies::ProblemBody;
@@ -89,6 +90,8 @@ pub enum ProblemKind {
     NodeLeaving,
     /// The node has not joined its cluster yet. Only `/readyz` returns this.
     NotJoined,
+    /// The node does not have the cluster's shared keys yet, or lacks the write that `after` names.
+    SharedKeysUnknown,
     /// The node has stopped.
     NodeStopped,
     /// The agent did not finish starting within five seconds, or has not joined its cluster yet.
@@ -158,6 +161,9 @@ impl ProblemKind {
             Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
             Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Node is leaving"),
             Self::NotJoined => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Node has not joined"),
+            Self::SharedKeysUnknown => {
+                (StatusCode::SERVICE_UNAVAILABLE, "shared-unknown", "Shared keys not known yet")
+            }
             Self::NodeStopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Node has stopped"),
             Self::AgentStarting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Agent is starting"),
             Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Agent is overloaded"),
@@ -275,6 +281,8 @@ impl From<Error> for Problem {
             ProblemKind::RateLimited
         } else if let Error::Remove(cause) = &error {
             classify_node_removal_error(cause)
+        } else if let Error::Shared(cause) = &error {
+            classify_shared_error(cause)
         } else if let Error::Name(_) = &error {
             ProblemKind::NoSuchNode
         } else if let Error::Service(_) | Error::Registration(_) = &error {
@@ -386,6 +394,18 @@ fn classify_write_error(cause: &WriteError) -> ProblemKind {
         WriteError::Conflict { .. } => ProblemKind::RevisionConflict,
         WriteError::TooManyWrites | WriteError::Busy { .. } => ProblemKind::RateLimited,
         WriteError::Leaving => ProblemKind::NodeLeaving,
+    }
+}
+
+fn classify_shared_error(cause: &SharedError) -> ProblemKind {
+    match cause {
+        SharedError::Name => ProblemKind::InvalidKey,
+        SharedError::ValueTooLong { .. } => ProblemKind::TooLarge,
+        SharedError::Full { .. } | SharedError::Disk => ProblemKind::InsufficientStorage,
+        SharedError::Leaving => ProblemKind::NodeLeaving,
+        SharedError::Disabled | SharedError::NotJoined | SharedError::NotReady { .. } | _ => {
+            ProblemKind::SharedKeysUnknown
+        }
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) struct Route {
     pub(super) supports_preconditions: bool,
     /// Whether a successful response has an `ETag` header.
     pub(super) has_etag: bool,
+    /// Whether the usual body may come with the status 202.
+    pub(super) may_be_unconfirmed: bool,
     pub(super) request_body: Option<BodyContent>,
     /// The possible bodies of a successful response, one per media type.
     pub(super) response_bodies: Vec<BodyContent>,
@@ -89,6 +91,7 @@ pub(super) fn documentation_only_route(path: &'static str, summary: &'static str
         is_strict: false,
         supports_preconditions: false,
         has_etag: false,
+        may_be_unconfirmed: false,
         request_body: None,
         response_bodies: Vec::new(),
         problem_kinds: Vec::new(),
@@ -177,6 +180,10 @@ impl Route {
     /// Documents that a successful response has an `ETag` header.
     pub(super) fn with_etag(self) -> Self {
         Self { has_etag: true, ..self }
+    }
+
+    pub(super) fn may_be_unconfirmed(self) -> Self {
+        Self { may_be_unconfirmed: true, ..self }
     }
 
     /// Documents the request body as arbitrary bytes.

@@ -16,6 +16,7 @@ use tidings_api::json_bodies::{
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
 use tidings_api::node_maintenance::NodeMaintenanceBody;
+use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tidings_api::write_trace::TraceBody;
@@ -27,15 +28,15 @@ use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem_details::ProblemKind::{
     self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey,
     NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
-    QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict, WouldLockOutNodes,
-    WriteRefused,
+    QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict, SharedKeysUnknown,
+    WouldLockOutNodes, WriteRefused,
 };
 use crate::http::route_builder::{Route, Scope, delete, documentation_only_route, get, post, put};
 use crate::http::{
     auth_exempt_paths, event_stream_handler, instance_drain_handler, join_handler, key_routing_handler,
     keyring_handlers, kv_read, kv_write, member_diagnostics_handlers, member_handlers, metrics,
     node_maintenance_handlers, openapi, prometheus_discovery, propagation_trace, reload_handler,
-    restart_handler, service_handlers, timeline_handler, topic_handlers, ui,
+    restart_handler, service_handlers, shared_handlers, timeline_handler, topic_handlers, ui,
 };
 use crate::services::ServiceDefinition;
 
@@ -67,6 +68,7 @@ pub(super) fn all_routes() -> Vec<Route> {
         agent_routes(),
         member_routes(),
         kv_routes(),
+        shared_routes(),
         topic_routes(),
         service_routes(),
         instance_routes(),
@@ -255,6 +257,50 @@ fn kv_routes() -> Vec<Route> {
         .scope(Scope::Cluster)
         .returns_events::<EventBody>()
         .may_fail_with(&[Overloaded]),
+    ]
+}
+
+fn shared_routes() -> Vec<Route> {
+    const KEY_PATHS: &[&str] = &["/v1/shared/", "/v1/shared/{*key}"];
+    let write = |route: Route| {
+        route
+            .mounted_at(KEY_PATHS)
+            .query_params::<shared_handlers::SharedWriteParams>()
+            .strict()
+            .returns_json::<SharedWriteBody>()
+            .may_be_unconfirmed()
+            .may_fail_with(&[InvalidKey, WriteRefused, InsufficientStorage, SharedKeysUnknown, NodeLeaving])
+    };
+    vec![
+        get(
+            "/v1/shared",
+            shared_handlers::list_shared_keys,
+            "Lists shared keys, optionally blocking until one changes",
+        )
+        .query_params::<shared_handlers::SharedListParams>()
+        .scope(Scope::Cluster)
+        .refuses_params(&["after"])
+        .returns_json::<SharedListBody>()
+        .may_fail_with(&[SharedKeysUnknown, Overloaded, NodeLeaving]),
+        get(
+            "/v1/shared/{key}",
+            shared_handlers::get_shared_key,
+            "Returns a shared key, with who wrote it and when",
+        )
+        .mounted_at(KEY_PATHS)
+        .query_params::<shared_handlers::SharedReadParams>()
+        .refuses_params(&["index", "keys", "prefix", "recurse", "recursive"])
+        .returns_json::<SharedKeyBody>()
+        .returns_bytes()
+        .may_fail_with(&[InvalidKey, NoSuchKey, SharedKeysUnknown, Overloaded, NodeLeaving]),
+        write(put(
+            "/v1/shared/{key}",
+            shared_handlers::put_shared_key,
+            "Sets a shared key to the request body",
+        ))
+        .accepts_bytes(),
+        write(delete("/v1/shared/{key}", shared_handlers::delete_shared_key, "Deletes a shared key"))
+            .restrict_query_params(&["wait"]),
     ]
 }
 

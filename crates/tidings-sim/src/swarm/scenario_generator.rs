@@ -25,7 +25,7 @@ const SMALL_DATAGRAM_BUDGET: u32 = 32;
 /// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy drivers,
 /// service registrations, small budgets, or a final transfer over uneven links. One seed in 25 instead gives a
 /// scenario in which nodes fail while the others are under stress. From seed 10,000 on, another one in 25 moves
-/// a large state over bad links.
+/// a large state over bad links. From seed 9,000,000 on, half of the other scenarios have shared keys.
 #[must_use]
 pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
     if let Some(scenario) = stress_scenarios::generate(seed) {
@@ -46,6 +46,7 @@ pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
         file.setup.rumor_datagrams = SMALL_DATAGRAM_BUDGET;
         file.setup.topic_datagrams = SMALL_DATAGRAM_BUDGET;
     }
+    file.shared_writes = super::shared_writes::generate(&file.scenario);
     file.links = uneven_link_faults::append_transfer(&mut file.scenario);
     file.scenario.steps.sort_by_key(|step| step.at);
     file

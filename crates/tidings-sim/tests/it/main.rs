@@ -37,6 +37,7 @@ mod restricted_topologies;
 mod rumors;
 mod scenario_validation;
 mod service_routing;
+mod shared_keys;
 mod split_cluster_merging;
 mod watch_events;
 mod whole_generations;

@@ -204,6 +204,7 @@ impl Simulation {
             checker.use_allowance(Allowance::SlowConvergence);
         }
         self.run_until_crashes_detected(down_nodes, interval, detection_limit);
+        self.run_until_shared_keys_converge(interval, slowdown_factor);
         self.run_until_abandoned_streams_closed(interval);
         let mut stable_intervals = self.run_until_membership_stable(interval);
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
@@ -354,7 +355,7 @@ impl Simulation {
     /// Runs the simulation for one interval of the convergence phase, the fault-free end of a scenario.
     /// Afterwards it stops the nodes that have exited, because a node that was leaving when the phase began
     /// may have finished by now.
-    fn run_fault_free_interval(&mut self, interval: Duration) {
+    pub(super) fn run_fault_free_interval(&mut self, interval: Duration) {
         self.run(interval);
         self.stop_exited_nodes();
         self.check_failure_detection(interval);
@@ -364,7 +365,7 @@ impl Simulation {
     /// Returns the groups of nodes that must converge. Normally, all running nodes form one group. With
     /// `SeedRule::NoSeed`, groups that do not know each other are not guaranteed to merge, so each is
     /// returned separately.
-    fn groups_required_to_converge(&self) -> Vec<Vec<NodeIndex>> {
+    pub(super) fn groups_required_to_converge(&self) -> Vec<Vec<NodeIndex>> {
         let has_seed_rule = self.nodes.iter().any(|node| node.config.seed_rule == SeedRule::NoSeedOrFewLive);
         if has_seed_rule { vec![self.running_nodes()] } else { self.disconnected_groups() }
     }

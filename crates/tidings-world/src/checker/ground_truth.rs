@@ -380,8 +380,16 @@ impl OwnerHistory {
 const DEPARTED_KEY: &str = "tidings/departed";
 /// The prefixes of the reserved keys that the protocol writes on an owner's behalf: change requests, their
 /// outcomes, cluster-wide queries and topic messages. Queries and topic messages are not saved immediately.
-const PROTOCOL_KEY_PREFIXES: [&str; 6] =
-    ["tidings/req/", ACK_KEY_PREFIX, "tidings/query/", "tidings/msg/", "tidings/topic/", "tidings/ended"];
+const PROTOCOL_KEY_PREFIXES: [&str; 8] = [
+    "tidings/req/",
+    ACK_KEY_PREFIX,
+    "tidings/query/",
+    "tidings/shared/",
+    "tidings/map/",
+    "tidings/msg/",
+    "tidings/topic/",
+    "tidings/ended",
+];
 
 impl Checker {
     /// Starts the history of a new incarnation when a node boots, and checks that its generation and

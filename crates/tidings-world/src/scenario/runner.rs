@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use tidings_core::{Config, Mode, NodeId, SeedRule};
 
-use super::{Action, Disturbance, LinkLimit, Measurements, Scenario, ScenarioFile, Setup, Step, Topology};
+use super::{
+    Action, Disturbance, LinkLimit, Measurements, Scenario, ScenarioFile, Setup, SharedWrite, Step, Topology,
+};
 use crate::RuleId;
 use crate::checker::{
     Checker, FaultAssumptions, MAX_PLAUSIBLE_SKEW_MS, Promise, StarvationCheck, Violation,
@@ -56,6 +58,10 @@ impl ScenarioFile {
         runner.sim.legacy_nodes = self.legacy_nodes.iter().copied().map(NodeIndex).collect();
         for limit in &self.links {
             runner.schedule_after(Some(limit.at), ScheduledTask::LimitLinks(limit.clone()));
+        }
+        for write in &self.shared_writes {
+            runner.sim.enable_shared_keys();
+            runner.schedule_after(Some(write.at), ScheduledTask::WriteShared(write.clone()));
         }
         runner
     }
@@ -114,6 +120,7 @@ pub(super) struct ScenarioRunner<'a> {
 pub(super) enum ScheduledTask {
     ExecuteStep(usize),
     LimitLinks(LinkLimit),
+    WriteShared(SharedWrite),
     RemoveNetworkRule(RuleId),
     ResumeNode(NodeIndex),
     EndSlowdown(NodeIndex),
@@ -128,7 +135,11 @@ impl ScheduledTask {
     fn ends_fault(&self) -> bool {
         !matches!(
             self,
-            Self::ExecuteStep(_) | Self::LimitLinks(_) | Self::RestartNode(..) | Self::CrashNode(_)
+            Self::ExecuteStep(_)
+                | Self::LimitLinks(_)
+                | Self::WriteShared(_)
+                | Self::RestartNode(..)
+                | Self::CrashNode(_)
         )
     }
 }
@@ -387,6 +398,10 @@ impl<'a> ScenarioRunner<'a> {
             ScheduledTask::LimitLinks(limit) => {
                 self.has_fault_without_duration |= limit.lasts.is_none();
                 self.limit_links(&limit);
+            }
+            ScheduledTask::WriteShared(write) => {
+                self.write_shared(&write);
+                self.sim.restart_convergence_timer(Disturbance::Write);
             }
             ScheduledTask::RemoveNetworkRule(rule) => {
                 self.sim.network.remove_rule(rule);

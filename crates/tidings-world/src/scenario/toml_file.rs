@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidings_core::Config;
 use toml::de::{DeTable, Deserializer};
 
-use super::{LinkLimit, Scenario, ScenarioError, defaults, serde_duration};
+use super::{LinkLimit, Scenario, ScenarioError, SharedWrite, defaults, serde_duration};
 
 /// The contents of a scenario file: a [`Scenario`], and the additional settings for its nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -21,6 +21,8 @@ pub struct ScenarioFile {
     pub links: Vec<LinkLimit>,
     /// The nodes that have a [legacy driver](crate::Simulation::set_legacy_driver).
     pub legacy_nodes: Vec<usize>,
+    /// The writes of shared keys. If there are any, all nodes but the legacy ones take part in the shared keys.
+    pub shared_writes: Vec<SharedWrite>,
 }
 
 /// The lists in a scenario file that neither [`Scenario`] nor [`Setup`] can hold.
@@ -31,10 +33,12 @@ struct Lists {
     legacy_nodes: Vec<usize>,
     #[serde(rename = "link", skip_serializing_if = "Vec::is_empty")]
     links: Vec<LinkLimit>,
+    #[serde(rename = "shared", skip_serializing_if = "Vec::is_empty")]
+    shared_writes: Vec<SharedWrite>,
 }
 
 impl Lists {
-    const TOML_KEYS: [&str; 2] = ["legacy-nodes", "link"];
+    const TOML_KEYS: [&str; 3] = ["legacy-nodes", "link", "shared"];
 }
 
 /// The extra settings that a scenario file can have besides those in [`Scenario`]. They are a separate struct
@@ -70,7 +74,13 @@ impl Default for Setup {
 
 impl From<Scenario> for ScenarioFile {
     fn from(scenario: Scenario) -> Self {
-        Self { scenario, setup: Setup::default(), links: Vec::new(), legacy_nodes: Vec::new() }
+        Self {
+            scenario,
+            setup: Setup::default(),
+            links: Vec::new(),
+            legacy_nodes: Vec::new(),
+            shared_writes: Vec::new(),
+        }
     }
 }
 
@@ -87,7 +97,7 @@ impl ScenarioFile {
         };
         let mut table = DeTable::parse(text).map_err(to_syntax_error)?;
         let setup = Setup::deserialize(Deserializer::from(table.clone())).map_err(to_syntax_error)?;
-        let Lists { legacy_nodes, links } =
+        let Lists { legacy_nodes, links, shared_writes } =
             Lists::deserialize(Deserializer::from(table.clone())).map_err(to_syntax_error)?;
         for key in Setup::TOML_KEYS.into_iter().chain(Lists::TOML_KEYS) {
             table.get_mut().remove(key);
@@ -110,7 +120,7 @@ impl ScenarioFile {
                 return Err(ScenarioError::Range { what, given: budget.to_string(), bound });
             }
         }
-        let file = Self { scenario, setup, links, legacy_nodes };
+        let file = Self { scenario, setup, links, legacy_nodes, shared_writes };
         file.validate_lists().map_err(|(what, given, bound)| ScenarioError::Range { what, given, bound })?;
         Ok(file)
     }
@@ -132,7 +142,11 @@ impl ScenarioFile {
             lists: Lists,
         }
         let setup = Some(self.setup).filter(|setup| *setup != Setup::default());
-        let lists = Lists { legacy_nodes: self.legacy_nodes.clone(), links: self.links.clone() };
+        let lists = Lists {
+            legacy_nodes: self.legacy_nodes.clone(),
+            links: self.links.clone(),
+            shared_writes: self.shared_writes.clone(),
+        };
         toml::to_string(&Document { scenario: &self.scenario, setup, lists })
             .expect("a scenario is text, numbers and lists")
     }

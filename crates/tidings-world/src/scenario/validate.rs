@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use tidings_core::{Key, Topic};
+use tidings_core::{Key, SharedRecord, Topic};
 
 use super::{Action, Scenario, ScenarioError, ScenarioFile, Step, Topology};
 
@@ -155,7 +155,9 @@ impl ScenarioFile {
         for nodes in link_ends.chain([&mut legacy_nodes]) {
             nodes.retain(|node| *node < node_count);
         }
-        Self { scenario, setup: self.setup, links, legacy_nodes }
+        let mut shared_writes = self.shared_writes.clone();
+        shared_writes.retain(|write| write.at < scenario.chaos && write.node < scenario.total_node_count());
+        Self { scenario, setup: self.setup, links, legacy_nodes, shared_writes }
     }
 
     pub(super) fn validate_lists(&self) -> Result<(), InvalidValue> {
@@ -175,6 +177,23 @@ impl ScenarioFile {
             validate_duration("link.for", limit.lasts.unwrap_or_default())?;
             validate_nodes("link.from", limit.from.as_deref().unwrap_or_default(), node_count)?;
             validate_nodes("link.to", limit.to.as_deref().unwrap_or_default(), node_count)?;
+        }
+        for write in &self.shared_writes {
+            if write.at >= self.scenario.chaos {
+                let given = humantime::format_duration(write.at);
+                return invalid_value_error(
+                    "shared.at",
+                    &given,
+                    "it must be within the fault phase (`chaos`)",
+                );
+            }
+            if let Err(error) = SharedRecord::validate(&write.key, b"") {
+                return invalid_value_error("shared.key", &write.key.escape_debug(), error.to_string());
+            }
+            if let Some(bytes) = write.bytes.filter(|bytes| *bytes > SharedRecord::MAX_VALUE_LEN) {
+                return invalid_value_error("shared.bytes", &bytes, "it must be at most 64512");
+            }
+            validate_nodes("shared.node", &[write.node], node_count)?;
         }
         validate_nodes("legacy-nodes", &self.legacy_nodes, node_count)
     }

@@ -86,6 +86,16 @@ impl Builder {
         self
     }
 
+    /// Sets whether the node takes part in the [shared keys](crate::shared). By default, it only relays them.
+    ///
+    /// A node that takes part holds the whole map, saves it in its data directory, and may become one of the three
+    /// nodes that publish it.
+    #[must_use]
+    pub fn shared_keys(mut self, is_enabled: bool) -> Self {
+        self.has_shared_keys = is_enabled;
+        self
+    }
+
     /// Runs the node on a custom [`Transport`] instead of UDP and TCP.
     ///
     /// The node uses the transport's address, and ignores [`listen`](Self::listen). A transport can be used

@@ -147,7 +147,7 @@ impl Builder {
         let weak_events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
         let (runtime, stop_cause) = NodeRuntime::current();
-        let driver = Driver::new(DriverParams {
+        let mut driver = Driver::new(DriverParams {
             core,
             codec: MessageCodec::new(&cluster),
             sockets,
@@ -160,6 +160,8 @@ impl Builder {
             startup_result_sender: startup_reply,
             stop_cause,
         });
+        let shared_changes =
+            self.has_shared_keys.then(|| driver.enable_shared_keys(self.data_dir.as_deref()));
         driver
             .with_damage_report(damage)
             .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes)
@@ -170,7 +172,8 @@ impl Builder {
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
         let simulation = (self.network, rng_seed);
-        let node = Node::new(name, cluster, shared_address, commands, weak_events, runtime, simulation);
+        let signals = (weak_events, shared_changes);
+        let node = Node::new(name, cluster, shared_address, commands, signals, runtime, simulation);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),

@@ -5,8 +5,8 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use tidings_core::{
-    Gossiper, Key, Lifetime, NodeName, QueryId, RemoveError, RemovedNode, Request, Time, Topic,
-    UnresponsiveNodes, Value,
+    Gossiper, Key, Lifetime, NodeName, QueryId, RemoveError, RemovedNode, Request, SharedError, SharedRecord,
+    Time, Topic, UnresponsiveNodes, Value,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -73,6 +73,10 @@ pub(crate) enum Command {
     Reconfigure(Box<dyn FnOnce(&mut Gossiper) + Send>),
     /// Asks these nodes up to which revision their lookups have this node's registrations.
     RequestHealthReceipts(Vec<NodeName>),
+    /// Sets a shared key with the given flags, or deletes it. Replies before the write is saved.
+    WriteShared(String, Option<Value>, u64, oneshot::Sender<Result<Option<SharedRecord>, SharedError>>),
+    /// Prepares the shared keys for leaving. Replies whether the node should wait for its peers.
+    BeginSharedHandover(oneshot::Sender<bool>),
     /// Starts a reload of the key file. The reply is `None` if the node has no key file.
     BeginKeyReload(oneshot::Sender<Option<KeyFileReload>>),
     /// Applies the keys that a reload read from the key file. The reply says whether the keys changed.
@@ -192,6 +196,8 @@ impl std::fmt::Debug for Command {
             Self::AnswerQuery(..) => "AnswerQuery",
             Self::Reconfigure(_) => "Reconfigure",
             Self::RequestHealthReceipts(_) => "RequestHealthReceipts",
+            Self::WriteShared(..) => "WriteShared",
+            Self::BeginSharedHandover(_) => "BeginSharedHandover",
             Self::BeginKeyReload(_) => "BeginKeyReload",
             Self::FinishKeyReload(..) => "FinishKeyReload",
             Self::ChangeKeyring(..) => "ChangeKeyring",
@@ -271,6 +277,10 @@ impl Driver {
             }
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
             Command::RequestHealthReceipts(peers) => self.core.request_health_receipts(now, &peers),
+            Command::WriteShared(name, value, flags, reply) => {
+                respond(reply, self.core.write_shared(now, &name, value.as_deref(), flags));
+            }
+            Command::BeginSharedHandover(reply) => respond(reply, self.core.begin_shared_handover(now)),
             Command::BeginKeyReload(reply) => respond(reply, self.keyring_manager().begin_key_file_reload()),
             Command::FinishKeyReload(keys, reply) => {
                 respond(reply, self.keyring_manager().finish_key_file_reload(keys));

@@ -138,6 +138,10 @@ impl Driver {
             self.state_saver().compact_journal().await;
         }
         self.finish_peers_save().await;
+        if self.shared_keys.save_task.is_some() {
+            let result = join_task_if_running(&mut self.shared_keys.save_task).await;
+            self.on_shared_keys_saved(result);
+        }
     }
 
     async fn finish_peers_save(&mut self) {

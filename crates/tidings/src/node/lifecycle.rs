@@ -79,7 +79,7 @@ impl Node {
     /// that a handle keeps it running until then.
     pub async fn leave(&self) -> Result<(), Error> {
         // A failed drain must not prevent the node from leaving.
-        let _ = self.drain_all_instances().await;
+        let _ = tokio::join!(self.drain_all_instances(), self.hand_over_shared_keys());
         self.send_command(Command::Leave).await?;
         self.stopped().await;
         Ok(())

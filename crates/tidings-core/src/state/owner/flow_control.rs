@@ -115,11 +115,16 @@ impl FlowControl {
     pub(crate) fn admit_publication(&mut self, bytes: usize, now: Moment) -> Result<(), Duration> {
         if self.topic_overflow == TopicOverflow::DropOldest {
             // The publisher paces itself, and a lagging peer gets a gap instead of slowing it down.
-            self.bytes_written_this_round += bytes as f64;
+            self.count_paced_write(bytes);
             return Ok(());
         }
         let max_burst = self.limit.map_or(0.0, |limit| limit.max_burst(self.datagram_size));
         self.admit_write_keeping_reserve(max_burst / 2.0, bytes, now)
+    }
+
+    /// Counts a write towards the measured rate, without delaying other writes.
+    pub(crate) fn count_paced_write(&mut self, bytes: usize) {
+        self.bytes_written_this_round += bytes as f64;
     }
 
     /// Accounts for a write of `bytes` bytes that must not be delayed. Later writes wait longer to make up

@@ -77,5 +77,7 @@ impl SavedChanges {
 /// Returns whether an entry should be saved for the node's next incarnation.
 pub(super) fn should_persist(key: &Key, entry: &Entry) -> bool {
     // The departure marker is not saved, because the next incarnation must not start as departed.
-    key.as_str() != Key::DEPARTED_KEY && (!entry.is_ephemeral || planted!(PersistsEphemeralKeys))
+    // Nor is the holder's mark, which is true only if the shared keys are loaded too.
+    ![Key::DEPARTED_KEY, Key::SHARED_HOLDER_KEY].contains(&key.as_str())
+        && (!entry.is_ephemeral || planted!(PersistsEphemeralKeys))
 }

@@ -1,0 +1,119 @@
+//! The JSON bodies of `/v1/shared`, and the part of the status that describes the shared keys.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidings::shared::{SharedError, SharedRecord, SharedStatus};
+use tidings::{NodeName, Value};
+
+use crate::json_bodies::ValueBody;
+use crate::timestamps::format_timestamp;
+
+/// A key that belongs to the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SharedKeyBody {
+    /// The name of the key.
+    pub key: String,
+    #[serde(flatten)]
+    pub value: ValueBody,
+    /// The number that orders the writes of this key. It is the same on all nodes.
+    pub stamp: u64,
+    /// The node at which the value was written.
+    pub writer: String,
+    /// When the value was written, by the writer's clock, in RFC 3339 format.
+    pub written_at: String,
+    /// The number that the writer stored with the value. Absent if it is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flags: Option<u64>,
+    /// Why the value may be out of date. Absent normally, and in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The shared keys under a prefix.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedListBody {
+    /// Send this number to the same agent as `index` to wait for the next change.
+    pub index: u64,
+    /// The keys, sorted by name.
+    pub keys: Vec<SharedKeyBody>,
+    /// Why the keys may be out of date. Absent normally.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The result of setting or deleting a shared key.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedWriteBody {
+    /// The name of the key.
+    pub key: String,
+    /// The stamp of the write, or null after deleting a name that was never set.
+    pub stamp: Option<u64>,
+    /// Whether another node keeps the write. It is false if the cluster has no other node that could.
+    pub confirmed: bool,
+    /// Present with the status 202, which means that the wait for a confirmation timed out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The state of the shared keys at one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SharedStatusBody {
+    /// Whether this node has the cluster's shared keys.
+    pub ready: bool,
+    /// The nodes from which this node expects the keys, if it has joined but is not ready.
+    pub waiting_for: Vec<String>,
+    /// A number that changes whenever a shared key does.
+    pub index: u64,
+    /// The nodes that publish a complete copy.
+    pub keepers: Vec<String>,
+    /// How many more keepers the live nodes should provide.
+    pub missing_copies: usize,
+    /// The number of keys whose last write at this node no other node has confirmed.
+    pub unconfirmed_writes: usize,
+    /// The number of names, including deleted ones.
+    pub keys: usize,
+    /// The limit on `keys`.
+    pub max_keys: usize,
+    /// The size of the names and values, with their metadata.
+    pub bytes: usize,
+    /// The limit on `bytes`.
+    pub max_bytes: usize,
+    /// Whether the `shared_writes` setting lets this agent accept writes.
+    pub writable: bool,
+}
+
+impl From<&SharedRecord> for SharedKeyBody {
+    fn from(record: &SharedRecord) -> Self {
+        Self {
+            key: record.name().to_owned(),
+            value: ValueBody::from(&Value::from(record.value())),
+            stamp: record.stamp(),
+            writer: record.writer().to_owned(),
+            written_at: format_timestamp(record.written_at()),
+            flags: Some(record.flags()).filter(|flags| *flags != 0),
+            warning: None,
+        }
+    }
+}
+
+impl SharedStatusBody {
+    pub fn new(status: &SharedStatus, writable: bool) -> Self {
+        let names = |nodes: &[NodeName]| nodes.iter().map(ToString::to_string).collect();
+        Self {
+            ready: status.not_ready.is_none(),
+            waiting_for: match &status.not_ready {
+                Some(SharedError::NotReady { awaited }) => names(awaited),
+                _ => Vec::new(),
+            },
+            index: status.index,
+            keepers: names(&status.keepers),
+            missing_copies: status.missing_copies,
+            unconfirmed_writes: status.unconfirmed_writes,
+            keys: status.size.keys,
+            max_keys: status.limit.keys,
+            bytes: status.size.bytes,
+            max_bytes: status.limit.bytes,
+            writable,
+        }
+    }
+}

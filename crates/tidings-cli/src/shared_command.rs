@@ -1,0 +1,225 @@
+//! Implements `tidings shared`, which reads and writes the keys that belong to the cluster.
+
+mod import;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::likely_mistakes::print_warning;
+use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
+use tidings_api::text_format::escape_for_terminal;
+
+use crate::client::{AgentClient, ClientArgs, RequestError, percent_encode};
+use crate::exec_handler;
+use crate::key_and_status_commands::{
+    REQUEST_TIMEOUT, format_value_preview, new_client, parse_wait_duration, print_value,
+    read_value_from_stdin,
+};
+use crate::output::{self, Column, OutputFormat};
+
+/// The subcommands of `tidings shared`.
+#[derive(Debug, Subcommand)]
+pub enum SharedCommand {
+    /// Set a shared key, and wait until another node has it
+    Set {
+        /// The name of the key (1 to 240 bytes)
+        key: String,
+        /// The value to write, or `-` to read it from stdin
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        #[command(flatten)]
+        args: SharedWriteArgs,
+    },
+    /// Print the value of a shared key. With -o wide or -o json, also show who wrote it and when
+    Get {
+        /// The name of the key
+        key: String,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Delete a shared key, and wait until another node knows
+    Delete {
+        /// The name of the key
+        key: String,
+        #[command(flatten)]
+        args: SharedWriteArgs,
+    },
+    /// List shared keys, with who wrote each and when
+    List(PrefixArgs),
+    /// Print shared keys and then each change, or run a command after each change
+    Watch {
+        /// Run this shell command at the start and after each change. It gets the keys on stdin, in the format of
+        /// `tidings shared list -o json`
+        #[arg(long, value_name = "COMMAND", value_parser = exec_handler::parse_command)]
+        exec: Option<String>,
+        #[command(flatten)]
+        args: PrefixArgs,
+    },
+    /// Print shared keys as JSON, for `tidings shared import`
+    Export(PrefixArgs),
+    /// Write all keys of an export again. Other keys stay as they are
+    Import {
+        /// The output of `tidings shared export`, `-` for stdin, or a `shared-` directory from a data directory
+        file: PathBuf,
+        #[command(flatten)]
+        args: SharedWriteArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct SharedWriteArgs {
+    /// How long to wait for another node to confirm a write before giving up with exit code 4. The write stays in
+    /// effect
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_wait_duration)]
+    wait: Duration,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct PrefixArgs {
+    /// Include only the keys whose names begin with this text
+    prefix: Option<String>,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// Runs `tidings shared`.
+pub fn run(command: SharedCommand) -> Result<(), CliError> {
+    match command {
+        SharedCommand::Set { key, value, args } => {
+            let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
+            args.report("set", args.client()?.put(&args.path(&key), &value, None))
+        }
+        SharedCommand::Delete { key, args } => {
+            args.report("deleted", args.client()?.delete(&args.path(&key), None))
+        }
+        SharedCommand::Get { key, client_args } => get(&key, &client_args),
+        SharedCommand::List(args) => list(&args, args.client_args.output_args.output),
+        SharedCommand::Export(args) => list(&args, OutputFormat::Json),
+        SharedCommand::Watch { exec, args } => watch(exec.as_deref(), &args),
+        SharedCommand::Import { file, args } => import::run(&file, &args),
+    }
+}
+
+impl SharedWriteArgs {
+    fn client(&self) -> Result<AgentClient, CliError> {
+        AgentClient::new(&self.client_args, self.wait + REQUEST_TIMEOUT)
+    }
+
+    fn path(&self, key: &str) -> String {
+        format!("/v1/shared/{}?wait={}ms", percent_encode(key), self.wait.as_millis())
+    }
+
+    fn report(&self, verb: &str, response: Result<String, RequestError>) -> Result<(), CliError> {
+        let body = response.map_err(explain_error)?;
+        output::print_object(self.client_args.output_args.output, &body, |write: SharedWriteBody| {
+            let key = escape_for_terminal(&write.key);
+            Ok(match write.stamp {
+                None => format!("there is no shared key {key}, so nothing was deleted"),
+                Some(_) if write.confirmed => format!("{verb} {key}"),
+                Some(_) => format!("{verb} {key}, so far only on this node"),
+            })
+        })?;
+        require_confirmation(&body)
+    }
+}
+
+impl PrefixArgs {
+    fn path(&self) -> String {
+        format!("/v1/shared?prefix={}", percent_encode(self.prefix.as_deref().unwrap_or_default()))
+    }
+}
+
+fn require_confirmation(body: &str) -> Result<(), CliError> {
+    let Some(warning) = output::parse_response::<SharedWriteBody>(body)?.warning else { return Ok(()) };
+    Err(CliError::new(
+        ExitKind::TimedOut,
+        warning,
+        "run `tidings status` to see why, or allow more time with --wait",
+    ))
+}
+
+pub(crate) fn earlier_agent_error() -> CliError {
+    CliError::new(
+        ExitKind::Failed,
+        "the agent's release has no shared keys",
+        "upgrade the agent, or use another",
+    )
+}
+
+fn explain_error(error: RequestError) -> CliError {
+    let lacks_route =
+        matches!(&error, RequestError::ErrorResponse(problem) if problem.kind.ends_with(":no-such-route"));
+    if lacks_route { earlier_agent_error() } else { error.into() }
+}
+
+fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?
+        .get(&format!("/v1/shared/{}", percent_encode(key)))
+        .map_err(explain_error)?;
+    let entry: SharedKeyBody = output::parse_response(&body)?;
+    if let Some(warning) = &entry.warning {
+        print_warning(warning);
+    }
+    match client_args.output_args.output {
+        OutputFormat::Table => print_value(&entry.value),
+        OutputFormat::Wide => output::print_line(&format_keys(&[entry])),
+        OutputFormat::Json | OutputFormat::Jsonl => output::print_line(&body),
+    }
+}
+
+fn list(args: &PrefixArgs, format: OutputFormat) -> Result<(), CliError> {
+    let body = new_client(&args.client_args)?.get(&args.path()).map_err(explain_error)?;
+    let SharedListBody { keys, warning, .. } = output::parse_response(&body)?;
+    if let Some(warning) = &warning {
+        print_warning(warning);
+    }
+    match format {
+        OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_keys(&keys)),
+        OutputFormat::Json => output::print_line(&body),
+        OutputFormat::Jsonl => {
+            keys.iter().try_for_each(|key| output::print_line(&serde_json::json!(key).to_string()))
+        }
+    }
+}
+
+fn format_keys(keys: &[SharedKeyBody]) -> String {
+    let to_row = |entry: &SharedKeyBody| {
+        let [key, writer, time] =
+            [&entry.key, &entry.writer, &entry.written_at].map(|text| escape_for_terminal(text));
+        vec![key, format_value_preview(&entry.value), writer, time]
+    };
+    output::format_table(
+        &["KEY", "VALUE", "WRITER", "WRITTEN"].map(Column::LeftAligned),
+        keys.iter().map(to_row),
+    )
+}
+
+fn watch(exec: Option<&str>, args: &PrefixArgs) -> Result<(), CliError> {
+    let mut known = BTreeMap::new();
+    let print_changes = |body: &str| {
+        if !args.client_args.output_args.output.is_human_readable() {
+            return output::print_line(body);
+        }
+        let mut previous = std::mem::take(&mut known);
+        for entry in output::parse_response::<SharedListBody>(body)?.keys {
+            if previous.remove(&entry.key).as_ref() != Some(&entry) {
+                let SharedKeyBody { key, value, writer, written_at, .. } = &entry;
+                let key = escape_for_terminal(key);
+                output::print_line(&format!(
+                    "{key} = {}  ({writer}, {written_at})",
+                    format_value_preview(value)
+                ))?;
+            }
+            known.insert(entry.key.clone(), entry);
+        }
+        previous
+            .keys()
+            .try_for_each(|key| output::print_line(&format!("{} deleted", escape_for_terminal(key))))
+    };
+    exec_handler::watch_shared_keys(exec, args.path(), &new_client(&args.client_args)?, print_changes)
+}

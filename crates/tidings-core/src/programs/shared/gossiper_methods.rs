@@ -1,0 +1,224 @@
+//! The public methods for shared keys, and the step that runs their rules after each call.
+
+use super::keeper::KEEPER_COUNT;
+use super::readiness::awaited_nodes;
+use super::survey::Survey;
+use super::{
+    Circumstances, Participant, SharedError, SharedRecord, SharedState, SharedStatus, SharedWriteState,
+};
+use crate::gossiper::Gossiper;
+use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
+use crate::state::owner::WriteBatch;
+use crate::state::replica::Replica;
+use crate::types::node_name::{NodeId, NodeName};
+use crate::types::time::Time;
+
+/// # Shared keys
+///
+/// Any node that takes part may write a shared key, and the key outlives its writer. Of two concurrent writes, one
+/// silently loses. Other nodes only relay the keys.
+///
+/// The methods that read return whatever this node has, so call [`check_shared_ready`](Self::check_shared_ready)
+/// before you conclude that a key does not exist.
+impl Gossiper {
+    /// Makes this node take part in the shared keys. Call it once, before the node handles any message.
+    ///
+    /// `saved` has the records that earlier incarnations have [saved](Self::poll_shared_save). Pass `None` if
+    /// there were some, but they cannot be loaded. The node then never assumes that the map is empty.
+    pub fn enable_shared_keys(&mut self, now: Time, saved: Option<Vec<SharedRecord>>) {
+        self.run_program::<SharedState, _>(now, |kernel| {
+            let ProgramContext { config, state, .. } = kernel.context();
+            state.get_or_insert_with(|| Box::new(Participant::new(config, saved, now)));
+            kernel.publish_role();
+        });
+    }
+
+    /// Checks that this node has the cluster's shared keys.
+    ///
+    /// # Errors
+    /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`] or [`SharedError::NotReady`].
+    pub fn check_shared_ready(&self) -> Result<(), SharedError> {
+        let participant = self.shared_state().ok_or(SharedError::Disabled)?;
+        if participant.readiness.is_ready() {
+            return Ok(());
+        }
+        if !self.has_joined() {
+            return Err(SharedError::NotJoined);
+        }
+        let mut awaited = self.names_of(awaited_nodes(&self.survey(participant)));
+        if awaited.is_empty() {
+            awaited.extend(self.rejected_owners().into_iter().map(|owner| owner.name));
+        }
+        Err(SharedError::NotReady { awaited })
+    }
+
+    /// Sets the shared key `name`, or deletes it if `value` is `None`. Returns the record, for
+    /// [`shared_write_state`](Self::shared_write_state). Deleting a name that was never set writes nothing.
+    ///
+    /// # Errors
+    /// Fails with any [`SharedError`], and then changes nothing.
+    pub fn write_shared(
+        &mut self,
+        now: Time,
+        name: &str,
+        value: Option<&[u8]>,
+        flags: u64,
+    ) -> Result<Option<SharedRecord>, SharedError> {
+        SharedRecord::validate(name, value.unwrap_or_default())?;
+        let key = SharedRecord::key_of(name)?;
+        self.check_shared_ready()?;
+        self.run_program::<SharedState, _>(now, |kernel| {
+            kernel.check_writable().map_err(|_| SharedError::Leaving)?;
+            let ProgramContext { cluster, state, .. } = kernel.context();
+            let participant = state.as_mut().filter(|state| !state.is_leaving).ok_or(SharedError::Leaving)?;
+            let previous = participant.newest(&key);
+            if previous.is_none() && value.is_none() {
+                return Ok(None);
+            }
+            let record =
+                SharedRecord::new(key, value, flags, cluster.own_endpoint().name(), previous, now.wall);
+            participant.write(&record).map(|()| Some(record))
+        })
+    }
+
+    /// Returns how far this node's write of `record` has come.
+    #[must_use]
+    pub fn shared_write_state(&self, record: &SharedRecord) -> SharedWriteState {
+        self.shared_state()
+            .map_or(SharedWriteState::Failed, |state| state.write_state(self.cluster(), record))
+    }
+
+    /// Returns the newest record of the shared key `name`, which may be a tombstone.
+    #[must_use]
+    pub fn shared_record(&self, name: &str) -> Option<&SharedRecord> {
+        self.shared_state()?.map.get(&SharedRecord::key_of(name).ok()?)
+    }
+
+    /// Returns the records whose names begin with `prefix`, sorted by name and including tombstones.
+    pub fn shared_records(&self, prefix: &str) -> impl Iterator<Item = &SharedRecord> + use<'_> {
+        let records = self.shared_state().map(|state| state.map.with_prefix(prefix));
+        records.into_iter().flatten().map(|(record, _)| record)
+    }
+
+    /// Returns a number that rises whenever a record under `prefix` changes. Each node counts for itself.
+    #[must_use]
+    pub fn shared_index(&self, prefix: &str) -> u64 {
+        self.shared_state().map_or(0, |state| state.map.index_of_prefix(prefix))
+    }
+
+    /// Returns the state of the shared keys, or `None` if this node does not take part.
+    #[must_use]
+    pub fn shared_status(&self) -> Option<SharedStatus> {
+        let participant = self.shared_state()?;
+        let survey = self.survey(participant);
+        let mut keepers = participant.working_keepers.clone();
+        if participant.publisher.is_sealed_as_ready() {
+            keepers.push(self.cluster().local_id());
+        }
+        let needs_keepers = !participant.map.is_empty() && !survey.live.is_empty();
+        let wanted_count = if needs_keepers { KEEPER_COUNT.min(survey.live.len() + 1) } else { 0 };
+        Some(SharedStatus {
+            not_ready: self.check_shared_ready().err(),
+            is_holder: participant.readiness.is_holder(),
+            index: participant.map.index(),
+            missing_copies: wanted_count.saturating_sub(keepers.len()),
+            keepers: self.names_of(keepers),
+            has_peers: participant.peers.values().any(|peer| peer.header.is_some()),
+            unconfirmed_writes: participant.offers.len(),
+            size: participant.map.size,
+            limit: participant.map.limit,
+            is_overgrown: participant.map.is_overgrown(),
+            is_disk_failing: participant.saves.is_failing(),
+        })
+    }
+
+    /// Returns whether a record, the readiness or the state of a write may have changed since the last call.
+    pub fn poll_shared_change(&mut self) -> bool {
+        let state = self.program_context::<SharedState>().state;
+        state.as_mut().is_some_and(|state| std::mem::take(&mut state.has_news))
+    }
+
+    /// Returns records to save, if [`Config::durable`](crate::Config::durable) is set. Keep the greatest record of
+    /// each name on disk, and report the result to [`handle_shared_saved`](Self::handle_shared_saved).
+    #[must_use]
+    pub fn poll_shared_save(&mut self) -> Option<Vec<SharedRecord>> {
+        let ProgramContext { now, state, .. } = self.program_context::<SharedState>();
+        let participant = state.as_mut()?;
+        participant.saves.start(&participant.map, participant.readiness.is_holder(), now)
+    }
+
+    /// Reports whether the records from [`poll_shared_save`](Self::poll_shared_save) are on disk.
+    pub fn handle_shared_saved(&mut self, now: Time, is_saved: bool) {
+        self.run_program::<SharedState, _>(now, |kernel| {
+            if let ProgramContext { config, state: Some(participant), .. } = kernel.context() {
+                participant.on_save_finished(is_saved, now.moment + config.interval);
+            }
+        });
+    }
+
+    /// Refuses further shared writes, and lets another node take over as a keeper. Call it before
+    /// [`leave`](Self::leave), which erases all that this node publishes.
+    ///
+    /// Returns whether peers may still need records from this node. If so, give its writes time to reach them.
+    pub fn begin_shared_handover(&mut self, now: Time) -> bool {
+        self.run_program::<SharedState, _>(now, |kernel| {
+            if let Some(participant) = kernel.context().state {
+                participant.is_leaving = true;
+                participant.reviewed_in = None;
+            }
+        });
+        self.shared_state().is_some_and(|state| state.needs_handover(&self.survey(state), now.moment))
+    }
+
+    fn survey(&self, participant: &Participant) -> Survey<'_> {
+        Survey::new(self.cluster(), &participant.peers, self.config().interval, self.has_joined(), false)
+    }
+
+    fn names_of(&self, ids: Vec<NodeId>) -> Vec<NodeName> {
+        let endpoints = ids.into_iter().filter_map(|id| self.cluster().endpoint(id));
+        let mut names: Vec<_> = endpoints.map(|endpoint| endpoint.name().clone()).collect();
+        names.sort_unstable();
+        names
+    }
+}
+
+impl ProgramKernel<'_, SharedState> {
+    /// Applies the rules if anything has changed or a round has passed, and publishes what is due.
+    pub(crate) fn advance_shared_keys(&mut self) {
+        let has_joined = self.has_joined();
+        let ProgramContext { now, cluster, state: Some(participant), .. } = self.context() else { return };
+        let circumstances =
+            Circumstances { round: cluster.round(), live_count: cluster.live_members().len(), has_joined };
+        let is_reviewed = participant.reviewed_in.replace(circumstances) == Some(circumstances);
+        if is_reviewed && participant.next_deadline().is_none_or(|deadline| deadline > now) {
+            return;
+        }
+        let has_rejected_owners = !participant.readiness.is_holder() && self.has_rejected_owners();
+        if let ProgramContext { config, cluster, state: Some(participant), .. } = self.context() {
+            let survey =
+                Survey::new(cluster, &participant.peers, config.interval, has_joined, has_rejected_owners);
+            participant.review(&survey, config, now);
+        }
+        self.publish_role();
+        while self.publish_entries(|participant, own| participant.next_record_write(own, now)) {}
+        self.publish_role();
+    }
+
+    fn publish_role(&mut self) {
+        let now = self.now.moment;
+        self.publish_entries(|participant, own| Some(participant.role_write(own, now)));
+    }
+
+    /// Makes the write that `build` returns, and returns whether there was one.
+    fn publish_entries(
+        &mut self,
+        build: impl FnOnce(&mut Participant, &Replica) -> Option<WriteBatch>,
+    ) -> bool {
+        let is_writable = self.check_writable().is_ok();
+        let ProgramContext { own_replica, state, .. } = self.context();
+        let write = state.as_mut().filter(|_| is_writable).and_then(|state| build(state, own_replica));
+        let Some(write) = write.filter(|write| !write.is_empty()) else { return false };
+        self.write_paced(write);
+        true
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides when a node's map is complete enough to be read and written (SK6).
+
+use std::collections::BTreeMap;
+
+use super::SharedRecord;
+use super::announcement::{Incarnation, endorses, incarnation};
+use super::map::SharedMap;
+use super::survey::Survey;
+use crate::types::key_value::Value;
+use crate::types::node_name::NodeId;
+
+/// The number of unready keepers that a holder watches at a time. One ready keeper makes all others ready.
+const MAX_ENDORSEMENTS: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Readiness {
+    is_ready: bool,
+    is_holder: bool,
+    /// Whether a saved map could not be loaded, which shows that the cluster is not new.
+    has_lost_map: bool,
+    /// The map's index when this node became a ready holder.
+    pub complete_at: Option<u64>,
+}
+
+impl Readiness {
+    pub(super) fn new(is_holder: bool, has_lost_map: bool) -> Self {
+        Self { is_ready: false, is_holder, has_lost_map, complete_at: None }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    pub(super) fn is_holder(&self) -> bool {
+        self.is_holder
+    }
+
+    pub(super) fn on_own_write(&mut self) {
+        self.is_holder = true;
+    }
+
+    /// Returns whether the readiness has changed. That of a holder is final, unless its map overflows.
+    pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_keeper: bool) -> bool {
+        let was_ready = self.is_ready;
+        self.is_ready = !map.has_overflowed
+            && (was_ready && self.is_holder || survey.has_joined && self.has_whole_map(survey, is_keeper));
+        if self.is_ready && !map.is_empty() {
+            self.is_holder = true;
+            self.complete_at.get_or_insert(map.index());
+        }
+        self.is_ready != was_ready
+    }
+
+    fn has_whole_map(&self, survey: &Survey<'_>, is_keeper: bool) -> bool {
+        if survey.keepers().any(|keeper| keeper.is_sealed_as_ready() && keeper.is_copy_whole()) {
+            return true;
+        }
+        if survey.holders().next().is_some() {
+            let own = incarnation(survey.cluster.local_id(), survey.cluster.own_endpoint().generation());
+            return is_keeper && survey.holders().all(|holder| endorses(holder.replica, own));
+        }
+        let may_have_map = survey.keepers().next().is_some()
+            || !survey.absent_holders.is_empty()
+            || survey.has_rejected_owners
+            || self.has_lost_map;
+        self.is_holder || !may_have_map
+    }
+}
+
+/// Returns the nodes that a node which is not ready waits for.
+pub(super) fn awaited_nodes(survey: &Survey<'_>) -> Vec<NodeId> {
+    let keepers = survey.working_keepers().map(|keeper| keeper.id).collect();
+    let holders = survey.holders().map(|holder| holder.id).collect();
+    [keepers, holders, survey.absent_holders.clone()]
+        .into_iter()
+        .find(|ids| !ids.is_empty())
+        .unwrap_or_default()
+}
+
+/// For each unready keeper, the records that it has to publish before this holder endorses it.
+#[derive(Debug, Default)]
+pub(super) struct Endorsements(BTreeMap<Incarnation, Vec<SharedRecord>>);
+
+impl Endorsements {
+    pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_holder: bool) {
+        let mut previous = std::mem::take(&mut self.0);
+        // Beside a working keeper, endorsements would only make every holder write whenever a keeper changes.
+        if !is_holder || survey.working_keepers().next().is_some() {
+            return;
+        }
+        for keeper in survey.keepers().filter(|keeper| !keeper.is_sealed_as_ready()).take(MAX_ENDORSEMENTS) {
+            let incarnation = incarnation(keeper.id, keeper.replica.generation());
+            let mut owed = previous.remove(&incarnation).unwrap_or_else(|| map.records().cloned().collect());
+            while owed.pop_if(|record| record.is_published_in(keeper.replica)).is_some() {}
+            self.0.insert(incarnation, owed);
+        }
+    }
+
+    pub(super) fn encode(&self) -> Option<Value> {
+        let endorsed = self.0.iter().filter(|(_, owed)| owed.is_empty());
+        let bytes: Vec<_> = endorsed.flat_map(|(incarnation, _)| *incarnation).collect();
+        (!bytes.is_empty()).then(|| bytes.into())
+    }
+}

@@ -1,0 +1,179 @@
+//! Handles the routes under `/v1/shared`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{AppendHeaders, IntoResponse as _, Response};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tidings::shared::{SharedRecord, SharedWrite};
+use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
+use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+
+use crate::http::app_state::AppState;
+use crate::http::completeness::WARNING_HEADER;
+use crate::http::extractors::{decode_path_suffix, parse_query};
+use crate::http::kv_write::{optional_duration_serde, read_body};
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::shared_access::{Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING};
+
+const DEFAULT_CHANGE_WAIT: Duration = Duration::from_secs(60);
+const DEFAULT_STAMP_WAIT: Duration = Duration::from_secs(10);
+/// The time that a read with `after` always gets, because even an immediate answer comes from another task.
+const MIN_STAMP_WAIT: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct SharedListParams {
+    /// Lists only the keys whose names begin with this text.
+    #[serde(default)]
+    prefix: String,
+    /// The `index` of the previous response. The request then waits until one of the listed keys changes.
+    #[serde(default)]
+    index: u64,
+    /// How long to wait for a change. The default is `60s`, and the maximum is one hour.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    wait: Option<Duration>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct SharedReadParams {
+    /// A `stamp` of this key from any agent. The request waits until this agent has that write, or a later one.
+    after: Option<u64>,
+    /// How long to wait for `after` before failing. The default is `10s`, and the maximum is one hour.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    wait: Option<Duration>,
+    /// Whether to return only the raw bytes of the value instead of JSON.
+    #[serde(default)]
+    raw: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct SharedWriteParams {
+    /// How long to wait for another node to confirm the write. The default is `10s`, and the maximum is one hour.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    wait: Option<Duration>,
+    /// A number to store with the value, like the flags of a key in Consul.
+    #[serde(default)]
+    flags: u64,
+}
+
+pub(super) async fn list_shared_keys(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    let SharedListParams { prefix, index, wait } = parse_query(&uri)?;
+    let SharedRead { listing, warning } =
+        state.read_shared(&prefix, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
+    let keys = listing.records.iter().map(SharedKeyBody::from).collect();
+    let body = SharedListBody { index: listing.index, keys, warning: warning.map(str::to_owned) };
+    Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), Json(body)).into_response())
+}
+
+pub(super) async fn get_shared_key(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    let name = parse_name(&uri)?;
+    let SharedReadParams { after, wait, raw } = parse_query(&uri)?;
+    if wait.is_some() && after.is_none() {
+        let fix = "add `after`, or wait for changes with /v1/shared?prefix=KEY&index=INDEX";
+        return Err(Problem::new(ProblemKind::BadRequest, "`wait` has no effect without `after`", fix));
+    }
+    let wait = check_wait(wait, DEFAULT_STAMP_WAIT)?.max(MIN_STAMP_WAIT);
+    if let Some(stamp) = after
+        && !state.block_on_shared(wait, state.node.shared()?.wait_for_stamp(&name, stamp)).await?
+    {
+        let detail = format!("the write with the stamp {stamp} has not reached this node");
+        return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, "try again, or ask another agent"));
+    }
+    let SharedRead { listing, warning } = state.read_shared(&name, 0, Duration::ZERO).await?;
+    let response = match listing.records.first().filter(|record| record.name() == name) {
+        Some(record) if raw => {
+            // These headers keep a browser from rendering the value as a page of the agent.
+            let headers = [
+                (header::CONTENT_TYPE, "application/octet-stream"),
+                (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            ];
+            (headers, record.value().to_vec()).into_response()
+        }
+        Some(record) => {
+            Json(SharedKeyBody { warning: warning.map(str::to_owned), ..record.into() }).into_response()
+        }
+        None => {
+            let caveat = warning.map(|warning| format!(" ({warning})")).unwrap_or_default();
+            let detail = format!("there is no shared key {name}{caveat}");
+            Problem::new(ProblemKind::NoSuchKey, detail, "run `tidings shared list` to see the keys")
+                .into_response()
+        }
+    };
+    Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), response).into_response())
+}
+
+pub(super) async fn put_shared_key(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let request = WriteRequest::parse(&uri, &headers)?;
+    let value = read_body(body).await?;
+    let write = state.writable_shared()?.set_with_flags(&request.name, value, request.flags).await?;
+    Ok(request.respond(&state, write).await)
+}
+
+pub(super) async fn delete_shared_key(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let request = WriteRequest::parse(&uri, &headers)?;
+    let write = state.writable_shared()?.delete(&request.name).await?;
+    Ok(request.respond(&state, write).await)
+}
+
+struct WriteRequest {
+    name: String,
+    flags: u64,
+    wait: Duration,
+}
+
+impl WriteRequest {
+    fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Problem> {
+        if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+            let fix = "remove the condition, or use a key that one node owns";
+            return Err(Problem::new(ProblemKind::BadRequest, "shared keys have no conditional writes", fix));
+        }
+        let SharedWriteParams { wait, flags } = parse_query(uri)?;
+        Ok(Self { name: parse_name(uri)?, flags, wait: check_wait(wait, DEFAULT_CONFIRMATION_WAIT)? })
+    }
+
+    async fn respond(self, state: &AppState, write: SharedWrite) -> Response {
+        let stamp = write.record().map(SharedRecord::stamp);
+        let confirmation = state.confirm_shared(&[write], self.wait).await;
+        let warning = (confirmation == Confirmation::TimedOut).then(|| UNCONFIRMED_WARNING.to_owned());
+        let status = if warning.is_some() { StatusCode::ACCEPTED } else { StatusCode::OK };
+        let confirmed = confirmation == Confirmation::Confirmed;
+        (status, Json(SharedWriteBody { key: self.name, stamp, confirmed, warning })).into_response()
+    }
+}
+
+fn parse_name(uri: &Uri) -> Result<String, Problem> {
+    let name = decode_path_suffix(uri.path(), "/v1/shared/")?;
+    SharedRecord::validate(&name, b"").map_err(tidings::Error::from)?;
+    Ok(name)
+}
+
+fn check_wait(wait: Option<Duration>, default: Duration) -> Result<Duration, Problem> {
+    if wait > Some(MAX_BLOCKING_WAIT) {
+        let detail = "the wait time exceeds the maximum of one hour";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, "use a wait time of 1h or less"));
+    }
+    Ok(wait.unwrap_or(default))
+}

@@ -1,0 +1,324 @@
+//! Shared keys: the rules SK1 to SK7, the limits, and the number of keepers in a large cluster.
+
+use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedWriteState, Value};
+use tidings_sim::swarm::generate_scenario_file;
+use tidings_sim::{DiskAfterCrash, NodeIndex, Simulation};
+
+use crate::{MINUTE, SECOND, config, durable_config, start_cluster};
+
+fn start(count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+    let mut sim = Simulation::new(1);
+    sim.enable_shared_keys();
+    let nodes = start_cluster(&mut sim, count, config);
+    sim.run(10 * SECOND);
+    (sim, nodes)
+}
+
+/// Starts a cluster in which `color` is `red`. The keepers come first among the nodes.
+fn start_with_key(count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+    let (mut sim, mut nodes) = start(count, config);
+    set(&mut sim, nodes[0], "color", "red");
+    sim.run(15 * SECOND);
+    nodes.sort_by_key(|&node| sim.id(node));
+    assert_eq!(keepers(&sim).len(), count.min(3));
+    assert!(keepers(&sim).iter().all(|keeper| nodes[..count.min(3)].contains(keeper)));
+    (sim, nodes)
+}
+
+fn join(sim: &mut Simulation, config: &Config, seed: NodeIndex) -> NodeIndex {
+    sim.start(&format!("node-{}", sim.node_indices().len()), config.clone(), &[seed])
+}
+
+fn set(sim: &mut Simulation, node: NodeIndex, name: &str, value: &str) -> SharedRecord {
+    sim.write_shared(node, name, Some(value.as_bytes())).unwrap().unwrap()
+}
+
+fn get<'a>(sim: &'a Simulation, node: NodeIndex, name: &str) -> Result<Option<&'a str>, SharedError> {
+    sim.core(node).check_shared_ready()?;
+    let record = sim.core(node).shared_record(name).filter(|record| !record.is_deleted());
+    Ok(record.map(|record| str::from_utf8(record.value()).unwrap()))
+}
+
+fn status(sim: &Simulation, node: NodeIndex) -> SharedStatus {
+    sim.core(node).shared_status().unwrap()
+}
+
+fn running(sim: &Simulation) -> Vec<NodeIndex> {
+    sim.node_indices().into_iter().filter(|&node| sim.is_up(node)).collect()
+}
+
+/// Returns the nodes that claim to be keepers, whether or not their copies are complete.
+fn keepers(sim: &Simulation) -> Vec<NodeIndex> {
+    let header = |node| sim.core(node).replica(sim.id(node))?.entry("tidings/map/role")?.value.clone();
+    running(sim).into_iter().filter(|&node| header(node).is_some_and(|flags| flags[0] & 2 != 0)).collect()
+}
+
+#[track_caller]
+fn assert_settles_on(sim: &mut Simulation, name: &str, value: Option<&str>) {
+    sim.run(MINUTE);
+    for node in running(sim) {
+        assert_eq!(get(sim, node, name), Ok(value), "{node:?}");
+    }
+    assert_eq!(keepers(sim).len(), running(sim).len().min(3));
+}
+
+fn fill(sim: &mut Simulation, node: NodeIndex, prefix: &str) {
+    let mut results =
+        (0..).map(|index| sim.write_shared(node, &format!("{prefix}{index}"), Some(&[b'x'; 450])));
+    assert!(matches!(results.find_map(Result::err), Some(SharedError::Full { .. })));
+}
+
+#[test]
+fn random_scenarios_keep_the_promises() {
+    let files = (9_000_000..).map(generate_scenario_file).filter(|file| !file.shared_writes.is_empty());
+    for file in files.take(40) {
+        assert_eq!(file.run_unmeasured().broken, None, "{}", file.scenario.name);
+    }
+}
+
+#[test]
+fn write_beats_one_from_a_clock_that_is_hours_ahead() {
+    let (mut sim, nodes) = start_with_key(4, &config());
+    sim.set_clock_skew(nodes[3], 5 * 3_600_000);
+    set(&mut sim, nodes[3], "color", "future");
+    sim.run(5 * SECOND);
+    set(&mut sim, nodes[0], "color", "present");
+    assert_settles_on(&mut sim, "color", Some("present"));
+}
+
+#[test]
+fn absurd_stamp_is_ignored() {
+    let (mut sim, nodes) = start_with_key(4, &config());
+    sim.set_clock_skew(nodes[3], 1 << 52);
+    set(&mut sim, nodes[3], "color", "absurd");
+    sim.set_clock_skew(nodes[3], 0);
+    sim.run(5 * SECOND);
+    assert_eq!(get(&sim, nodes[0], "color"), Ok(Some("red")));
+}
+
+#[test]
+fn deleted_key_does_not_return_with_an_old_disk() {
+    let (mut sim, nodes) = start_with_key(4, &durable_config());
+    let old = NodeIndex(3);
+    sim.crash(old);
+    sim.write_shared(NodeIndex(0), "color", None).unwrap();
+    sim.run(MINUTE);
+    sim.restart(old, DiskAfterCrash::Kept);
+    assert_eq!(sim.write_shared(old, "size", Some(b"")), Err(SharedError::NotJoined));
+    assert_eq!(sim.run_until(MINUTE, |sim| get(sim, old, "color") == Ok(Some("red"))), None);
+    assert_settles_on(&mut sim, "color", None);
+    assert_eq!(sim.write_shared(nodes[0], "unknown", None), Ok(None));
+}
+
+#[test]
+fn both_sides_of_a_partition_write_and_extra_keepers_resign() {
+    let (mut sim, nodes) = start_with_key(8, &config());
+    sim.network.partition(&nodes[..4], &nodes[4..]);
+    let writes =
+        [(nodes[3], "left"), (nodes[7], "right")].map(|(node, name)| (node, set(&mut sim, node, name, "1")));
+    sim.run(MINUTE);
+    assert_eq!(keepers(&sim).len(), 6);
+    for (node, record) in writes {
+        assert_eq!(sim.core(node).shared_write_state(&record), SharedWriteState::Confirmed);
+    }
+    sim.network.heal();
+    assert_settles_on(&mut sim, "left", Some("1"));
+    assert_settles_on(&mut sim, "right", Some("1"));
+}
+
+#[test]
+fn write_is_confirmed_only_once_another_disk_has_it() {
+    for fail in [Simulation::hang_disk, Simulation::break_disk] {
+        let (mut sim, nodes) = start_with_key(2, &durable_config());
+        fail(&mut sim, nodes[1], true);
+        let record = set(&mut sim, nodes[0], "color", "green");
+        sim.run(10 * SECOND);
+        assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Unconfirmed);
+        assert_eq!(keepers(&sim), [nodes[0]]);
+        assert_eq!(status(&sim, nodes[0]).missing_copies, 1);
+        assert_eq!(sim.write_shared(nodes[1], "color", None), Err(SharedError::Disk));
+        fail(&mut sim, nodes[1], false);
+        assert_settles_on(&mut sim, "color", Some("green"));
+        assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Confirmed);
+    }
+}
+
+#[test]
+fn write_that_cannot_be_saved_changes_nothing() {
+    let (mut sim, nodes) = start_with_key(3, &durable_config());
+    sim.break_disk(nodes[0], true);
+    let record = set(&mut sim, nodes[0], "color", "green");
+    sim.run(SECOND);
+    assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Failed);
+    sim.break_disk(nodes[0], false);
+    assert_settles_on(&mut sim, "color", Some("red"));
+}
+
+/// Starts five nodes and crashes the worst-ranked, whose disk alone has `size`.
+fn start_with_stranded_write() -> (Simulation, Vec<NodeIndex>) {
+    let (mut sim, nodes) = start_with_key(5, &durable_config());
+    sim.network.partition(&nodes[..4], &nodes[4..]);
+    set(&mut sim, nodes[4], "size", "9");
+    sim.run(SECOND / 10);
+    sim.crash(nodes[4]);
+    sim.network.heal();
+    (sim, nodes)
+}
+
+#[test]
+fn holder_restores_a_record_that_nobody_publishes() {
+    let (mut sim, nodes) = start_with_stranded_write();
+    sim.restart(nodes[4], DiskAfterCrash::Kept);
+    assert_settles_on(&mut sim, "size", Some("9"));
+}
+
+#[test]
+fn after_an_outage_nobody_is_ready_without_what_a_live_holder_saved() {
+    let (mut sim, nodes) = start_with_stranded_write();
+    for &node in &nodes[..4] {
+        sim.crash(node);
+    }
+    let mut new_nodes = vec![sim.start_from_disk_copy(nodes[4], &[])];
+    sim.run(5 * SECOND);
+    new_nodes.extend(nodes[..4].iter().map(|&node| sim.start_from_disk_copy(node, &[NodeIndex(5)])));
+    assert_eq!(
+        sim.run_until(MINUTE, |sim| new_nodes.iter().any(|&node| get(sim, node, "size") == Ok(None))),
+        None
+    );
+    assert_settles_on(&mut sim, "size", Some("9"));
+}
+
+#[test]
+fn new_node_waits_for_departed_holders_until_they_are_removed() {
+    let (mut sim, nodes) = start_with_key(2, &config());
+    sim.set_legacy_driver(true);
+    let relay = join(&mut sim, &config(), nodes[0]);
+    sim.set_legacy_driver(false);
+    for &node in &nodes {
+        sim.run(10 * SECOND);
+        sim.leave(node);
+        sim.run(5 * SECOND);
+        sim.crash(node);
+    }
+    let newcomer = join(&mut sim, &config(), relay);
+    sim.run(MINUTE);
+    let awaited = vec!["node-0".parse().unwrap(), "node-1".parse().unwrap()];
+    assert_eq!(get(&sim, newcomer, "color"), Err(SharedError::NotReady { awaited }));
+    for node in nodes {
+        sim.remove(newcomer, node).unwrap();
+    }
+    assert_eq!(get(&sim, newcomer, "color"), Ok(None));
+}
+
+#[test]
+fn node_that_rejects_all_keepers_does_not_serve_an_empty_map() {
+    let (mut sim, nodes) = start_with_key(3, &config());
+    fill(&mut sim, nodes[0], "key");
+    sim.run(20 * SECOND);
+    let small = join(&mut sim, &Config { max_bytes: 64 << 10, ..config() }, nodes[0]);
+    assert_eq!(sim.run_until(MINUTE, |sim| get(sim, small, "key2000").is_ok()), None);
+}
+
+#[test]
+fn leaving_node_refuses_writes_and_waits_only_if_peers_may_need_it() {
+    let (mut sim, nodes) = start_with_key(6, &config());
+    assert!(!sim.begin_shared_handover(nodes[3]));
+    assert!(!sim.begin_shared_handover(nodes[0]));
+    assert_eq!(sim.write_shared(nodes[0], "color", None), Err(SharedError::Leaving));
+    sim.run(SECOND);
+    assert!(keepers(&sim).contains(&nodes[4]) && !keepers(&sim).contains(&nodes[3]));
+    let version = sim.core(nodes[0]).own_version();
+    set(&mut sim, nodes[5], "color", "green");
+    assert!(sim.begin_shared_handover(nodes[5]));
+    sim.run(SECOND);
+    assert_eq!(sim.core(nodes[0]).own_version(), version);
+}
+
+#[test]
+fn full_maps_merge_and_leave_room_for_the_owners_keys() {
+    let config = Config { max_keys: 256, max_bytes: 128 << 10, ..config() };
+    let (mut sim, nodes) = start_with_key(2, &config);
+    sim.network.partition(&nodes[..1], &nodes[1..]);
+    fill(&mut sim, nodes[0], "left");
+    fill(&mut sim, nodes[1], "right");
+    sim.network.heal();
+    set(&mut sim, nodes[0], "color", "tan");
+    sim.write_shared(nodes[1], "right0", None).unwrap();
+    assert_settles_on(&mut sim, "color", Some("tan"));
+    assert_eq!(status(&sim, nodes[0]).size.keys, 63);
+    let pair = |index| (Key::new(&format!("own{index}")).unwrap(), Value::from([0; 500]));
+    sim.try_set(nodes[0], (0..256).map(pair).collect()).unwrap();
+    assert!(sim.try_set(nodes[0], vec![pair(256)]).is_err());
+    sim.try_announce(nodes[0], "service/web/1", Some("up")).unwrap();
+}
+
+#[test]
+fn keepers_of_an_overgrown_map_resign_but_go_on_serving() {
+    let (mut sim, nodes) = start_with_key(4, &Config { max_keys: 256, ..config() });
+    for &node in &nodes {
+        fill(&mut sim, node, &format!("{node:?}"));
+    }
+    sim.run(MINUTE);
+    assert_eq!(keepers(&sim), []);
+    assert!(status(&sim, nodes[0]).is_overgrown);
+    assert_eq!(get(&sim, nodes[0], "color"), Ok(Some("red")));
+}
+
+#[test]
+fn map_adds_no_traffic_at_rest() {
+    let (mut sim, nodes) = start(10, &config());
+    let bytes_at_rest = |sim: &mut Simulation| {
+        sim.run(2 * MINUTE);
+        let before = sim.counts().bytes;
+        sim.run(MINUTE);
+        sim.counts().bytes - before
+    };
+    let without_map = bytes_at_rest(&mut sim);
+    fill(&mut sim, nodes[0], "key");
+    // A keeper's version takes one more byte in each message.
+    assert!(bytes_at_rest(&mut sim) <= without_map + without_map / 100);
+}
+
+#[test]
+fn hundred_nodes_never_have_more_than_eight_keepers() {
+    let run = |sim: &mut Simulation, millis: u32, event: &str| {
+        for _ in 0..millis / 2 {
+            sim.run(SECOND / 500);
+            assert!(keepers(sim).len() <= 8, "{event}: {:?}", keepers(sim));
+        }
+    };
+    let (mut sim, mut nodes) = start(100, &config());
+    set(&mut sim, nodes[50], "color", "red");
+    run(&mut sim, 5_000, "first write");
+    for index in 0..100 {
+        set(&mut sim, nodes[60], &format!("key{index}"), &"x".repeat(100));
+        run(&mut sim, 4, "import");
+    }
+    for old_nodes in nodes.clone().chunks(10) {
+        let seed = *nodes.last().unwrap();
+        nodes.extend(old_nodes.iter().map(|_| join(&mut sim, &config(), seed)));
+        run(&mut sim, 4_000, "replacement");
+        for step in [
+            |sim: &mut Simulation, node| _ = sim.begin_shared_handover(node),
+            Simulation::leave,
+            Simulation::crash,
+        ] {
+            for &node in old_nodes {
+                step(&mut sim, node);
+            }
+            run(&mut sim, 500, "replacement");
+        }
+    }
+    assert_settles_on(&mut sim, "color", Some("red"));
+    // The nodes stop within four seconds, and each takes the whole second for its handover.
+    let nodes = running(&sim);
+    for turn in 0..125_usize {
+        if let Some(&node) = nodes.get(turn) {
+            sim.begin_shared_handover(node);
+        }
+        if let Some(index) = turn.checked_sub(25) {
+            sim.leave(nodes[index]);
+        }
+        run(&mut sim, 40, "stop");
+    }
+}

@@ -1,0 +1,190 @@
+//! Checks the promises of shared keys, under the names of the closest promises of owned keys.
+//!
+//! - S1: Every record was written by some node.
+//! - S2: A running node's records only grow, so no deleted key returns. A write beats all that its node had seen.
+//! - S7: A node becomes ready only with the map of an earlier ready holder, or with all that the live holders had
+//!   loaded. It never serves an empty map while it knows of a holder.
+//! - S9: A confirmed write has been stored by two nodes, on their disks if they have any.
+//! - L1: In the end, all nodes are ready and have one map, of which exactly three publish copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_core::{Generation, Gossiper, MemberState, Moment, NodeId, SharedRecord, SharedWriteState};
+
+use super::{Checker, Promise, max_convergence_rounds};
+use crate::shared_keys::Records;
+use crate::sim_node::NodeIndex;
+use crate::simulation::Simulation;
+
+const HOLDER_KEY: &str = "tidings/map/held";
+/// The changes that may have to spread one after another: a claim and a copy, the same for a repair, then
+/// endorsements, seals and resignations.
+const MAX_SUCCESSIVE_CHANGES: u32 = 7;
+
+#[derive(Debug, Default)]
+pub(super) struct SharedOracle {
+    written: BTreeSet<SharedRecord>,
+    processes: BTreeMap<NodeIndex, Process>,
+    /// All that each node has ever had on its disk or, if it has none, in its memory.
+    stored: BTreeMap<NodeIndex, Records>,
+    loaded: BTreeMap<(NodeId, Generation), Records>,
+    /// The maps with which nodes have become ready holders.
+    ready_maps: Vec<Records>,
+}
+
+#[derive(Debug, Default)]
+struct Process {
+    map: Records,
+    is_ready_holder: bool,
+    unconfirmed: Vec<SharedRecord>,
+}
+
+impl Checker {
+    pub(crate) fn on_shared_boot(&mut self, node_index: NodeIndex, core: &Gossiper) {
+        let map = Records::of(core);
+        self.shared.loaded.insert((core.name().id(), core.generation()), map.clone());
+        self.shared.stored.entry(node_index).or_default().merge(map.iter());
+        self.shared.processes.insert(node_index, Process { map, ..Process::default() });
+    }
+
+    pub(crate) fn on_shared_write(&mut self, now: Moment, node_index: NodeIndex, record: &SharedRecord) {
+        self.shared.written.insert(record.clone());
+        let process = self.shared.processes.entry(node_index).or_default();
+        process.unconfirmed.push(record.clone());
+        if process.map.covers(record) {
+            let description = format_args!("the node's write {record:?} loses to one that it had seen");
+            self.record_violation(Promise::S2, now, node_index, description);
+        }
+    }
+
+    pub(crate) fn on_shared_save(&mut self, node_index: NodeIndex, records: &[SharedRecord]) {
+        self.shared.stored.entry(node_index).or_default().merge(records);
+    }
+
+    pub(crate) fn on_shared_change(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper) {
+        let mut process = self.shared.processes.remove(&node_index).unwrap_or_default();
+        let result = self.shared.check_process(node_index, core, &mut process);
+        self.shared.processes.insert(node_index, process);
+        if let Err((promise, description)) = result {
+            self.record_violation(promise, now, node_index, format_args!("{description}"));
+        }
+    }
+}
+
+impl SharedOracle {
+    fn check_process(
+        &mut self,
+        node_index: NodeIndex,
+        core: &Gossiper,
+        process: &mut Process,
+    ) -> Result<(), (Promise, String)> {
+        let previous = std::mem::replace(&mut process.map, Records::of(core));
+        let map = &process.map;
+        if let Some(record) = map.iter().find(|record| !self.written.contains(record)) {
+            return Err((Promise::S1, format!("the node has {record:?}, which nobody wrote")));
+        }
+        if let Some(record) = map.first_missing(&previous) {
+            return Err((Promise::S2, format!("the node has lost {record:?}")));
+        }
+        if !core.config().durable {
+            self.stored.entry(node_index).or_default().merge(map.iter());
+        }
+        process.unconfirmed.retain(|record| core.shared_write_state(record) != SharedWriteState::Failed);
+        let is_confirmed =
+            |record: &mut SharedRecord| core.shared_write_state(record) == SharedWriteState::Confirmed;
+        for record in process.unconfirmed.extract_if(.., is_confirmed) {
+            if self.stored.values().filter(|stored| stored.covers(&record)).count() < 2 {
+                return Err((
+                    Promise::S9,
+                    format!("{record:?} is confirmed before two nodes have stored it"),
+                ));
+            }
+        }
+        if !process.is_ready_holder && core.check_shared_ready().is_ok() {
+            self.check_readiness(core, map).map_err(|description| (Promise::S7, description))?;
+            process.is_ready_holder = map.iter().next().is_some();
+            self.ready_maps.extend(process.is_ready_holder.then(|| map.clone()));
+        }
+        Ok(())
+    }
+
+    fn check_readiness(&self, core: &Gossiper, map: &Records) -> Result<(), String> {
+        if self.ready_maps.iter().any(|ready_map| map.first_missing(ready_map).is_none()) {
+            return Ok(());
+        }
+        for (id, generation) in known_holders(core) {
+            if map.iter().next().is_none() {
+                return Err("the node serves no shared keys, although it knows of a holder".to_owned());
+            }
+            let loaded = self
+                .loaded
+                .get(&(id, generation))
+                .filter(|_| core.member_state(id) == Some(MemberState::Live));
+            if let Some(record) = loaded.and_then(|loaded| map.first_missing(loaded)) {
+                return Err(format!("the node is ready without {record:?}, which a live holder has loaded"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn known_holders(core: &Gossiper) -> impl Iterator<Item = (NodeId, Generation)> {
+    core.node_ids().iter().filter_map(|&id| {
+        let replica = core.replica(id)?;
+        replica.entry(HOLDER_KEY).map(|_| (id, replica.generation()))
+    })
+}
+
+impl Simulation {
+    /// Runs without faults until the shared keys have converged, and records a violation if they do not.
+    pub(super) fn run_until_shared_keys_converge(&mut self, interval: Duration, slowdown_factor: u32) {
+        let max_intervals =
+            MAX_SUCCESSIVE_CHANGES * max_convergence_rounds(self.nodes.len()) * slowdown_factor;
+        for elapsed_intervals in 0..=max_intervals {
+            let groups = self.groups_required_to_converge();
+            let Some((node_index, problem)) = groups.iter().find_map(|group| self.find_shared_problem(group))
+            else {
+                return;
+            };
+            if elapsed_intervals == max_intervals {
+                let description =
+                    format_args!("{problem} after {max_intervals} gossip intervals without faults");
+                self.record_violation(Promise::L1, node_index, description);
+            }
+            self.run_fault_free_interval(interval);
+        }
+    }
+
+    fn find_shared_problem(&self, group: &[NodeIndex]) -> Option<(NodeIndex, String)> {
+        let statuses: Vec<_> =
+            group.iter().filter_map(|&node| Some((node, self.core(node).shared_status()?))).collect();
+        let has_holder = statuses.iter().any(|(_, status)| status.is_holder);
+        let keeper_count = if has_holder { statuses.len().min(3) } else { 0 };
+        let mut all_records = Records::default();
+        for &node in group {
+            all_records.merge(self.core(node).shared_records(""));
+        }
+        statuses.iter().find_map(|(node, status)| {
+            let core = self.core(*node);
+            // Nodes are right to wait for holders that are gone.
+            let must_be_ready = core.has_joined() && (has_holder || known_holders(core).next().is_none());
+            let problem = if let Some(error) = &status.not_ready {
+                must_be_ready.then(|| error.to_string())?
+            } else if let Some(record) = Records::of(core).first_missing(&all_records).filter(|_| has_holder)
+            {
+                format!("the node lacks {record:?}")
+            } else if statuses.len() > 1
+                && (status.keepers.len(), status.unconfirmed_writes) != (keeper_count, 0)
+            {
+                format!(
+                    "the node sees the keepers {:?} and {} unconfirmed writes",
+                    status.keepers, status.unconfirmed_writes
+                )
+            } else {
+                return None;
+            };
+            Some((*node, problem))
+        })
+    }
+}

@@ -1,0 +1,39 @@
+//! The `[[shared]]` tables of a scenario file, each of which sets or deletes a shared key.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::runner::ScenarioRunner;
+use super::serde_duration;
+use crate::sim_node::NodeIndex;
+
+/// A write of a shared key. It has no effect if its node is down, paused or not ready.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SharedWrite {
+    /// The time of the write, which must be within the fault phase.
+    #[serde(with = "serde_duration")]
+    pub at: Duration,
+    /// The node that writes.
+    pub node: usize,
+    /// The name of the shared key.
+    pub key: String,
+    /// The length of the value. Without it, the key is deleted.
+    pub bytes: Option<usize>,
+}
+
+impl ScenarioRunner<'_> {
+    pub(super) fn write_shared(&mut self, write: &SharedWrite) {
+        let node_index = NodeIndex(write.node);
+        let is_running =
+            self.sim.nodes.get(write.node).is_some_and(|node| node.core.is_some() && node.pause.is_none());
+        if is_running && !self.nodes_of_other_clusters.contains_key(&node_index) {
+            let value = write.bytes.map(|len| vec![b'x'; len]);
+            let result = self.sim.write_shared(node_index, &write.key, value.as_deref());
+            let name = if result.is_ok() { "writes of shared keys" } else { "refused writes of shared keys" };
+            *self.action_counts.entry(name).or_default() += 1;
+        }
+    }
+}

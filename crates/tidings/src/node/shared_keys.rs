@@ -1,0 +1,24 @@
+//! The methods of [`Node`] for shared keys.
+
+use tidings_core::SharedError;
+use tokio::sync::watch;
+
+use super::Node;
+use crate::error::Error;
+use crate::shared::SharedKeys;
+
+/// # Shared keys
+impl Node {
+    /// Returns a handle to the [keys that belong to the cluster](crate::shared).
+    ///
+    /// # Errors
+    /// Fails with [`SharedError::Disabled`] unless the node was started with
+    /// [`Builder::shared_keys`](crate::Builder::shared_keys).
+    pub fn shared(&self) -> Result<SharedKeys, Error> {
+        self.shared_changes().map(|_| SharedKeys::new(self.clone()))
+    }
+
+    pub(crate) fn shared_changes(&self) -> Result<watch::Receiver<()>, Error> {
+        Ok(self.shared.shared_key_changes.as_deref().ok_or(SharedError::Disabled)?.clone())
+    }
+}

@@ -1,0 +1,133 @@
+//! Saves the shared keys in a subdirectory of the data directory, which earlier releases leave alone.
+//!
+//! The subdirectory has the same slots and journal as the node's own state. Its name contains a hash of the
+//! cluster's name, so a node that moves to another cluster does not bring its map along.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use tidings_core::{Entry, NodeName, SavedChanges, SavedState, SharedRecord, Version};
+
+use crate::disk::{Disk, RecoveredState};
+use crate::error::Error;
+
+const DIR_PREFIX: &str = "shared-";
+/// The version of every saved entry. Records have their own order.
+const VERSION: Version = Version(1);
+
+#[derive(Debug)]
+pub(crate) struct SharedStore {
+    dir: PathBuf,
+    /// `None` until there is something to load or to save.
+    disk: Option<Disk>,
+    records: BTreeMap<String, SharedRecord>,
+    /// Whether the directory had a map that could not be loaded.
+    has_lost_map: bool,
+    /// What the operator should know about the files that were found at startup.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl SharedStore {
+    /// Loads the map of `cluster`. No fault of the map keeps the node from starting.
+    pub(crate) fn load(data_dir: &Path, cluster: &str) -> Self {
+        let dir = data_dir.join(format!("{DIR_PREFIX}{:08x}", crc32fast::hash(cluster.as_bytes())));
+        let warnings = other_maps(data_dir, &dir).map(|other| {
+            format!(
+                "{} has the shared keys of a cluster with another name, which are not used: pass that directory \
+                 to `tidings shared import` if you need them, and then remove it and restart",
+                other.display()
+            )
+        });
+        let warnings = warnings.collect();
+        let mut store = Self { dir, disk: None, records: BTreeMap::new(), has_lost_map: false, warnings };
+        if store.dir.exists()
+            && let Err(error) = store.open()
+        {
+            store.has_lost_map = true;
+            store
+                .warnings
+                .push(format!("cannot load the saved shared keys ({error}): check the disk, then restart"));
+        }
+        store
+    }
+
+    /// Returns the loaded records, or `None` if they are lost.
+    pub(crate) fn loaded_records(&self) -> Option<Vec<SharedRecord>> {
+        (!self.has_lost_map).then(|| self.records.values().cloned().collect())
+    }
+
+    /// Adds `records` to the saved map. The cost does not depend on the size of the map, unless the journal is full.
+    pub(crate) fn save(&mut self, mut records: Vec<SharedRecord>) -> io::Result<()> {
+        if self.disk.is_none() {
+            self.open().map_err(io::Error::other)?;
+        }
+        let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        records.sort_unstable();
+        records.retain(|record| self.records.get(record.name()) < Some(record));
+        let changes = by_name(records);
+        if disk.save_changes(&SavedChanges { state: to_state(&changes), dropped: Vec::new() }).is_err() {
+            let mut all_records = self.records.clone();
+            all_records.extend(changes.clone());
+            disk.save(&to_state(&all_records))?;
+        }
+        self.records.extend(changes);
+        Ok(())
+    }
+
+    fn open(&mut self) -> Result<(), Error> {
+        let (disk, RecoveredState { saved_state, damage, .. }) = open_disk(&self.dir)?;
+        damage.log();
+        if !damage.quarantined_files.is_empty() || !damage.lost_write_warnings().is_empty() {
+            self.has_lost_map = true;
+            self.warnings.push(format!(
+                "the shared keys in {} were damaged, so this node has to get them from another: check the disk, \
+                 and restart this node to go on without the lost keys if no other has them",
+                self.dir.display()
+            ));
+        }
+        self.records = by_name(to_records(saved_state));
+        self.disk = Some(disk);
+        Ok(())
+    }
+}
+
+/// Returns the records in `dir`, which is a `shared-` directory that no running node uses.
+pub fn read_saved_records(dir: &Path) -> Result<Vec<SharedRecord>, Error> {
+    if !dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIR_PREFIX)) {
+        let source =
+            io::Error::other("shared keys are saved in a directory whose name begins with `shared-`");
+        return Err(Error::DataDir { path: dir.to_owned(), source });
+    }
+    Ok(to_records(open_disk(dir)?.1.saved_state))
+}
+
+fn open_disk(dir: &Path) -> Result<(Disk, RecoveredState), Error> {
+    // The map belongs to no node, so it stays valid if its node is renamed.
+    Disk::open(dir, &NodeName::new("shared")?, None)
+}
+
+fn other_maps(data_dir: &Path, own_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let maps = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
+    maps.map(|entry| entry.path()).filter(move |path| path != own_dir && path.is_dir())
+}
+
+fn by_name(records: Vec<SharedRecord>) -> BTreeMap<String, SharedRecord> {
+    let mut by_name = BTreeMap::new();
+    by_name.extend(records.into_iter().map(|record| (record.name().to_owned(), record)));
+    by_name
+}
+
+fn to_state(records: &BTreeMap<String, SharedRecord>) -> SavedState {
+    let entries = records
+        .values()
+        .map(SharedRecord::encode)
+        .map(|(key, value)| (key, Entry::new(Some(value), VERSION)));
+    SavedState { max: VERSION, entries: entries.collect(), ..SavedState::default() }
+}
+
+fn to_records(state: Option<SavedState>) -> Vec<SharedRecord> {
+    let entries = state.into_iter().flat_map(|state| state.entries);
+    entries.filter_map(|(key, entry)| SharedRecord::decode(key, entry.value?)).collect()
+}

@@ -1,0 +1,81 @@
+//! What the status and errors tell an operator about shared keys.
+
+use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus};
+
+/// The gossip rounds that a new keeper or a new node gets before its state causes a warning.
+const GRACE_ROUNDS: u64 = 10;
+
+pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
+    Some(match error {
+        SharedError::Disabled => "start the node with `Builder::shared_keys(true)`",
+        SharedError::Name => "choose a name such as config/color",
+        SharedError::ValueTooLong { .. } => "store the data elsewhere and share its location, or split it",
+        SharedError::Full { .. } => {
+            "shorten or delete values, or raise `max_keys` and `max_bytes` on all nodes; shared keys get an eighth \
+             of each"
+        }
+        SharedError::NotJoined => "try again later, or check the node's seeds",
+        SharedError::NotReady { .. } => {
+            "try again later, and start those nodes if they are down; if they are gone for good, remove each with \
+             `tidings remove`"
+        }
+        SharedError::Disk => "check the disk and its free space, or write at another node",
+        SharedError::Leaving => "write at another node",
+        _ => return None,
+    })
+}
+
+/// Tracks how long the shared keys have been incomplete, so that ordinary changes of keepers cause no warning.
+#[derive(Debug, Default)]
+pub(crate) struct SharedWarnings {
+    sampled_in_round: Option<Heartbeat>,
+    incomplete_rounds: u64,
+}
+
+impl SharedWarnings {
+    pub(crate) fn sample(&mut self, core: &Gossiper) {
+        if self.sampled_in_round.replace(core.heartbeat()) != Some(core.heartbeat()) {
+            let is_incomplete = core.shared_status().as_ref().and_then(incompleteness_warning).is_some();
+            self.incomplete_rounds = if is_incomplete { self.incomplete_rounds + 1 } else { 0 };
+        }
+    }
+
+    pub(crate) fn current(&self, core: &Gossiper) -> Vec<String> {
+        let Some(status) = core.shared_status() else { return Vec::new() };
+        let disk_warning = "cannot save the shared keys, so this node refuses to write them: check the disk and its \
+                            free space";
+        let warnings = [
+            incompleteness_warning(&status).filter(|_| self.incomplete_rounds > GRACE_ROUNDS),
+            size_warning(&status),
+            status.is_disk_failing.then(|| disk_warning.to_owned()),
+        ];
+        warnings.into_iter().flatten().collect()
+    }
+}
+
+fn incompleteness_warning(status: &SharedStatus) -> Option<String> {
+    match &status.not_ready {
+        // The status has its own warning about joining.
+        Some(SharedError::NotJoined) => None,
+        Some(error) => Some(format!("{error}: {}", suggest_fix(error)?)),
+        None => (status.missing_copies > 0).then(|| {
+            format!(
+                "the shared keys have only {} of {} copies: check the disks and the limits of the other nodes",
+                status.keepers.len(),
+                status.keepers.len() + status.missing_copies
+            )
+        }),
+    }
+}
+
+fn size_warning(&SharedStatus { size, limit, is_overgrown, .. }: &SharedStatus) -> Option<String> {
+    let is_nearly_full = |used: usize, limit: usize| used > 0 && used >= limit - limit / 10;
+    let state = if is_overgrown { "too large for this node to pass on" } else { "full or nearly full" };
+    (is_overgrown || is_nearly_full(size.keys, limit.keys) || is_nearly_full(size.bytes, limit.bytes)).then(|| {
+        format!(
+            "the shared keys are {state}, with {} of {} names and {} of {} bytes: raise `max_keys` and `max_bytes` \
+             on all nodes",
+            size.keys, limit.keys, size.bytes, limit.bytes
+        )
+    })
+}

@@ -225,6 +225,7 @@ fn leaving_node_refuses_writes_and_waits_only_if_peers_may_need_it() {
     assert!(!sim.begin_shared_handover(nodes[3]));
     assert!(!sim.begin_shared_handover(nodes[0]));
     assert_eq!(sim.write_shared(nodes[0], "color", None), Err(SharedError::Leaving));
+    sim.leave(nodes[1]);
     sim.run(SECOND);
     assert!(keepers(&sim).contains(&nodes[4]) && !keepers(&sim).contains(&nodes[3]));
     let version = sim.core(nodes[0]).own_version();

@@ -156,7 +156,7 @@ impl Gossiper {
         });
     }
 
-    /// Refuses further shared writes, and lets another node take over as a keeper. Call it before
+    /// Refuses further shared writes, and publishes all that this node still owes. Call it before
     /// [`leave`](Self::leave), which erases all that this node publishes.
     ///
     /// Returns whether peers may still need records from this node. If so, give its writes time to reach them.

@@ -67,7 +67,8 @@ impl KeeperRole {
     fn is_own_turn(&mut self, survey: &Survey<'_>, header: Header, now: Moment) -> bool {
         let rank = header.rank(survey.cluster.local_id());
         let available = survey.live.iter().filter(|peer| peer.header.is_available);
-        let keeper_count = available.clone().filter(|peer| peer.header.is_keeper).count();
+        // A leaving keeper counts until it has gone. Otherwise a stopping cluster would pass the role to every node.
+        let keeper_count = survey.keepers().count();
         let ahead_count =
             available.filter(|peer| !peer.header.is_keeper && peer.header.rank(peer.id) < rank).count();
         self.vacant_since = (keeper_count < KEEPER_COUNT).then(|| self.vacant_since.unwrap_or(now));

@@ -596,6 +596,7 @@ mod tests {
             missing: Vec::new(),
             unanswered: vec![],
             loopback: None,
+            shared: None,
             maintenance: false,
         };
         let healthy_table = format_status_table(&status, "none registered", false);

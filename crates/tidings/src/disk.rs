@@ -223,6 +223,22 @@ impl Disk {
         if self.lock_write_position().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());
         }
+        self.save(&self.read_intact_state()?)
+    }
+
+    /// Returns the state in `dir` without changing or locking any file. Fails if a write may be missing.
+    pub(crate) fn inspect(dir: &Path, node_name: NodeName) -> io::Result<SavedState> {
+        let files = Box::new(OsDirectory(dir.to_owned()));
+        Self { dir: dir.to_owned(), files, node_name, write_position: Mutex::default(), _lock: None }
+            .read_intact_state()
+    }
+
+    /// Returns whether a save has ever been completed in this directory.
+    pub(crate) fn has_been_used(&self) -> bool {
+        self.files.len(journal::RECORD_COUNT_FILE).is_ok_and(|len| len > 0)
+    }
+
+    fn read_intact_state(&self) -> io::Result<SavedState> {
         let damage_error = |message| io::Error::new(io::ErrorKind::InvalidData, message);
         let newest = self
             .scan_state_slots()?
@@ -231,7 +247,7 @@ impl Disk {
         let journal =
             self.files.read(JOURNAL_FILE).map_err(add_file_name_context(JOURNAL_FILE))?.unwrap_or_default();
         match journal::replay(&*self.files, &journal, newest.snapshot_sequence, newest.saved_state) {
-            (saved, JournalIntegrity::Intact) => self.save(&saved),
+            (saved, JournalIntegrity::Intact) => Ok(saved),
             (_, JournalIntegrity::TornEnd | JournalIntegrity::RecordsLost) => {
                 Err(damage_error("the journal (the log of recent writes) is damaged"))
             }

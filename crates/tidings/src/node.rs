@@ -50,7 +50,6 @@ use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
-use crate::shared::ChangeSignal;
 use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
@@ -152,7 +151,7 @@ struct SharedNode {
     events: broadcast::WeakSender<Arc<Event>>,
     runtime: NodeRuntime,
     /// `None` if the node only relays shared keys.
-    shared_key_changes: Option<ChangeSignal>,
+    shared_key_changes: Option<AssertUnwindSafe<watch::Receiver<()>>>,
     load_reports: LoadReports,
     rate_limits: RateLimitRegistry,
     /// The snapshot of the cluster that the driver publishes for readers, initialised on first use.
@@ -217,7 +216,7 @@ impl Node {
         cluster: String,
         address: SharedAdvertisedAddress,
         commands: mpsc::Sender<Command>,
-        (events, shared_key_changes): (broadcast::WeakSender<Arc<Event>>, Option<ChangeSignal>),
+        (events, shared_key_changes): (broadcast::WeakSender<Arc<Event>>, Option<watch::Receiver<()>>),
         runtime: NodeRuntime,
         (network, rng_seed): (Option<Network>, u64),
     ) -> Self {
@@ -229,7 +228,7 @@ impl Node {
             address,
             events,
             runtime,
-            shared_key_changes,
+            shared_key_changes: shared_key_changes.map(AssertUnwindSafe),
             load_reports: LoadReports::default(),
             rate_limits: RateLimitRegistry::default(),
             live_snapshot: AssertUnwindSafe(OnceLock::new()),

@@ -24,12 +24,10 @@
 pub(crate) mod store;
 pub(crate) mod warnings;
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use tidings_core::{Gossiper, SharedWriteState, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
-use tokio::sync::watch;
 
 #[doc(hidden)]
 pub use self::store::read_saved_records;
@@ -44,8 +42,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A handle to the cluster's shared keys, from [`Node::shared`]. It keeps the node running.
 ///
 /// Until the node has the keys, reads and writes wait for up to two seconds, and then fail with
-/// [`SharedError::NotJoined`] or [`SharedError::NotReady`]. All methods fail with [`Error::Stopped`] once the node has
-/// stopped.
+/// [`SharedError::NotJoined`] or [`SharedError::NotReady`]. A node without seeds first waits out
+/// [`SharedError::Founding`]. All methods fail with [`Error::Stopped`] once the node has stopped.
 #[derive(Debug, Clone)]
 pub struct SharedKeys {
     node: Node,
@@ -75,9 +73,6 @@ pub struct SharedWatch {
     prefix: String,
     index: u64,
 }
-
-/// The signal through which the driver wakes those who wait for shared keys.
-pub(crate) type ChangeSignal = AssertUnwindSafe<watch::Receiver<()>>;
 
 impl SharedKeys {
     pub(crate) fn new(node: Node) -> Self {
@@ -207,6 +202,10 @@ impl SharedKeys {
     {
         match attempt().await? {
             Err(SharedError::NotJoined | SharedError::NotReady { .. }) => {}
+            Err(SharedError::Founding) => {
+                self.wait_for(|core| (core.check_shared_ready() != Err(SharedError::Founding)).then_some(()))
+                    .await?;
+            }
             result => return Ok(result?),
         }
         tokio::select! {

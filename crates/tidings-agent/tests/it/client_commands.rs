@@ -173,6 +173,7 @@ fn status_reports_all_documented_fields() {
         "rounds",
         "seeds",
         "sent",
+        "shared",
         "silent",
         "unreachable",
         "version",

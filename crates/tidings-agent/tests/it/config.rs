@@ -112,6 +112,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("api_token_for", "all"),
         ("api_cert", "cert.pem"),
         ("api_key", "key.pem"),
+        ("shared_writes", "off"),
         ("ui", "off"),
         ("cluster", "blue"),
         ("key_file", "keys"),
@@ -126,6 +127,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("cassandra_listen", "127.0.0.1:6"),
         ("cassandra_advertise", "127.0.0.1:8"),
         ("consul", "127.0.0.1:7"),
+        ("consul_kv", "on"),
         ("consul_datacenter", "south"),
         ("consul_config_dir", empty_dir.path().to_str().expect("UTF-8")),
         ("consul_local_script_checks", "on"),
@@ -227,6 +229,7 @@ fn config_table_shows_the_origin_of_each_value() {
         api_token_for               writes              default
         api_cert                    -                   default
         api_key                     -                   default
+        shared_writes               on                  default
         ui                          on                  default
         cluster                     tidings             default
         key_file                    -                   default
@@ -242,6 +245,7 @@ fn config_table_shows_the_origin_of_each_value() {
         cassandra_listen            -                   default
         cassandra_advertise         -                   default
         consul                      off                 default
+        consul_kv                   off                 default
         consul_datacenter           dc1                 default
         consul_config_dir           -                   default
         consul_local_script_checks  off                 default

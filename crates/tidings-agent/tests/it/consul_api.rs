@@ -22,6 +22,7 @@ mod definition_forms;
 mod dns;
 mod generated_definitions;
 mod http_checks;
+mod kv;
 mod lookups;
 mod migration;
 mod node_maintenance;

@@ -63,6 +63,8 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         &["api-1"],
         "until tidings query load --wait 1m | grep '^1 reply'; do :; done",
     ),
+    ("docs/shared-keys.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
+    ("docs/shared-keys.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/monitoring.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/security.md", "tidings agent --api-token-file", &["api-1"], "tidings leave; wait"),
     (
@@ -327,6 +329,7 @@ page_tests! {
     monitoring_examples_work "docs/monitoring.md"
     proxy_examples_work "docs/proxies.md"
     web_page_examples_work "docs/page.md"
+    shared_keys_examples_work "docs/shared-keys.md"
     security_examples_work "docs/security.md"
     services_examples_work "docs/services.md"
     simulator_examples_work "docs/simulator.md"

@@ -58,6 +58,7 @@ mod sd_notify;
 mod service_discovery;
 mod service_drain;
 mod service_zones;
+mod shared_keys;
 mod signals;
 #[cfg(feature = "sim")]
 mod sim_lab_command;

@@ -174,6 +174,11 @@ fn exercise_key_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
         b"",
     );
     client.request(ann, 200, "GET /v1/kv/ann/a%2Fb?raw=true&wait=1s", b"");
+    client.request(ann, 200, "PUT /v1/shared/a%2Fb?flags=1", b"text");
+    client.request(ann, 200, "GET /v1/shared/a%2Fb", b"");
+    client.request(ann, 200, "GET /v1/shared?prefix=a", b"");
+    client.request(ann, 200, "DELETE /v1/shared/a%2Fb", b"");
+    client.request(ann, 404, "GET /v1/shared/a%2Fb", b"");
     client.request(ann, 200, "GET /v1/kv", b"");
     client.request(ann, 200, "GET /v1/kv?owner=bob&prefix=a&live=true", b"");
     client.request(ann, 200, "POST /v1/trace/traced?wait=2s", b"v");

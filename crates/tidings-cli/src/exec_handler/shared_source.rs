@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::thread::sleep;
 use std::time::Duration;
 
+use tidings_api::likely_mistakes::print_warning;
 use tidings_api::shared_keys::SharedListBody;
 
 use super::{FetchError, Snapshot, WatchSource};
@@ -23,6 +24,9 @@ impl WatchSource for SharedSource {
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
         let json = client.get(&self.path)?;
         let list: SharedListBody = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
+        if let Some(warning) = &list.warning {
+            print_warning(warning);
+        }
         self.index.set(list.index);
         // The index is left out, because it also changes when the agent restarts.
         Ok(Snapshot { json, fingerprint: serde_json::json!(list.keys).to_string() })

@@ -266,6 +266,7 @@ impl Gossiper {
         let is_in_sync = peer_summary == self.cluster.summary();
         self.cluster.record_summary_comparison(id, is_in_sync);
         self.has_caught_up |= is_in_sync;
+        self.join_progress.is_unsynced_founder &= !is_in_sync;
         is_in_sync
     }
 
@@ -409,6 +410,8 @@ impl Gossiper {
         if !is_behind && !self.needs_deep_digest && !ack.has_much {
             self.schedule.last_caught_up_at = now.moment;
             if ack.large.is_empty() && !needs_everything {
+                self.join_progress.is_unsynced_founder &=
+                    ack.deltas.iter().any(|delta| delta.through < delta.max);
                 self.fetch_planner().on_caught_up_with(sender.id);
             }
         }

@@ -10,7 +10,7 @@ use super::Gossiper;
 use super::exchange::sender_digest_entry;
 use super::over_limit_owners::is_replica_behind;
 use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::peers::join_progress::{JoinProgress, seeds_per_round};
+use crate::protocol::peers::join_progress::{JoinProgress, JoinStage, seeds_per_round};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::Bulk;
@@ -24,7 +24,27 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
+fn is_lone_founder(progress: &JoinProgress, address_book: &AddressBook) -> bool {
+    let has_no_contacts =
+        || address_book.usable_seeds().is_empty() && address_book.remembered_addresses().is_empty();
+    !progress.has_joined()
+        && !progress.is_fetching_initial_state()
+        && progress.starts_new_cluster.unwrap_or_else(has_no_contacts)
+}
+
 impl Gossiper {
+    pub(crate) fn join_stage(&self) -> JoinStage {
+        if self.join_progress.is_unsynced_founder {
+            JoinStage::Contacted
+        } else if self.has_joined() {
+            JoinStage::Synced
+        } else if is_lone_founder(&self.join_progress, &self.address_book) {
+            JoinStage::Alone
+        } else {
+            JoinStage::Joining
+        }
+    }
+
     /// Returns the handler that tracks this node's progress in joining.
     pub(super) fn join_tracker(&mut self) -> JoinTracker<'_> {
         JoinTracker {
@@ -94,14 +114,9 @@ impl JoinTracker<'_> {
     /// Returns the join status to put in an ACK, or `None` once this node has joined. A node that starts a
     /// new cluster (a founder) counts as joined from its first ACK.
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
-        let has_no_contacts = || {
-            self.address_book.usable_seeds().is_empty() && self.address_book.remembered_addresses().is_empty()
-        };
-        if !self.join_progress.has_joined()
-            && !self.join_progress.is_fetching_initial_state()
-            && self.join_progress.starts_new_cluster.unwrap_or_else(has_no_contacts)
-        {
+        if is_lone_founder(self.join_progress, self.address_book) {
             self.mark_joined();
+            self.join_progress.is_unsynced_founder = true;
         }
         self.join_progress.join_status(now.moment, self.config)
     }

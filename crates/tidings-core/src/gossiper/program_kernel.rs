@@ -13,6 +13,7 @@ use super::Gossiper;
 use crate::programs::ProgramState;
 use crate::programs::shared::Participant;
 use crate::programs::topic::state::TopicsState;
+use crate::protocol::peers::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
@@ -118,8 +119,8 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         self.gossiper.program_context()
     }
 
-    pub(crate) fn has_joined(&self) -> bool {
-        self.gossiper.has_joined()
+    pub(crate) fn join_stage(&self) -> JoinStage {
+        self.gossiper.join_stage()
     }
 
     pub(crate) fn has_rejected_owners(&self) -> bool {

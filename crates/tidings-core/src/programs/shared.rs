@@ -17,9 +17,10 @@ mod survey;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use self::announcement::{Announcement, Header};
-use self::keeper::KeeperRole;
+use self::keeper::{KeeperRole, orphans};
 use self::map::SharedMap;
 use self::publisher::Publisher;
 use self::readiness::{Endorsements, Readiness};
@@ -27,6 +28,7 @@ pub use self::record::SharedRecord;
 use self::saves::Saves;
 pub use self::status::{SharedError, SharedStatus, SharedWriteState};
 use self::survey::Survey;
+use crate::protocol::peers::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::key_value::{Key, Value};
@@ -35,6 +37,9 @@ use crate::types::time::{Moment, Time};
 
 /// The gossip intervals after which a change has reached every peer that a handover could reach.
 const SETTLING_INTERVALS: u32 = 10;
+/// The gossip intervals within which a cluster nearly always contacts a seed that has restarted.
+const FOUNDER_WAIT_INTERVALS: u32 = 5;
+const MAX_FOUNDER_WAIT: Duration = Duration::from_secs(5);
 
 /// The program's state, which is `None` on a node that only relays the map.
 pub(crate) type SharedState = Option<Box<Participant>>;
@@ -72,7 +77,7 @@ pub(crate) struct Participant {
 struct Circumstances {
     round: u64,
     live_count: usize,
-    has_joined: bool,
+    join_stage: JoinStage,
 }
 
 impl Participant {
@@ -85,7 +90,11 @@ impl Participant {
         }
         Self {
             saves: Saves::new(config.durable, map.index()),
-            readiness: Readiness::new(!map.is_empty(), has_lost_map),
+            readiness: Readiness::new(
+                !map.is_empty(),
+                has_lost_map,
+                now.moment + (FOUNDER_WAIT_INTERVALS * config.interval).min(MAX_FOUNDER_WAIT),
+            ),
             map,
             endorsements: Endorsements::default(),
             role: KeeperRole::default(),
@@ -132,7 +141,7 @@ impl Participant {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
-        self.publisher.next_deadline()
+        self.publisher.next_deadline().into_iter().chain(self.readiness.founder_waits_until).min()
     }
 
     /// Returns the record that a write of `key` has to beat.
@@ -158,6 +167,10 @@ impl Participant {
         self.map.merge(record);
         self.map.release(record);
         self.readiness.on_own_write();
+        self.offer(record);
+    }
+
+    fn offer(&mut self, record: &SharedRecord) {
         self.offers.insert(record.key().clone(), record.clone());
         self.offers_to_check.insert(record.key().clone());
         self.publisher.queue(record.key());
@@ -190,11 +203,18 @@ impl Participant {
     /// Decides this node's readiness and role, and which of its writes are confirmed.
     fn review(&mut self, survey: &Survey<'_>, config: &Config, now: Moment) {
         self.has_news |= self.saves.check_for_hang(now);
+        self.has_news |= self.readiness.founder_waits_until.take_if(|until| *until <= now).is_some();
         self.has_news |= self.readiness.review(survey, &self.map, self.role.is_keeper());
         self.endorsements.review(survey, &self.map, self.readiness.is_holder());
         let round = survey.cluster.round();
         if std::mem::replace(&mut self.searched_in_round, round) != round {
             self.role.find_orphan(survey, &self.map, now);
+            // A node that cannot save is no keeper, but the keepers need its records to be endorsed.
+            if self.saves.is_failing() {
+                for record in orphans(survey, &self.map).cloned().collect::<Vec<_>>() {
+                    self.offer(&record);
+                }
+            }
         }
         let header = self.header(now);
         let is_able = self.is_able(now);

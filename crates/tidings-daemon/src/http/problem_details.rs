@@ -403,9 +403,11 @@ fn classify_shared_error(cause: &SharedError) -> ProblemKind {
         SharedError::ValueTooLong { .. } => ProblemKind::TooLarge,
         SharedError::Full { .. } | SharedError::Disk => ProblemKind::InsufficientStorage,
         SharedError::Leaving => ProblemKind::NodeLeaving,
-        SharedError::Disabled | SharedError::NotJoined | SharedError::NotReady { .. } | _ => {
-            ProblemKind::SharedKeysUnknown
-        }
+        SharedError::Disabled
+        | SharedError::NotJoined
+        | SharedError::Founding
+        | SharedError::NotReady { .. }
+        | _ => ProblemKind::SharedKeysUnknown,
     }
 }
 

@@ -48,8 +48,29 @@ impl AppState {
             return Ok(SharedRead { listing, warning: Some(warning) });
         }
         let listing = shared.list(prefix).await?;
-        let warning = "possibly stale: this node is cut off from its cluster";
-        Ok(SharedRead { listing, warning: self.catalog.is_cut_off().await?.then_some(warning) })
+        Ok(SharedRead { listing, warning: self.staleness_warning().await? })
+    }
+
+    /// Deletes a shared key. Deleting an unknown name writes nothing, which is no success if the key may exist.
+    pub(crate) async fn delete_shared(&self, name: &str) -> Result<SharedWrite, Problem> {
+        let write = self.writable_shared()?.delete(name).await?;
+        if write.record().is_none() && self.catalog.is_cut_off().await? {
+            let detail = "this node does not know that shared key, but it is cut off from its cluster";
+            return Err(Problem::new(
+                ProblemKind::SharedKeysUnknown,
+                detail,
+                "delete the key at another agent",
+            ));
+        }
+        Ok(write)
+    }
+
+    async fn staleness_warning(&self) -> Result<Option<&'static str>, Error> {
+        if self.catalog.is_cut_off().await? {
+            return Ok(Some("possibly stale: this node is cut off from its cluster"));
+        }
+        let warning = "possibly stale: some members have been missing since this node restarted";
+        Ok((!self.catalog.state_gaps().await?.missing.is_empty()).then_some(warning))
     }
 
     /// Returns the handle for a write, unless this agent refuses writes.

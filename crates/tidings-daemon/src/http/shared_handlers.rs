@@ -134,7 +134,7 @@ pub(super) async fn delete_shared_key(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let request = WriteRequest::parse(&uri, &headers)?;
-    let write = state.writable_shared()?.delete(&request.name).await?;
+    let write = state.delete_shared(&request.name).await?;
     Ok(request.respond(&state, write).await)
 }
 

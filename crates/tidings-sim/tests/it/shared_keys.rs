@@ -189,6 +189,32 @@ fn after_an_outage_nobody_is_ready_without_what_a_live_holder_saved() {
 }
 
 #[test]
+fn holder_with_a_failing_disk_still_restores_its_record() {
+    let (mut sim, nodes) = start_with_stranded_write();
+    set(&mut sim, nodes[0], "color", "green");
+    sim.restart(nodes[4], DiskAfterCrash::Kept);
+    sim.run_until(MINUTE, |sim| sim.core(nodes[4]).has_started()).unwrap();
+    sim.break_disk(nodes[4], true);
+    assert_settles_on(&mut sim, "size", Some("9"));
+}
+
+#[test]
+fn restarted_founder_waits_for_its_cluster_but_a_new_one_becomes_ready() {
+    let founder = NodeIndex(0);
+    let (mut sim, _) = start_with_key(3, &config());
+    fill(&mut sim, founder, "key");
+    for _ in 0..5 {
+        sim.run(10 * SECOND);
+        sim.crash(founder);
+        sim.restart(founder, DiskAfterCrash::Lost);
+        sim.run_until(MINUTE, |sim| get(sim, founder, "color").is_ok()).unwrap();
+        assert_eq!(status(&sim, founder).size, status(&sim, NodeIndex(1)).size);
+    }
+    let (sim, _) = start(1, &config());
+    assert_eq!(get(&sim, founder, "color"), Ok(None));
+}
+
+#[test]
 fn new_node_waits_for_departed_holders_until_they_are_removed() {
     let (mut sim, nodes) = start_with_key(2, &config());
     sim.set_legacy_driver(true);
@@ -246,7 +272,7 @@ fn full_maps_merge_and_leave_room_for_the_owners_keys() {
     set(&mut sim, nodes[0], "color", "tan");
     sim.write_shared(nodes[1], "right0", None).unwrap();
     assert_settles_on(&mut sim, "color", Some("tan"));
-    assert_eq!(status(&sim, nodes[0]).size.keys, 63);
+    assert_eq!(status(&sim, nodes[0]).size.keys, 58);
     let pair = |index| (Key::new(&format!("own{index}")).unwrap(), Value::from([0; 500]));
     sim.try_set(nodes[0], (0..256).map(pair).collect()).unwrap();
     assert!(sim.try_set(nodes[0], vec![pair(256)]).is_err());

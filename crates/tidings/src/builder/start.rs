@@ -111,9 +111,7 @@ impl Builder {
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
-        let reach = seeds::socket_address_family(listen);
-        let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config.clone() };
-        config.crash_watch &= matches!(sockets.0, DatagramSocket::Udp(_));
+        let mut config = self.core_config(listen, &sockets);
         let mut clock = Clock::for_network(self.network.as_ref());
         let encryption =
             encryption::load_encryptor(self.active_key_source(), &mut config, clock.now().wall).await?;
@@ -160,8 +158,8 @@ impl Builder {
             startup_result_sender: startup_reply,
             stop_cause,
         });
-        let shared_changes =
-            self.has_shared_keys.then(|| driver.enable_shared_keys(self.data_dir.as_deref()));
+        let data_dir = self.data_dir.as_deref();
+        let signals = (weak_events, self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir)));
         driver
             .with_damage_report(damage)
             .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes)
@@ -172,7 +170,6 @@ impl Builder {
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
         let simulation = (self.network, rng_seed);
-        let signals = (weak_events, shared_changes);
         let node = Node::new(name, cluster, shared_address, commands, signals, runtime, simulation);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
@@ -227,6 +224,12 @@ impl Builder {
     /// Returns where the encryption keys come from, unless encryption is turned off.
     fn active_key_source(&self) -> Option<&KeySource> {
         self.key_source.as_ref().filter(|_| self.encryption != Encryption::Off)
+    }
+
+    fn core_config(&self, listen: SocketAddr, sockets: &Sockets) -> Config {
+        let reach = seeds::socket_address_family(listen);
+        let crash_watch = self.config.crash_watch && matches!(sockets.0, DatagramSocket::Udp(_));
+        Config { durable: self.data_dir.is_some(), reach, crash_watch, ..self.config.clone() }
     }
 
     /// Parses the configured seeds or neighbours. It is an error to have both.

@@ -138,7 +138,8 @@ impl Driver {
             self.state_saver().compact_journal().await;
         }
         self.finish_peers_save().await;
-        if self.shared_keys.save_task.is_some() {
+        let is_failing = self.core.shared_status().is_some_and(|status| status.is_disk_failing);
+        if self.shared_keys.save_task.is_some() && !is_failing {
             let result = join_task_if_running(&mut self.shared_keys.save_task).await;
             self.on_shared_keys_saved(result);
         }

@@ -1,14 +1,12 @@
 //! The driver's part of the shared keys: saves them on a blocking thread, and wakes those who wait for them.
 
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::Driver;
-use crate::shared::ChangeSignal;
 use crate::shared::store::SharedStore;
 
 type SaveResult = (SharedStore, io::Result<()>);
@@ -23,7 +21,8 @@ pub(super) struct SharedKeysIo {
 }
 
 impl Driver {
-    pub(crate) fn enable_shared_keys(&mut self, data_dir: Option<&Path>) -> ChangeSignal {
+    /// Loads the saved keys, and returns the signal that wakes those who wait for them.
+    pub(crate) fn enable_shared_keys(&mut self, data_dir: Option<&Path>) -> watch::Receiver<()> {
         let store = data_dir.map(|dir| SharedStore::load(dir, &self.core.config().cluster));
         let saved = store.as_ref().map_or(Some(Vec::new()), SharedStore::loaded_records);
         self.core.enable_shared_keys(self.clock.now(), saved);
@@ -34,7 +33,7 @@ impl Driver {
             self.stats.custom_warnings.insert("tidings/shared".to_owned(), store.warnings.clone());
         }
         self.shared_keys.store = store;
-        AssertUnwindSafe(self.shared_keys.changes.subscribe())
+        self.shared_keys.changes.subscribe()
     }
 
     pub(super) fn flush_shared_keys(&mut self) {
@@ -58,7 +57,7 @@ impl Driver {
         let had_failed = std::mem::replace(&mut self.shared_keys.has_last_save_failed, result.is_err());
         match result {
             Err(error) if !had_failed => {
-                tracing::error!(%error, "cannot save the shared keys to the data directory")
+                tracing::error!(%error, "cannot save the shared keys to the data directory");
             }
             Ok(()) if had_failed => tracing::info!("saving the shared keys works again"),
             Ok(()) | Err(_) => {}

@@ -59,10 +59,12 @@ impl SharedStore {
 
     /// Adds `records` to the saved map. The cost does not depend on the size of the map, unless the journal is full.
     pub(crate) fn save(&mut self, mut records: Vec<SharedRecord>) -> io::Result<()> {
-        if self.disk.is_none() {
+        // Records that appeared only now would stay hidden from the node.
+        if self.disk.is_none() && !self.has_lost_map {
             self.open().map_err(io::Error::other)?;
         }
-        let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let disk =
+            self.disk.as_ref().ok_or_else(|| io::Error::other("they could not be loaded at the start"))?;
         records.sort_unstable();
         records.retain(|record| self.records.get(record.name()) < Some(record));
         let changes = by_name(records);
@@ -75,36 +77,43 @@ impl SharedStore {
         Ok(())
     }
 
+    /// Opens the directory. What is left of a damaged map is as good as an old backup, and is saved again so that
+    /// the damage is reported only once.
     fn open(&mut self) -> Result<(), Error> {
-        let (disk, RecoveredState { saved_state, damage, .. }) = open_disk(&self.dir)?;
+        let (disk, RecoveredState { saved_state, damage, .. }) = Disk::open(&self.dir, &owner_name(), None)?;
         damage.log();
-        if !damage.quarantined_files.is_empty() || !damage.lost_write_warnings().is_empty() {
-            self.has_lost_map = true;
+        let is_damaged =
+            saved_state.is_none() && disk.has_been_used() || !damage.lost_write_warnings().is_empty();
+        self.records = by_name(to_records(saved_state.unwrap_or_default()));
+        if is_damaged {
+            self.has_lost_map = self.records.is_empty();
             self.warnings.push(format!(
-                "the shared keys in {} were damaged, so this node has to get them from another: check the disk, \
-                 and restart this node to go on without the lost keys if no other has them",
+                "the shared keys in {} were damaged, so writes that no other node has are lost: check the disk, \
+                 and then restart this node",
                 self.dir.display()
             ));
+            // If this fails, the next start reports the damage again.
+            let _ = disk.save(&to_state(&self.records));
         }
-        self.records = by_name(to_records(saved_state));
         self.disk = Some(disk);
         Ok(())
     }
 }
 
-/// Returns the records in `dir`, which is a `shared-` directory that no running node uses.
-pub fn read_saved_records(dir: &Path) -> Result<Vec<SharedRecord>, Error> {
-    if !dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIR_PREFIX)) {
-        let source =
-            io::Error::other("shared keys are saved in a directory whose name begins with `shared-`");
-        return Err(Error::DataDir { path: dir.to_owned(), source });
+/// Returns the records in the `shared-` directory `dir`, which stays as it is. Fails if any may be missing.
+pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
+    let records = to_records(Disk::inspect(dir, owner_name())?);
+    if records.is_empty() {
+        return Err(io::Error::other(
+            "it has no shared keys, which are saved in a directory named `shared-…`",
+        ));
     }
-    Ok(to_records(open_disk(dir)?.1.saved_state))
+    Ok(records)
 }
 
-fn open_disk(dir: &Path) -> Result<(Disk, RecoveredState), Error> {
-    // The map belongs to no node, so it stays valid if its node is renamed.
-    Disk::open(dir, &NodeName::new("shared")?, None)
+/// The map belongs to no node, so it stays valid if its node is renamed.
+fn owner_name() -> NodeName {
+    NodeName::new("shared").expect("the name is valid")
 }
 
 fn other_maps(data_dir: &Path, own_dir: &Path) -> impl Iterator<Item = PathBuf> {
@@ -127,7 +136,7 @@ fn to_state(records: &BTreeMap<String, SharedRecord>) -> SavedState {
     SavedState { max: VERSION, entries: entries.collect(), ..SavedState::default() }
 }
 
-fn to_records(state: Option<SavedState>) -> Vec<SharedRecord> {
-    let entries = state.into_iter().flat_map(|state| state.entries);
+fn to_records(state: SavedState) -> Vec<SharedRecord> {
+    let entries = state.entries.into_iter();
     entries.filter_map(|(key, entry)| SharedRecord::decode(key, entry.value?)).collect()
 }

@@ -11,10 +11,10 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         SharedError::Name => "choose a name such as config/color",
         SharedError::ValueTooLong { .. } => "store the data elsewhere and share its location, or split it",
         SharedError::Full { .. } => {
-            "shorten or delete values, or raise `max_keys` and `max_bytes` on all nodes; shared keys get an eighth \
-             of each"
+            "raise `max_keys` and `max_bytes` on all nodes, of which shared keys get an eighth; deleting keys frees \
+             bytes, but no names"
         }
-        SharedError::NotJoined => "try again later, or check the node's seeds",
+        SharedError::NotJoined | SharedError::Founding => "try again later, or check the node's seeds",
         SharedError::NotReady { .. } => {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \
              `tidings remove`"

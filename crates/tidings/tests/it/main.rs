@@ -26,6 +26,7 @@ mod restarts;
 mod service_discovery;
 mod service_drain;
 mod service_names;
+mod shared_keys;
 mod state_watch;
 mod thread_stress;
 mod threads;

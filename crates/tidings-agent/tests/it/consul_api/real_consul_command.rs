@@ -18,7 +18,7 @@ fn consul_command(agent: &Agent, args: &[&str]) -> Command {
 }
 
 #[track_caller]
-fn run_consul(agent: &Agent, args: &[&str]) -> String {
+pub(super) fn run_consul(agent: &Agent, args: &[&str]) -> String {
     let output = consul_command(agent, args).output().expect("consul is in PATH");
     assert!(output.status.success(), "consul {args:?}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()

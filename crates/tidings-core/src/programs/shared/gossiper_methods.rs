@@ -8,6 +8,7 @@ use super::{
 };
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
+use crate::protocol::peers::join_progress::JoinStage;
 use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
 use crate::types::node_name::{NodeId, NodeName};
@@ -36,14 +37,18 @@ impl Gossiper {
     /// Checks that this node has the cluster's shared keys.
     ///
     /// # Errors
-    /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`] or [`SharedError::NotReady`].
+    /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`], [`SharedError::Founding`] or
+    /// [`SharedError::NotReady`].
     pub fn check_shared_ready(&self) -> Result<(), SharedError> {
         let participant = self.shared_state().ok_or(SharedError::Disabled)?;
         if participant.readiness.is_ready() {
             return Ok(());
         }
-        if !self.has_joined() {
+        if self.join_stage() == JoinStage::Joining {
             return Err(SharedError::NotJoined);
+        }
+        if self.join_stage() != JoinStage::Synced && participant.readiness.founder_waits_until.is_some() {
+            return Err(SharedError::Founding);
         }
         let mut awaited = self.names_of(awaited_nodes(&self.survey(participant)));
         if awaited.is_empty() {
@@ -171,7 +176,7 @@ impl Gossiper {
     }
 
     fn survey(&self, participant: &Participant) -> Survey<'_> {
-        Survey::new(self.cluster(), &participant.peers, self.config().interval, self.has_joined(), false)
+        Survey::new(self.cluster(), &participant.peers, self.config().interval, self.join_stage(), false)
     }
 
     fn names_of(&self, ids: Vec<NodeId>) -> Vec<NodeName> {
@@ -185,10 +190,10 @@ impl Gossiper {
 impl ProgramKernel<'_, SharedState> {
     /// Applies the rules if anything has changed or a round has passed, and publishes what is due.
     pub(crate) fn advance_shared_keys(&mut self) {
-        let has_joined = self.has_joined();
+        let join_stage = self.join_stage();
         let ProgramContext { now, cluster, state: Some(participant), .. } = self.context() else { return };
         let circumstances =
-            Circumstances { round: cluster.round(), live_count: cluster.live_members().len(), has_joined };
+            Circumstances { round: cluster.round(), live_count: cluster.live_members().len(), join_stage };
         let is_reviewed = participant.reviewed_in.replace(circumstances) == Some(circumstances);
         if is_reviewed && participant.next_deadline().is_none_or(|deadline| deadline > now) {
             return;
@@ -196,7 +201,7 @@ impl ProgramKernel<'_, SharedState> {
         let has_rejected_owners = !participant.readiness.is_holder() && self.has_rejected_owners();
         if let ProgramContext { config, cluster, state: Some(participant), .. } = self.context() {
             let survey =
-                Survey::new(cluster, &participant.peers, config.interval, has_joined, has_rejected_owners);
+                Survey::new(cluster, &participant.peers, config.interval, join_stage, has_rejected_owners);
             participant.review(&survey, config, now);
         }
         self.publish_role();

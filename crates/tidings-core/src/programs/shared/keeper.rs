@@ -4,6 +4,7 @@ use super::SharedRecord;
 use super::announcement::Header;
 use super::map::SharedMap;
 use super::survey::Survey;
+use crate::protocol::peers::join_progress::JoinStage;
 use crate::types::time::Moment;
 
 pub(super) const KEEPER_COUNT: usize = 3;
@@ -42,7 +43,7 @@ impl KeeperRole {
             *self = Self::default();
         } else if header.is_available && was_keeper {
             self.is_keeper = !self.may_resign(survey, map, header);
-        } else if header.is_available && survey.has_joined && !survey.live.is_empty() {
+        } else if header.is_available && survey.join_stage != JoinStage::Joining && !survey.live.is_empty() {
             self.orphan.take_if(|(record, _)| !is_holder || !is_orphan(survey, record));
             if self.is_own_turn(survey, header, now) {
                 *self = Self { is_keeper: true, ..Self::default() };
@@ -51,16 +52,10 @@ impl KeeperRole {
         self.is_keeper != was_keeper
     }
 
-    /// Searches the map for a record that nobody publishes, unless one is known or a keeper has the same map.
+    /// Searches the map for a record that nobody publishes, unless one is known.
     pub(super) fn find_orphan(&mut self, survey: &Survey<'_>, map: &SharedMap, now: Moment) {
-        let may_lack_records =
-            survey.keepers().all(|keeper| keeper.seal.is_some_and(|seal| seal.checksum != map.checksum));
-        if !self.is_keeper && self.orphan.is_none() && may_lack_records {
-            let keepers: Vec<_> = survey.keepers().collect();
-            let mut unkept = map
-                .records()
-                .filter(|record| !keepers.iter().any(|keeper| record.is_published_in(keeper.replica)));
-            self.orphan = unkept.find(|record| is_orphan(survey, record)).map(|record| (record.clone(), now));
+        if !self.is_keeper && self.orphan.is_none() {
+            self.orphan = orphans(survey, map).next().map(|record| (record.clone(), now));
         }
     }
 
@@ -97,6 +92,18 @@ impl KeeperRole {
         while owed.pop_if(is_kept).is_some() {}
         owed.is_empty()
     }
+}
+
+/// Returns the records that no live node publishes, once the keepers' copies have arrived. This costs little if a
+/// keeper has the same map.
+pub(super) fn orphans<'a>(survey: &Survey<'_>, map: &'a SharedMap) -> impl Iterator<Item = &'a SharedRecord> {
+    let keepers: Vec<_> = survey.keepers().collect();
+    let may_lack_records = !keepers.is_empty()
+        && keepers.iter().all(|keeper| keeper.seal.is_some_and(|seal| seal.checksum != map.checksum));
+    let records = may_lack_records.then(|| map.records()).into_iter().flatten();
+    records.filter(move |record| {
+        !keepers.iter().any(|keeper| record.is_published_in(keeper.replica)) && is_orphan(survey, record)
+    })
 }
 
 fn is_orphan(survey: &Survey<'_>, record: &SharedRecord) -> bool {

@@ -120,10 +120,8 @@ impl SharedMap {
         let before =
             staged.iter().fold(self.size, |size, (key, staged)| size_after(size, self.get(key), staged));
         let previous = staged.get(record.key()).or(self.get(record.key()));
-        // The writer's name is not counted here, so that a value can be replaced from any node.
-        let grows = previous.is_none_or(|previous| previous.value().len() < record.value().len());
         let after = size_after(before, previous, record);
-        if grows && (after.bytes > self.limit.bytes || after.keys > self.limit.keys.max(before.keys)) {
+        if after.bytes > self.limit.bytes.max(before.bytes) || after.keys > self.limit.keys.max(before.keys) {
             return Err(SharedError::Full { max_keys: self.limit.keys, max_bytes: self.limit.bytes });
         }
         Ok(())

@@ -6,8 +6,10 @@ use super::SharedRecord;
 use super::announcement::{Incarnation, endorses, incarnation};
 use super::map::SharedMap;
 use super::survey::Survey;
+use crate::protocol::peers::join_progress::JoinStage;
 use crate::types::key_value::Value;
 use crate::types::node_name::NodeId;
+use crate::types::time::Moment;
 
 /// The number of unready keepers that a holder watches at a time. One ready keeper makes all others ready.
 const MAX_ENDORSEMENTS: usize = 16;
@@ -20,11 +22,19 @@ pub(super) struct Readiness {
     has_lost_map: bool,
     /// The map's index when this node became a ready holder.
     pub complete_at: Option<u64>,
+    /// Until when a founder without a map expects that an existing cluster may contact it.
+    pub founder_waits_until: Option<Moment>,
 }
 
 impl Readiness {
-    pub(super) fn new(is_holder: bool, has_lost_map: bool) -> Self {
-        Self { is_ready: false, is_holder, has_lost_map, complete_at: None }
+    pub(super) fn new(is_holder: bool, has_lost_map: bool, founder_waits_until: Moment) -> Self {
+        Self {
+            is_ready: false,
+            is_holder,
+            has_lost_map,
+            complete_at: None,
+            founder_waits_until: Some(founder_waits_until),
+        }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -42,8 +52,8 @@ impl Readiness {
     /// Returns whether the readiness has changed. That of a holder is final, unless its map overflows.
     pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_keeper: bool) -> bool {
         let was_ready = self.is_ready;
-        self.is_ready = !map.has_overflowed
-            && (was_ready && self.is_holder || survey.has_joined && self.has_whole_map(survey, is_keeper));
+        self.is_ready =
+            !map.has_overflowed && (was_ready && self.is_holder || self.has_whole_map(survey, is_keeper));
         if self.is_ready && !map.is_empty() {
             self.is_holder = true;
             self.complete_at.get_or_insert(map.index());
@@ -52,8 +62,14 @@ impl Readiness {
     }
 
     fn has_whole_map(&self, survey: &Survey<'_>, is_keeper: bool) -> bool {
+        if survey.join_stage == JoinStage::Joining {
+            return false;
+        }
         if survey.keepers().any(|keeper| keeper.is_sealed_as_ready() && keeper.is_copy_whole()) {
             return true;
+        }
+        if survey.join_stage == JoinStage::Contacted {
+            return false;
         }
         if survey.holders().next().is_some() {
             let own = incarnation(survey.cluster.local_id(), survey.cluster.own_endpoint().generation());
@@ -62,7 +78,8 @@ impl Readiness {
         let may_have_map = survey.keepers().next().is_some()
             || !survey.absent_holders.is_empty()
             || survey.has_rejected_owners
-            || self.has_lost_map;
+            || self.has_lost_map
+            || survey.join_stage == JoinStage::Alone && self.founder_waits_until.is_some();
         self.is_holder || !may_have_map
     }
 }

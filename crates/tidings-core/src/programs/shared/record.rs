@@ -45,7 +45,8 @@ impl SharedRecord {
 
     /// Returns the reserved key under which the shared key `name` is published.
     pub(super) fn key_of(name: &str) -> Result<Key, SharedError> {
-        if !(1..=Self::MAX_NAME_LEN).contains(&name.len()) {
+        // Consul's clients cannot address a name that begins with a slash.
+        if !(1..=Self::MAX_NAME_LEN).contains(&name.len()) || name.starts_with('/') {
             return Err(SharedError::Name);
         }
         Key::new(&[Key::SHARED_RECORD_PREFIX, name].concat()).map_err(|_| SharedError::Name)
@@ -137,8 +138,9 @@ impl SharedRecord {
         &self.key
     }
 
+    /// Returns the size with the longest writer's name, so that a map fits whichever node writes it.
     pub(super) fn published_len(&self) -> usize {
-        self.key.len() + self.encoded.len()
+        self.key.len() + WRITER_OFFSET + NodeName::MAX_LEN + self.value().len()
     }
 
     pub(super) fn checksum(&self) -> u64 {

@@ -55,8 +55,8 @@ pub enum SharedError {
     /// The node only relays shared keys.
     #[error("shared keys are not enabled on this node")]
     Disabled,
-    /// The name is empty or too long, or contains a control character.
-    #[error("the name of a shared key must have 1 to 240 bytes, and no control characters")]
+    /// The name is empty or too long, begins with a slash, or contains a control character.
+    #[error("the name of a shared key must have 1 to 240 bytes, no leading slash and no control characters")]
     Name,
     /// The value exceeds [`SharedRecord::MAX_VALUE_LEN`](crate::SharedRecord::MAX_VALUE_LEN).
     #[error("the value has {len} bytes, but a shared key holds at most 64512 (63 KiB)")]
@@ -77,6 +77,9 @@ pub enum SharedError {
     /// The node has not joined its cluster.
     #[error("the shared keys are not known yet, because this node has not joined its cluster")]
     NotJoined,
+    /// The node has no seeds, and gives an existing cluster up to five seconds from its start to contact it.
+    #[error("the shared keys are not known yet, because this node has only just started")]
+    Founding,
     /// The node has joined, but may lack shared keys.
     #[error(
         "the shared keys are not known yet, because this node is waiting for them from {}",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::announcement::{Announcement, Header, Seal};
 use super::record::entry_checksum;
+use crate::protocol::peers::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
 use crate::types::key_value::Key;
@@ -14,7 +15,7 @@ use crate::types::snapshot::MemberState;
 pub(super) struct Survey<'a> {
     pub cluster: &'a Cluster,
     pub interval: Duration,
-    pub has_joined: bool,
+    pub join_stage: JoinStage,
     pub live: Vec<Peer<'a>>,
     /// The holders that are unreachable or have departed.
     pub absent_holders: Vec<NodeId>,
@@ -36,7 +37,7 @@ impl<'a> Survey<'a> {
         cluster: &'a Cluster,
         peers: &BTreeMap<NodeId, Announcement>,
         interval: Duration,
-        has_joined: bool,
+        join_stage: JoinStage,
         has_rejected_owners: bool,
     ) -> Self {
         let mut live = Vec::new();
@@ -50,7 +51,7 @@ impl<'a> Survey<'a> {
                 absent_holders.push(id);
             }
         }
-        Self { cluster, interval, has_joined, live, absent_holders, has_rejected_owners }
+        Self { cluster, interval, join_stage, live, absent_holders, has_rejected_owners }
     }
 
     pub(super) fn holders(&self) -> impl Iterator<Item = &Peer<'a>> {

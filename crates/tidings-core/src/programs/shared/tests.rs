@@ -1,7 +1,5 @@
 //! The rules that need a peer's replica in a state which a simulation passes through only briefly.
 
-use std::time::Duration;
-
 use super::announcement::Seal;
 use super::survey::Peer;
 use super::*;
@@ -43,7 +41,8 @@ fn review(participant: &mut Participant, seconds: u64, count: u64, names: &[&str
     let node = Gossiper::new(Config::new("test"), identity, 1, NOW).unwrap();
     let replica = &replica(names);
     let header = Header { has_disk: true, is_keeper: true, is_available: true };
-    let mut survey = Survey::new(node.cluster(), &BTreeMap::new(), node.config().interval, true, false);
+    let mut survey =
+        Survey::new(node.cluster(), &BTreeMap::new(), node.config().interval, JoinStage::Synced, false);
     survey.live =
         (0..count).map(|id| Peer { id: NodeId(id), header, is_holder: true, seal, replica }).collect();
     participant.searched_in_round = u64::MAX;

@@ -42,6 +42,8 @@ pub(crate) type InitialSyncPeer = (NodeId, Generation);
 #[derive(Debug, Default)]
 pub(crate) struct JoinProgress {
     has_joined: bool,
+    /// Whether this node has joined as a founder, and has not caught up with any peer since.
+    pub(crate) is_unsynced_founder: bool,
     /// Whether this node starts a new cluster by itself instead of joining one. `None` unless the driver has
     /// specified this.
     pub(crate) starts_new_cluster: Option<bool>,
@@ -82,6 +84,17 @@ struct InitialSync {
 pub(crate) fn seeds_per_round(seed_count: usize) -> usize {
     let (min, max) = SEEDS_PER_ROUND;
     (TRIES_PER_SEED * seed_count).div_ceil(SEARCH_ROUNDS).clamp(min, max).min(seed_count)
+}
+
+/// How much of its cluster a node can be sure to know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JoinStage {
+    Joining,
+    /// The node founds a cluster, and no peer has contacted it.
+    Alone,
+    /// A peer has contacted the founder. It may belong to a cluster that the founder forgot in a restart.
+    Contacted,
+    Synced,
 }
 
 impl JoinProgress {

@@ -71,7 +71,7 @@ impl ConsulApi {
         let writes = match value {
             Some(value) => vec![shared.set_with_flags(&request.key, value, request.flags).await?],
             None if request.is_recursive => shared.delete_prefix(&request.key).await?,
-            None => vec![shared.delete(&request.key).await?],
+            None => vec![self.app_state.delete_shared(&request.key).await?],
         };
         if self.app_state.confirm_shared(&writes, DEFAULT_CONFIRMATION_WAIT).await == Confirmation::TimedOut {
             return Err(Problem::new(

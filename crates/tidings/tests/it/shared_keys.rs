@@ -1,0 +1,148 @@
+//! Shared keys in the library: the handle, the handover and the data directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tempfile::TempDir;
+use tidings::shared::{SharedError, read_saved_records};
+use tidings::testing::Network;
+use tidings::{Builder, Error, Node};
+use tokio::time::{Instant, sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn builder(name: &str, network: &Network) -> Builder {
+    Node::builder(name).network(network).shared_keys(true)
+}
+
+async fn start_pair(network: &Network) -> Result<(Node, Node), Error> {
+    let ann = builder("ann", network).start().await?;
+    let bob = builder("bob", network).seeds(["ann"]).start().await?;
+    ann.shared()?.set("color", "red").await?.confirmed().await?;
+    Ok((ann, bob))
+}
+
+async fn start_on_disk(dir: &TempDir, cluster: &str) -> Result<Node, Error> {
+    builder("ann", &Network::new())
+        .cluster(cluster)
+        .interval(Duration::from_millis(50))
+        .data_dir(dir.path())
+        .start()
+        .await
+}
+
+fn map_dir(data_dir: &Path) -> PathBuf {
+    fs::read_dir(data_dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_follows_only_its_prefix_and_survives_cancellation() -> Result<(), Error> {
+    let (ann, bob) = start_pair(&Network::new()).await?;
+    let mut watch = bob.shared()?.watch("col");
+    assert_eq!(watch.next().await.unwrap().records[0].writer(), "ann");
+    ann.shared()?.set("size", "9").await?;
+    assert!(timeout(MINUTE, watch.next()).await.is_err());
+    ann.shared()?.delete("color").await?;
+    assert_eq!(watch.next().await.unwrap().records, []);
+    bob.stop().await;
+    assert_eq!(watch.next().await, None);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaving_writer_hands_over_an_unconfirmed_write() -> Result<(), Error> {
+    let network = Network::new();
+    let (ann, bob) = start_pair(&network).await?;
+    network.cut(["ann"], ["bob"]);
+    ann.shared()?.set("color", "green").await?;
+    let heal = async {
+        sleep(Duration::from_millis(10)).await;
+        network.heal();
+    };
+    tokio::join!(ann.leave(), heal).0?;
+    assert_eq!(bob.shared()?.get("color").await?.unwrap().value(), b"green");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn settled_map_does_not_delay_leaving_beside_a_dead_peer() -> Result<(), Error> {
+    let network = Network::new();
+    let (ann, _bob) = start_pair(&network).await?;
+    let cid = builder("cid", &network).seeds(["ann"]).start().await?;
+    sleep(MINUTE).await;
+    cid.stop().await;
+    let started_at = Instant::now();
+    ann.leave().await?;
+    assert!(started_at.elapsed() < Duration::from_millis(500));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_not_opted_in_or_joined_says_so() -> Result<(), Error> {
+    let network = Network::new();
+    let relay = Node::builder("relay").network(&network).start().await?;
+    assert!(matches!(relay.shared(), Err(Error::Shared(SharedError::Disabled))));
+    let lost = builder("lost", &network).seeds(["nobody"]).start().await?.shared()?;
+    assert!(matches!(lost.get("color").await, Err(Error::Shared(SharedError::NotJoined))));
+    assert_eq!(lost.list_last_known("").await?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn saved_map_opens_whole_but_only_in_its_own_cluster() -> Result<(), Error> {
+    let dir = TempDir::new().unwrap();
+    let node = start_on_disk(&dir, "shop").await?;
+    // These writes fill the journal once.
+    for index in 0..80 {
+        node.shared()?.set_with_flags(&format!("key{}", index % 70), [index; 9], 7).await?;
+    }
+    node.shared()?.delete("key3").await?;
+    let records = node.shared()?.list("").await?.records;
+    node.stop().await;
+
+    let node = start_on_disk(&dir, "bank").await?;
+    assert_eq!(node.shared()?.list("").await?.records, []);
+    assert!(format!("{:?}", node.status().await?).contains("tidings shared import"));
+    assert_eq!(read_saved_records(&map_dir(dir.path())).unwrap().len(), 70);
+    node.stop().await;
+
+    assert_eq!(start_on_disk(&dir, "shop").await?.shared()?.list("").await?.records, records);
+    Ok(())
+}
+
+#[tokio::test]
+async fn damaged_map_is_unknown_rather_than_empty() -> Result<(), Error> {
+    let dir = TempDir::new().unwrap();
+    let node = start_on_disk(&dir, "shop").await?;
+    node.shared()?.set("color", "red").await?;
+    node.stop().await;
+    for slot in ["state-0", "state-1"] {
+        fs::write(map_dir(dir.path()).join(slot), "garbage").unwrap();
+    }
+    let node = start_on_disk(&dir, "shop").await?;
+    node.set("own", "works").await?;
+    assert!(matches!(node.shared()?.get("color").await, Err(Error::Shared(SharedError::NotReady { .. }))));
+    node.stop().await;
+    assert_eq!(start_on_disk(&dir, "shop").await?.shared()?.get("color").await?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn lost_journal_is_reported_once_and_the_rest_is_loaded() -> Result<(), Error> {
+    let dir = TempDir::new().unwrap();
+    let node = start_on_disk(&dir, "shop").await?;
+    node.shared()?.set("in-slot", "").await?;
+    node.shared()?.set("in-journal", "").await?;
+    node.stop().await;
+    let journal = map_dir(dir.path()).join("journal");
+    fs::remove_file(&journal).unwrap();
+    assert!(read_saved_records(&map_dir(dir.path())).is_err() && !journal.exists());
+    for is_reported in [true, false] {
+        let node = start_on_disk(&dir, "shop").await?;
+        assert_eq!(node.shared()?.list("").await?.records[0].name(), "in-slot");
+        assert_eq!(format!("{:?}", node.status().await?).contains("were damaged"), is_reported);
+        node.stop().await;
+    }
+    Ok(())
+}

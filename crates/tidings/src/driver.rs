@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -324,6 +325,10 @@ impl Driver {
         self
     }
 
+    pub(crate) fn enable_shared_keys(&mut self, data_dir: Option<&Path>) -> watch::Receiver<()> {
+        self.shared_keys.enable(&mut self.core, self.clock.now(), &mut self.stats, data_dir)
+    }
+
     /// Spawns the driver as a tokio task.
     // An `async fn` is compiled by the crate that polls it. This function is not `async`, so the loop is
     // compiled once, with the optimisation of this crate.
@@ -416,7 +421,9 @@ impl Driver {
                     self.state_saver().on_peers_saved(result);
                     self.state_saver().save_peers_if_awaited();
                 }
-                result = join_task_if_running(&mut self.shared_keys.save_task) => self.on_shared_keys_saved(result),
+                result = join_task_if_running(&mut self.shared_keys.save_task) => {
+                    self.shared_keys.on_saved(&mut self.core, self.clock.now(), result);
+                }
                 result = join_task_if_running(&mut self.keyring_save_task) => self.keyring_manager().on_keys_saved(result),
                 (request, decision) = join_task_if_running(&mut self.change_request_decision_task) => {
                     self.core.handle_decision(self.clock.now(), &request, decision);
@@ -507,7 +514,8 @@ impl Driver {
                 NetworkAction::Close { stream } => self.streams.close(stream),
             }
         }
-        self.flush_shared_keys();
+        self.shared_keys.flush(&mut self.core);
+        self.stats.shared_warnings.sample(&self.core);
         self.start_port_checks();
         self.complete_pending_writes();
         self.complete_pending_change_requests();

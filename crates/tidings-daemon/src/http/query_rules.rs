@@ -243,7 +243,10 @@ impl QueryRules {
             }
             _ => false,
         };
-        let is_unknown = !RULES.iter().any(|rules| rules.params.contains_key(name));
+        // On other routes, the `index` and `after` of shared keys would look as if they had waited or resumed.
+        let is_unknown = !RULES
+            .iter()
+            .any(|rules| !rules.route.path.starts_with("/v1/shared") && rules.params.contains_key(name));
         let matters = refused_params.contains(&meaning)
             || self.is_strict_write()
             || is_strict && is_unknown && !value.is_empty()

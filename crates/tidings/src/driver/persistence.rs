@@ -141,7 +141,7 @@ impl Driver {
         let is_failing = self.core.shared_status().is_some_and(|status| status.is_disk_failing);
         if self.shared_keys.save_task.is_some() && !is_failing {
             let result = join_task_if_running(&mut self.shared_keys.save_task).await;
-            self.on_shared_keys_saved(result);
+            self.shared_keys.on_saved(&mut self.core, self.clock.now(), result);
         }
     }
 

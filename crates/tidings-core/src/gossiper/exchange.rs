@@ -290,6 +290,7 @@ impl Gossiper {
         self.merge_heartbeats(now, &push.heads);
         self.merge_failure_evidence(now, sender.id, &push.evidence);
         self.check_own_digest_entry(now, &push.lines);
+        self.check_own_digest_entry(now, &push.large);
         self.raise_expected_cluster_size(now, &push.deltas, &[], !self.has_caught_up);
         let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &push.deltas);
@@ -369,6 +370,7 @@ impl Gossiper {
         }
         self.merge_failure_evidence(now, sender.id, &ack.evidence);
         self.check_own_digest_entry(now, &ack.lines);
+        self.check_own_digest_entry(now, &ack.large);
         self.record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);

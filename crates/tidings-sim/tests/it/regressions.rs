@@ -118,5 +118,7 @@ regression_tests! {
     new_node_detects_a_crash_at_a_short_interval: "new-node-detects-a-crash-at-a-short-interval";
     verdict_does_not_wait_for_an_overloaded_witness: "verdict-does-not-wait-for-an-overloaded-witness";
     joiner_gives_distant_peers_a_fair_trial: "joiner-gives-distant-peers-a-fair-trial";
+    verdict_does_not_wait_for_a_witness_that_rejects_the_suspect: "verdict-does-not-wait-for-a-witness-that-rejects-the-suspect";
+    superseded_process_hears_of_a_large_successor: "superseded-process-hears-of-a-large-successor";
     paused_node_hears_nothing_from_its_disk: "paused-node-hears-nothing-from-its-disk";
 }

@@ -176,7 +176,7 @@ fn reaches_threshold(phi: f64, threshold: f64) -> bool {
 /// marked as unreachable only once the failure has lasted equally long.
 const FLAP_DAMPING_INTERVALS: u32 = 60;
 
-/// The gossip intervals after the patience for which a verdict waits for the last of several witnesses.
+/// The gossip intervals after the patience for which a verdict waits for the last witness.
 const WITNESS_TIMEOUT_INTERVALS: u32 = 8;
 
 /// The methods that gather the facts for deciding whether a node is unreachable.
@@ -279,10 +279,10 @@ impl DetectionRules<'_> {
             .detector
             .recent_contacts
             .witness_count_since(self.witness_window_start(first_failure_at), id);
-        // An overloaded witness keeps running, but may hardly probe.
+        // A running witness may never report, because it is overloaded or does not know the suspect.
         let witness_timeout =
             self.config.patience_duration() + WITNESS_TIMEOUT_INTERVALS * self.config.interval;
-        let is_one_excused = witness_count > 1 && self.now.since(first_failure_at) >= witness_timeout;
+        let is_one_excused = witness_count > 0 && self.now.since(first_failure_at) >= witness_timeout;
         let required_reporters =
             u32::try_from(1 + witness_count - usize::from(is_one_excused)).expect("four at most");
         (self.config.threshold / f64::from(required_reporters)).max(2.0)

@@ -52,7 +52,7 @@ pub struct StartupInstances {
     pub(super) damage_reports: Vec<String>,
     /// Whether the saved instances are published one by one after the node has started, instead of as part of
     /// the node's initial gossiped state.
-    pub(super) is_publishing_deferred: bool,
+    is_publishing_deferred: bool,
     /// Whether Consul checks do not run, because the Consul API is disabled.
     pub(super) are_consul_checks_suspended: bool,
 }
@@ -270,5 +270,36 @@ impl LocalInstance {
     /// Builds the registration of an instance whose checks have no result.
     pub(crate) fn initial_registration(&self) -> Registration {
         InstanceState::new(self.clone(), false, now()).registration()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings::Node;
+    use tidings::services::Health;
+    use tidings::testing::Network;
+
+    use super::*;
+    use crate::services::ServiceRegistry;
+    use crate::services::test_instances::{Api, TestCheck};
+
+    #[tokio::test(start_paused = true)]
+    async fn ttl_that_ends_while_the_node_starts_is_published() {
+        for api in [Api::Native, Api::Consul] {
+            let mut instance = api.instance("10.0.0.7", TestCheck::Ttl(60));
+            let mut passing = instance.initial_registration();
+            passing.health = Health::Passing;
+            let (service, id) = instance.key();
+            let builder = Node::builder("ann").network(&Network::new());
+            let node = builder.start_with_instances(|_| vec![(service, id, passing)]).await.unwrap();
+            instance.forget_heartbeats();
+            let startup = StartupInstances { instances: vec![instance], ..StartupInstances::none() };
+            let _registry = ServiceRegistry::start(node.clone(), startup).await.unwrap();
+            assert_eq!(
+                node.own_registration("web", "1").await.unwrap().unwrap().health,
+                Health::Failing,
+                "{api:?}"
+            );
+        }
     }
 }

@@ -46,7 +46,6 @@ impl ServiceRegistry {
             removed_from_config,
             disk_health,
             damage_reports,
-            is_publishing_deferred,
             are_consul_checks_suspended,
             ..
         } = startup;
@@ -72,14 +71,7 @@ impl ServiceRegistry {
         });
         registry.follow_node_maintenance().await?;
         let mut change = registry.begin_change().await;
-        change
-            .restore_instances(
-                instances,
-                &restart_record,
-                is_publishing_deferred,
-                are_consul_checks_suspended,
-            )
-            .await?;
+        change.restore_instances(instances, &restart_record, are_consul_checks_suspended).await?;
         if change.record_missing_check_definitions(&registry.node).await? {
             tokio::spawn(poll_instances_missing_checks(Arc::downgrade(&registry)));
         }
@@ -105,7 +97,6 @@ impl Change<'_> {
         &mut self,
         instances: Vec<LocalInstance>,
         restart_record: &RestartRecord,
-        should_publish: bool,
         are_consul_checks_suspended: bool,
     ) -> Result<(), Error> {
         self.save(instances.iter().map(|instance| (instance.key(), Some(instance.clone()))).collect());
@@ -121,7 +112,9 @@ impl Change<'_> {
                     .start_consul_checks_after((!are_consul_checks_suspended).then_some(consul_delay), now());
                 consul_delay += stagger_step;
             }
-            self.commit(state, Effects { should_publish, ..Effects::default() }, IfRefused::Retry).await?;
+            // A TTL may have run out since the node started with this instance. An unchanged key is not written.
+            self.commit(state, Effects { should_publish: true, ..Effects::default() }, IfRefused::Retry)
+                .await?;
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("restart", ["tidings restart", "tidings restart --api 127.0.0.1:8445"]),
     ("leave", ["tidings leave", "tidings leave --api 127.0.0.1:8445"]),
     ("remove", ["tidings remove api-3", "tidings remove api-3.eu.example.org -o json"]),
-    ("shared set", ["tidings shared set flags/dark-mode on", "tidings shared set config/app - < app.json"]),
+    ("shared set", ["tidings shared set flags/dark-mode on", "tidings shared set config/rate 100 --wait 1m"]),
     ("shared get", ["tidings shared get flags/dark-mode", "tidings shared get flags/dark-mode -o wide"]),
     (
         "shared delete",
@@ -57,7 +57,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("shared list", ["tidings shared list", "tidings shared list flags/ -o json"]),
     ("shared watch", ["tidings shared watch", "tidings shared watch flags/ --exec ./on-change.sh"]),
     ("shared export", ["tidings shared export > backup.json", "tidings shared export flags/ > flags.json"]),
-    ("shared import", ["tidings shared import backup.json", "tidings shared import - < flags.json"]),
+    ("shared import", ["tidings shared import backup.json", "tidings shared import flags.json --wait 1m"]),
     ("keyring generate", ["tidings keyring generate > keys", "tidings keyring generate >> keys"]),
     ("keyring list", ["tidings keyring list", "tidings keyring list -o json"]),
     (

@@ -282,7 +282,9 @@ impl DetectionRules<'_> {
         // A running witness may never report, because it is overloaded or does not know the suspect.
         let witness_timeout =
             self.config.patience_duration() + WITNESS_TIMEOUT_INTERVALS * self.config.interval;
-        let is_one_excused = witness_count > 0 && self.now.since(first_failure_at) >= witness_timeout;
+        let is_one_excused = witness_count > 0
+            && self.now.since(first_failure_at) >= witness_timeout
+            && !planted!(WaitsForCrashedWitnesses);
         let required_reporters =
             u32::try_from(1 + witness_count - usize::from(is_one_excused)).expect("four at most");
         (self.config.threshold / f64::from(required_reporters)).max(2.0)

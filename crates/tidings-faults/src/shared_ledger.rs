@@ -45,7 +45,10 @@ impl SharedLedger {
     /// write was confirmed.
     pub(crate) fn write(&self, rng: &mut Rng) -> bool {
         let mut state = self.lock();
-        let existing: Vec<_> = state.confirmed.iter().filter(|(_, exists)| **exists).collect();
+        // Half of the keys are never deleted, because even a failed attempt ends the checks of its key.
+        let is_deletable = |key: &str| key.ends_with(['0', '2', '4', '6', '8']);
+        let existing: Vec<_> =
+            state.confirmed.iter().filter(|(key, exists)| **exists && is_deletable(key)).collect();
         let (method, key) = match rng.choice(existing).filter(|_| rng.u32(..3) == 0) {
             Some((key, _)) => ("DELETE", key.clone()),
             None if state.key_count >= MAX_KEYS => return false,
@@ -82,6 +85,9 @@ impl SharedLedger {
         let deadline = Instant::now() + SETTLING_TIMEOUT;
         for machine in machines {
             while let Some(mistake) = machine.run_inside(|| self.find_mistake(&expected)).transpose() {
+                if !self.lock().violations.is_empty() {
+                    return;
+                }
                 if Instant::now() > deadline {
                     let mistake = mistake.unwrap_or_else(|error| format!("fails with {error}"));
                     self.add_violation(format!("a minute after the faults, machine {} {mistake}", machine.0));

@@ -58,6 +58,9 @@ pub(crate) fn run(binary: &Path, previous: Option<&Path>, seed: u64, output_dir:
     for index in 0..MACHINE_COUNT {
         cluster.ledger.start_clients(Machine(index), 0.5, cluster.rng.fork());
     }
+    for _ in 0..30 {
+        cluster.write_until_confirmed(0)?;
+    }
     let mut steps: Vec<(&str, Step)> = vec![
         ("a writer is killed and removed", Cluster::remove_writer),
         ("all agents are killed, and one loses its data directory", Cluster::kill_all),

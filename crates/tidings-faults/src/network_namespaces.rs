@@ -116,6 +116,8 @@ fn link_qdisc(kbit_per_sec: u32) -> String {
 /// network and mount namespaces.
 pub(crate) fn create_namespaces(machine_count: u8) -> Result<()> {
     run_shell("mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns")?;
+    // faketime names its shared memory after a process ID, which other runs have too.
+    run_shell("mount -t tmpfs tmpfs /dev/shm")?;
     fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
     for index in 0..machine_count {
         run_shell(&format!(

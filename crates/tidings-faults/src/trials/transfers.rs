@@ -74,6 +74,8 @@ enum Situation {
     SlowReceivers,
     /// The same, but the owner leaves and returns
     SlowReceiversReturn,
+    /// A fast owner of 1 MB makes a planned restart, and its eight peers have 128 kbit/s to 1 Mbit/s
+    UnequalReceivers,
     /// Two fast nodes exchange 2 kB while three owners of 1 MB restart behind uplinks of 512 kbit/s
     SlowOwners,
     /// A peer on 128 kbit/s is cut off for 85 s from an owner of 16,000 keys that deletes ten more per second
@@ -117,8 +119,14 @@ fn measure(args: &TransferArgs, trial: &Trial) -> Result<Vec<Sample>> {
         Situation::UplinkCrash40 => slow_owners::one_uplink(cluster, 40, Trigger::Crash),
         Situation::UplinkWrites20 => slow_owners::one_uplink(cluster, 20, Trigger::Writes),
         Situation::UplinkWrites40 => slow_owners::one_uplink(cluster, 40, Trigger::Writes),
-        Situation::SlowReceivers => receiver_links::slow_receivers(cluster, Signal::INT),
-        Situation::SlowReceiversReturn => receiver_links::slow_receivers(cluster, Signal::TERM),
+        Situation::SlowReceivers => receiver_links::slow_receivers(cluster, &[256; 12], 10, Signal::INT),
+        Situation::SlowReceiversReturn => {
+            receiver_links::slow_receivers(cluster, &[256; 12], 10, Signal::TERM)
+        }
+        Situation::UnequalReceivers => {
+            let rates = [1_000, 500, 400, 256, 256, 128, 128, 128];
+            receiver_links::slow_receivers(cluster, &rates, 20, Signal::INT)
+        }
         Situation::SlowOwners => slow_owners::three_restarts(cluster),
         Situation::Collections => receiver_links::collections(cluster),
         Situation::BacklogNoTcp => receiver_links::backlog_without_tcp(cluster),

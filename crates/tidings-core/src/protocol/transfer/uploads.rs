@@ -26,6 +26,8 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_secs(10);
 const MAX_OWNERS: usize = 64;
 /// The maximum number of peers whose speed is remembered.
 const MAX_PEERS: usize = 1_024;
+/// The time for which a fetch's last report is remembered.
+const REPORT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// How a peer's last large fetch went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +43,14 @@ enum Speed {
 pub(crate) struct Uploads {
     by_owner: BTreeMap<NodeId, Places>,
     speeds: BTreeMap<NodeId, Speed>,
+    /// Reports count all bytes of a fetch, which can outlast its place, or go on with another owner.
+    last_reports: BTreeMap<(NodeId, FetchId), Report>,
+}
+
+#[derive(Debug)]
+struct Report {
+    bytes: usize,
+    received_at: Moment,
 }
 
 impl Uploads {
@@ -74,6 +84,7 @@ impl Uploads {
 
     /// Handles a report from `peer`. Returns how long the peer has to wait, if it has no place.
     pub(crate) fn on_progress(&mut self, peer: NodeId, progress: Progress, now: Moment) -> Option<Duration> {
+        let new_bytes = self.record_report(peer, progress, now);
         let places = self.by_owner.values_mut().find(|places| places.serves(peer, progress.fetch))?;
         if self.speeds.len() >= MAX_PEERS {
             self.speeds.pop_first();
@@ -84,7 +95,19 @@ impl Uploads {
             places.remove(peer);
             return None;
         }
-        places.on_progress(peer, progress.bytes, now)
+        places.on_progress(peer, new_bytes, now)
+    }
+
+    /// Returns the bytes that have arrived since the fetch's previous report, or zero if that cannot be tracked.
+    fn record_report(&mut self, peer: NodeId, progress: Progress, now: Moment) -> usize {
+        let key = (peer, progress.fetch);
+        let earlier_bytes = self.last_reports.remove(&key).map_or(0, |report| report.bytes);
+        if progress.is_complete || self.last_reports.len() >= MAX_PEERS {
+            return 0;
+        }
+        // The count can fall, because a peer that restarts uses the same fetch ids again.
+        self.last_reports.insert(key, Report { bytes: progress.bytes, received_at: now });
+        progress.bytes.saturating_sub(earlier_bytes)
     }
 
     /// Returns whether `peer` is being served, or is waiting for its turn.
@@ -98,6 +121,7 @@ impl Uploads {
     }
 
     pub(crate) fn expire(&mut self, now: Moment) {
+        self.last_reports.retain(|_, report| now.since(report.received_at) < REPORT_LIFETIME);
         self.by_owner.retain(|_, places| {
             places.expire(now);
             !places.is_empty()

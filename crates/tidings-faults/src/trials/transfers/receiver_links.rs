@@ -42,12 +42,18 @@ pub(super) fn broken_connections(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
     Ok(vec![Sample::new("arrived", secs, "s", Goal::Worst(100.0)), traffic_since(&peers[0], bytes_before)?])
 }
 
-pub(super) fn slow_receivers(cluster: &Cluster<'_>, stop_signal: Signal) -> Result<Vec<Sample>> {
-    let ([mut owner], peers) = cluster.start(12)?;
-    owner.write_ballast(10, 50_000)?;
+/// Restarts an owner of `value_count` values of 50 kB, whose peers have the given `rates` in kbit/s.
+pub(super) fn slow_receivers(
+    cluster: &Cluster<'_>,
+    rates: &[u32],
+    value_count: usize,
+    stop_signal: Signal,
+) -> Result<Vec<Sample>> {
+    let ([mut owner], peers) = cluster.start(rates.len().try_into()?)?;
+    owner.write_ballast(value_count, 50_000)?;
     cluster.settle(&owner, &peers)?;
-    for peer in &peers {
-        peer.machine().limit_bandwidth(Some(256))?;
+    for (peer, &rate) in peers.iter().zip(rates) {
+        peer.machine().limit_bandwidth(Some(rate))?;
     }
     owner.stop(stop_signal)?;
     owner.start()?;

@@ -23,6 +23,10 @@ const MIN_GAIN: f64 = 0.4;
 const CLEAR_GAIN: f64 = 0.6;
 /// The share of the fastest peer's speed that one upload must keep to count as undisturbed.
 const MIN_SPEED_SHARE: f64 = 0.75;
+/// The share of the highest total speed that each review still believes, because an uplink can become slower.
+const PEAK_TOTAL_DECAY: f64 = 0.95;
+/// The share of their own peaks below which the uploads together show that the uplink has become slower.
+const COLLAPSED_SHARE: f64 = 1.0 / 3.0;
 /// The factor by which the total speed may rise between two reviews, and still count as steady.
 const MAX_STEADY_RISE: f64 = 1.4;
 /// How many times as fast as a single upload the refused fetches must have been, for all peers to get a trial.
@@ -49,6 +53,8 @@ pub(super) struct Places {
     /// The highest speed of any peer since one was last served alone, in bytes per second. Uploads that began side
     /// by side never show how fast one of them could be.
     best_peak_rate: f64,
+    /// The highest total speed that the uploads have recently sustained, in bytes per second.
+    peak_total_rate: f64,
     /// The bytes that fetches have received before they were refused a place, since the last review.
     refused_bytes: usize,
     /// The highest total speed of such fetches since a place was last added, in bytes per second.
@@ -73,8 +79,6 @@ struct Upload {
     heard_at: Moment,
     /// The most that the peer has lacked during its turn.
     size: usize,
-    /// The bytes in the fetch's last report.
-    reported_bytes: usize,
     /// The bytes that have arrived during the turn, which goes on if the peer has to reconnect.
     turn_bytes: usize,
     /// The time and the `turn_bytes` from which the next review measures.
@@ -155,9 +159,7 @@ impl Places {
             && (upload.fetch == fetch || upload.state == UploadState::Placed)
         {
             upload.size = upload.size.max(size);
-            if std::mem::replace(&mut upload.fetch, fetch) != fetch {
-                upload.reported_bytes = 0;
-            }
+            upload.fetch = fetch;
             return (upload.state == UploadState::Dismissed).then(|| self.postpone(peer, speed, now));
         }
         self.uploads.remove(&peer);
@@ -170,7 +172,6 @@ impl Places {
             state: UploadState::Starting,
             heard_at: now,
             size,
-            reported_bytes: 0,
             turn_bytes: 0,
             mark: (now, 0),
             last_rate: None,
@@ -180,7 +181,7 @@ impl Places {
         None
     }
 
-    /// Records that `peer` has received `bytes` so far. Returns how long it has to wait, if it has no place.
+    /// Records that `peer` has received another `bytes`. Returns how long it has to wait, if it has no place.
     pub(super) fn on_progress(&mut self, peer: NodeId, bytes: usize, now: Moment) -> Option<Duration> {
         let placed_count = self.placed_count();
         if placed_count == 0 {
@@ -189,8 +190,7 @@ impl Places {
         }
         let upload = self.uploads.get_mut(&peer)?;
         upload.heard_at = now;
-        upload.turn_bytes = upload.turn_bytes.saturating_add(bytes.saturating_sub(upload.reported_bytes));
-        upload.reported_bytes = upload.reported_bytes.max(bytes);
+        upload.turn_bytes = upload.turn_bytes.saturating_add(bytes);
         if upload.state == UploadState::Starting && placed_count < self.place_count {
             upload.state = UploadState::Placed;
             // The newcomer needs some time before it can be compared.
@@ -273,7 +273,15 @@ impl Places {
         // A full uplink slows its fastest upload first. While that keeps its speed, the others run at their own.
         let full_rate = Some(MIN_SPEED_SHARE * best_peak_rate);
         let has_full_rate = placed.iter().any(|upload| upload.last_rate >= full_rate);
-        let are_receivers_slow = has_full_rate && total_rate >= best_peak_rate * (1.0 + CLEAR_GAIN);
+        // Nor is an uplink full that has just carried much more, for example before its fastest peer finished.
+        self.peak_total_rate =
+            (PEAK_TOTAL_DECAY * self.peak_total_rate).max(total_rate.min(earlier_total_rate));
+        if total_rate < COLLAPSED_SHARE * placed.iter().map(|upload| upload.peak_rate).sum::<f64>() {
+            self.peak_total_rate = 0.0;
+        }
+        let has_spare_rate = total_rate < MIN_SPEED_SHARE * self.peak_total_rate;
+        let are_receivers_slow = (has_full_rate || has_spare_rate)
+            && total_rate.max(self.peak_total_rate) >= best_peak_rate * (1.0 + CLEAR_GAIN);
         if are_receivers_slow {
             self.best_peak_rate = 0.0;
         }

@@ -119,3 +119,39 @@ fn slow_peers_keep_their_places_beside_a_faster_one() {
     let served = serve(1_000_000, downlinks, 80);
     assert!(served[40..].iter().all(|peers| peers.len() == 8), "{served:?}");
 }
+
+#[test]
+fn slow_peers_keep_their_places_when_the_fastest_one_slows_down() {
+    let downlinks = |tick| match tick {
+        0..2 => vec![30_000; 8],
+        2..60 => vec![4_000, 4_000, 4_000, 4_000, 4_000, 4_000, 4_000, 30_000],
+        _ => vec![4_000; 8],
+    };
+    let served = serve(1_000_000, downlinks, 76);
+    assert!(served[40..].iter().all(|peers| peers.len() == 8), "{served:?}");
+}
+
+#[test]
+fn few_peers_are_served_once_all_uploads_collapse() {
+    let downlinks = |tick| vec![if tick < 60 { 8_000 } else { 1_000 }; 8];
+    let served = serve(1_000_000, downlinks, 80);
+    assert_eq!([served[59].len(), served[79].len()], [8, 1], "{served:?}");
+}
+
+#[test]
+fn earlier_bytes_of_a_fetch_do_not_make_the_uplink_look_fast() {
+    let mut uploads = Uploads::default();
+    let at = |tick| Moment::default() + TICK * tick;
+    let progress = |bytes| Progress { fetch: FetchId(0), bytes, is_complete: false };
+    uploads.admit(NodeId(98), NodeId(1), FetchId(0), 1_000_000, at(0));
+    uploads.on_progress(NodeId(1), progress(500_000), at(0));
+    for peer in 0..2 {
+        uploads.admit(OWNER, NodeId(peer), FetchId(0), 1_000_000, at(0));
+    }
+    for tick in 1..=20 {
+        uploads.on_progress(NodeId(0), progress(4_000 * tick as usize), at(tick));
+        uploads.on_progress(NodeId(1), progress(501_000), at(tick));
+    }
+    let is_served = |&peer: &u64| uploads.admit(OWNER, NodeId(peer), FetchId(0), 1_000_000, at(20)).is_none();
+    assert_eq!((2..10).filter(is_served).count(), 1);
+}

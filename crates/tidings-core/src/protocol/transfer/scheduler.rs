@@ -393,6 +393,14 @@ impl Scheduler {
             return;
         }
         let mut subjects = race.leader.fetch.subjects.clone();
+        if subjects.contains(&Subject::Everything) && !demand.is_joining {
+            // Owners wait for this fetch, although their other sources need not be sources of everything.
+            let is_waiting = |&subject: &Subject| {
+                !self.is_fetching(subject)
+                    && self.is_covered_by_full_fetch(subject, race.leader.fetch.route, demand)
+            };
+            subjects.extend(demand.routes.keys().copied().filter(is_waiting));
+        }
         subjects.retain(|subject| demand.routes.contains_key(subject));
         let Some(&first_subject) = subjects.first() else { return };
         let routes = subjects.iter().flat_map(|&subject| demand.routes_to(subject));

@@ -304,3 +304,23 @@ fn deferred_fetch_of_an_oversized_owner_yields_only_to_other_subjects() {
         assert_eq!(OWNERS.map(|owner| scheduler.is_fetching(owner)), expected);
     }
 }
+
+#[test]
+fn slow_fetch_of_everything_is_challenged_by_a_source_of_one_owner() {
+    let [slow, good] = [1, 2].map(|peer| Route {
+        peer: NodeId(peer.into()),
+        address: ([10, 0, 0, peer], 7_000).into(),
+        transport: Transport::Stream,
+    });
+    let mut scheduler = Scheduler::default();
+    let mut demand = Demand { routes: [(Subject::Everything, vec![slow])].into(), ..Demand::default() };
+    scheduler.plan(Moment::default(), &demand);
+    demand.routes.insert(OWNERS[0], vec![slow, good]);
+    let challenge = Action::Start(PlannedFetch { id: FetchId(2), route: good, subjects: [OWNERS[0]].into() });
+    let is_challenged = |&tick: &u32| {
+        let now = Moment::default() + tick * TICK;
+        scheduler.on_bytes(FetchId(1), SLOW, now);
+        scheduler.plan(now, &demand).contains(&challenge)
+    };
+    assert_eq!((1..200).find(is_challenged), Some(TICKS_PER_SECOND));
+}

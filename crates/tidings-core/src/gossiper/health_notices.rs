@@ -205,6 +205,16 @@ impl HealthNoticeHandler<'_> {
             response.truncate(1);
         }
         self.health.collect_changes(id);
+        if self.rtt_estimator.congestion.is_own_link_full()
+            && !self.health.page_pacing.admit(
+                received.sender.id,
+                &response,
+                request.cursor.is_none(),
+                now.moment,
+            )
+        {
+            return;
+        }
         for body in response {
             self.send_notice(from, exchange_id, body);
         }

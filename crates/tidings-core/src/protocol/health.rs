@@ -7,6 +7,7 @@
 //! caught up.
 
 pub(crate) mod listing;
+pub(crate) mod pacing;
 pub(crate) mod pages;
 pub(crate) mod state;
 pub(crate) mod view;

@@ -249,6 +249,33 @@ fn unvalidated_address_gets_at_most_three_times_its_bytes() {
 }
 
 #[test]
+fn node_behind_a_long_queue_serves_few_listings_and_continues_those() {
+    let served_peers = |network: &mut Network, cursor: Option<Cursor>| {
+        let is_served = |&peer: &usize| {
+            let revision = network.nodes[peer].cluster.digest_entry(name(OWNER).id());
+            let request = PageRequest { revision, page_count: 3, cursor: cursor.clone() };
+            network.deliver(&forge(network, [peer, OWNER], true, NoticeBody::Request(request)));
+            network.take_output(OWNER).iter().any(|datagram| datagram.envelope.health_notice.is_some())
+        };
+        (1..6).filter(is_served).collect::<Vec<_>>()
+    };
+    let mut network = Network::mesh(6, 1);
+    for index in 0..10 {
+        network.write(&format!("service/web/{index}"), Some(&"x".repeat(300)));
+    }
+    assert_eq!(served_peers(&mut network, None), [1, 2, 3, 4, 5]);
+
+    let congestion = &mut network.nodes[OWNER].rtt_estimator.congestion;
+    for peer in 1..4 {
+        congestion.record_sample(name(peer).id(), Duration::from_secs(1));
+        congestion.begin_round(None);
+    }
+    assert_eq!(served_peers(&mut network, None), [1, 2]);
+    assert_eq!(served_peers(&mut network, Some(Cursor::after_version(Version(4)))), [1, 2]);
+    assert!(served_peers(&mut network, None).is_empty());
+}
+
+#[test]
 fn driver_without_envelopes_sends_no_notices() {
     let mut network = registered(2);
     network.nodes[OWNER].request_health_receipts(network.now, &[name(1)]);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::listing::PageAssembler;
+use super::pacing::PagePacing;
 use super::view::HealthView;
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
@@ -28,6 +29,7 @@ pub(crate) struct HealthState {
     pub has_pending_offers: bool,
     /// The number of listings that were continued since the last tick.
     pub follow_up_count: u32,
+    pub page_pacing: PagePacing,
 }
 
 /// The view of one owner, with the state of filling and offering it.

@@ -119,11 +119,19 @@ impl Congestion {
         self.congested_peers.contains_key(&peer)
     }
 
+    fn has_long_queue(&self) -> bool {
+        self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt)
+    }
+
+    /// Returns whether long datagrams are probably lost. Short exchanges may still fit into the queue.
+    pub(crate) fn is_own_link_full(&self) -> bool {
+        self.has_long_queue() || self.is_own_link_congested()
+    }
+
     pub(crate) fn is_own_link_congested(&self) -> bool {
-        let has_long_queue = self.delayed_rounds > MIN_DELAYED_ROUNDS && self.is_delayed(self.shared_rtt);
         // No delay shows if the queue is short, or was already full when this node started.
         let is_fetch_starved = self.starved_rounds >= MIN_STARVED_ROUNDS;
-        has_long_queue && self.is_lossy || is_fetch_starved && self.loses(MIN_LASTING_LOSS_SHARE)
+        self.has_long_queue() && self.is_lossy || is_fetch_starved && self.loses(MIN_LASTING_LOSS_SHARE)
     }
 
     fn loses(&self, share: f64) -> bool {

@@ -116,7 +116,7 @@ const PLACEHOLDER_SUBSTITUTIONS: [(&str, &str); 2] = [
 ];
 
 /// The Python examples, as `(text that identifies the example, command that runs it, expected output)`.
-const PYTHON_PROGRAMS: [(&str, &str, &str); 4] = [
+const PYTHON_PROGRAMS: [(&str, &str, &str); 3] = [
     (
         "ttl:15s",
         "python3 program.py >program.log 2>&1 & tidings wait --service web",
@@ -124,7 +124,6 @@ const PYTHON_PROGRAMS: [(&str, &str, &str); 4] = [
     ),
     // This example is only compiled, because it needs a generated client.
     ("tidings_client", "python3 -m py_compile program.py", ""),
-    ("lease/report", "head -n 1 < <(python3 -u program.py)", "it is my job"),
     (
         "Last-Event-ID",
         "tidings set config/color green >set.log; head -n 1 < <(python3 -u program.py)",
@@ -246,7 +245,6 @@ fn commands_for_example(
         "js" => ("page.js", "node --check page.js", ""),
         // `exec_handlers.rs` runs the shell scripts against nginx.
         "sh" => ("script.sh", "sh -n script.sh", ""),
-        "haproxy" => ("haproxy.cfg", "haproxy -c -f haproxy.cfg", ""),
         "python" => {
             let program = PYTHON_PROGRAMS.iter().find(|(marker, ..)| text.contains(marker));
             let (_, command, output) = program.unwrap_or_else(|| panic!("how does this run?\n{text}"));
@@ -343,7 +341,8 @@ fn page_and_special_case_lists_are_up_to_date() {
     for page in doc_example_parser::all_doc_page_paths() {
         let mut page_examples = doc_example_parser::parse_examples(&doc_example_parser::read_page(&page));
         page_examples.retain(|example| !doc_example_parser::is_rust(&example.language));
-        assert_eq!(TESTED_PAGES.contains(&&*page), !page_examples.is_empty(), "{page}");
+        let is_tested = TESTED_PAGES.contains(&&*page) || page == crate::recipes::PAGE;
+        assert_eq!(is_tested, !page_examples.is_empty(), "{page}");
         examples.extend(page_examples);
     }
     let console_examples = examples.iter().filter(|example| example.language == "console");

@@ -52,6 +52,7 @@ mod planned_restarts;
 mod pubsub_topics;
 mod query_params;
 mod raw_and_blocking_reads;
+mod recipes;
 mod reference_pages;
 mod resilience;
 mod sd_notify;

@@ -10,10 +10,10 @@ use tempfile::TempDir;
 use crate::doc_example_parser;
 use crate::simulated_machines::{ShellOutput, SimulatedMachines};
 
-/// Returns the only example in `docs/dns.md` or `docs/proxies.md` that contains `marker`.
+/// Returns the only example in the pages on DNS, proxies and recipes that contains `marker`.
 pub(super) fn documented_config(marker: &str) -> String {
     let examples = doc_example_parser::parse_examples(
-        &["docs/dns.md", "docs/proxies.md"].map(doc_example_parser::read_page).concat(),
+        &["docs/dns.md", "docs/proxies.md", crate::recipes::PAGE].map(doc_example_parser::read_page).concat(),
     );
     let mut matching = examples.into_iter().map(|example| example.text).filter(|text| text.contains(marker));
     let text = matching.next().unwrap_or_else(|| panic!("no example has {marker:?}"));

@@ -196,6 +196,8 @@ async fn rolling_restart(
 fn start_haproxy(dns_address: SocketAddr) -> (Process, SocketAddr) {
     let address = reserve_address();
     let config = super::dns_resolvers::documented_config("server-template")
+        // Retries on another server would hide requests to a stopped instance.
+        .replace("option redispatch 1", "")
         .replace("127.0.0.1:8600", &dns_address.to_string())
         .replace("bind :8000", &format!("bind {address}"));
     let (dir, path) = write_temp_file("haproxy.cfg", &config);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 /// The folders whose Markdown pages are checked, relative to the repository root.
-const CHECKED_FOLDERS: [&str; 4] = [".", "docs", "docs/reference", "bench"];
+const CHECKED_FOLDERS: [&str; 5] = [".", "docs", "docs/reference", "bench", "crates/tidings-faults"];
 
 /// The links and anchors of a Markdown page.
 #[derive(Default)]

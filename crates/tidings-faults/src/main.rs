@@ -1,4 +1,4 @@
-//! A fault test for real agents, in the style of Jepsen. `CONTRIBUTING.md` explains how to run it and read
+//! A fault test for real agents, in the style of Jepsen. Its README explains how to run it and read
 //! its output.
 //!
 //! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces,

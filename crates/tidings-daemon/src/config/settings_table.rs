@@ -614,7 +614,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         value_name: "DURATION",
         help: "How long to batch this node's writes. A write after at least this long without one is sent \
                at once, and those that follow are batched for this long. A longer time sends fewer \
-               datagrams, but updates arrive later",
+               datagrams, but updates arrive later. Among up to 17 nodes, only the writes beyond \
+               `push_datagrams` are batched",
         valid_values_hint: "a duration such as 20ms or 1s, up to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -956,11 +957,11 @@ pub const SETTINGS: &[SettingSpec] = &[
         value_name: "PATTERN",
         help: "Allow other nodes to change the keys in this node's key-value data that match this pattern, \
                for example config/* (* matches any text). By default, only this node can change its keys. \
-               Repeat the flag for several patterns. In the configuration file, this is `allow` in the \
-               [requests] table",
+               Repeat the flag for several patterns. The configuration file also accepts this setting as \
+               `allow` in a [requests] table",
         valid_values_hint: "a list of key patterns. For several, repeat the flag, use commas in the \
-                            environment variable, or write allow = [\"config/*\"] in the [requests] table \
-                            of the configuration file",
+                            environment variable, or write allow_requests = [\"config/*\"] in the \
+                            configuration file",
         is_repeatable: true,
         parse_into: |config, value| {
             store_parsed_value(&mut config.remote_write_patterns, parse_key_patterns(value)?)

@@ -140,9 +140,8 @@ impl AppState {
                 ProblemKind::WriteRefused,
                 format!("node {owner} does not allow other nodes to change its key {key:?}"),
                 format!(
-                    "write the key through the agent on {owner}, or add a pattern such as {} to `allow` in the \
-                     [requests] table of that agent's configuration file and run `tidings reload` there, or \
-                     start that agent with --allow-requests {}",
+                    "on {owner}, add {} to the setting `allow_requests`, and run `tidings reload` there; without \
+                     a configuration file, start that agent with --allow-requests {}",
                     serde_json::Value::from(key.as_str()),
                     shell_quote(&key)
                 ),

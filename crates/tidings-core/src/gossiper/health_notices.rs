@@ -205,7 +205,9 @@ impl HealthNoticeHandler<'_> {
             response.truncate(1);
         }
         self.health.collect_changes(id);
+        // Neighbours may have nobody else who could pass a listing on to them.
         if self.rtt_estimator.congestion.is_own_link_full()
+            && !self.address_book.has_neighbours()
             && !self.health.page_pacing.admit(
                 received.sender.id,
                 &response,

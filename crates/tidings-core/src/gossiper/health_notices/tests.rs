@@ -273,6 +273,9 @@ fn node_behind_a_long_queue_serves_few_listings_and_continues_those() {
     assert_eq!(served_peers(&mut network, None), [1, 2]);
     assert_eq!(served_peers(&mut network, Some(Cursor::after_version(Version(4)))), [1, 2]);
     assert!(served_peers(&mut network, None).is_empty());
+
+    network.nodes[OWNER].handle_neighbours(network.now, (1..6).map(address).collect());
+    assert_eq!(served_peers(&mut network, None), [1, 2, 3, 4, 5]);
 }
 
 #[test]

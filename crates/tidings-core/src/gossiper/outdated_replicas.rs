@@ -15,6 +15,7 @@ use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::Source;
 use crate::protocol::transfer::needs::staleness::ReplicaLag;
+use crate::protocol::transfer::scheduler::Subject;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::delta::Delta;
@@ -123,6 +124,26 @@ impl Gossiper {
             {
                 self.needs.add_source(Source { peer, address, held, heard_at: now.moment });
             }
+        }
+    }
+
+    /// Doubts the state `arrived`, which is as old as its transfer was long, if a source has a newer one (rule O5).
+    /// Call it before that state is applied.
+    pub(super) fn doubt_overtaken_transfer(&mut self, now: Time, arrived: &DigestEntry) {
+        let is_new_owner = self.cluster.endpoint(arrived.id).is_none();
+        let mut sources = self.needs.sources(Subject::Owner(arrived.id)).to_vec();
+        // Health notices have already followed the writes of a known owner during the transfer.
+        sources.retain(|Source { held, .. }| {
+            held.known_revision() > arrived.known_revision()
+                && (is_new_owner || held.generation > arrived.generation)
+                && !self.has_health_up_to(held)
+        });
+        if let Some(newest) = sources.iter().map(|source| source.held).max_by_key(DigestEntry::known_revision)
+        {
+            self.needs.on_transfer_overtaken(newest);
+        }
+        for source in sources.iter().filter(|_| self.extended_config.health_notices) {
+            self.needs.poll_health(source.peer, &source.held, now.moment);
         }
     }
 

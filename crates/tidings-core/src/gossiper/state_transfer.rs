@@ -308,7 +308,9 @@ impl Gossiper {
         let offered = DigestEntry { max: delta.max, ..delta.digest_entry() };
         let name = delta.introduction.as_ref().map(|introduction| introduction.name.clone());
         let outcome = self.streams.shadows.add_chunk(chunk, now.moment);
-        if let ChunkOutcome::TooLarge(size) = outcome {
+        if let ChunkOutcome::Complete(delta) = &outcome {
+            self.doubt_overtaken_transfer(now, &delta.digest_entry());
+        } else if let ChunkOutcome::TooLarge(size) = outcome {
             let has_too_many_keys = size.keys > 2 * self.config.max_keys;
             let cause = if has_too_many_keys { RejectionCause::Keys } else { RejectionCause::Bytes };
             self.refuse_large_owner(now, offered, name, cause);

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, ExtendedConfig, TopicOverflow};
+use tidings_core::{Config, ExtendedConfig, MemberState, TopicOverflow};
 use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster, value_text};
@@ -200,6 +200,45 @@ fn joiner_has_the_withdrawal_that_its_seed_knows() {
         assert_eq!(sim.core(joiner).lookup_value(sim.name(OWNER), WEB).unwrap().1.value, "maintenance");
         assert!(!sim.core(joiner).unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER)));
     }
+}
+
+#[test]
+fn joiner_knows_of_a_failure_during_its_transfer() {
+    let mut wrong_cases = Vec::new();
+    for streams in [StreamFault::None, StreamFault::Refused] {
+        for (restart_count, crashes) in [(0, false), (0, true), (2, false), (2, true)] {
+            let mut sim = Simulation::new(1);
+            sim.network.streams = streams;
+            start_cluster(&mut sim, 2, &durable_config());
+            sim.set(OWNER, WEB, "passing");
+            write_large_values(&mut sim);
+            sim.run(10 * SECOND);
+            sim.start("observer", config(), &[RELAY]);
+            sim.network.limit_bandwidth(Links::ToAny([OBSERVER].into()), NonZeroU32::new(32_000).unwrap());
+            sim.run(8 * SECOND);
+            for _ in 0..restart_count {
+                sim.restart_advertising(OWNER, sim.address(OWNER));
+                sim.run(8 * SECOND);
+            }
+            if crashes {
+                sim.crash(OWNER);
+            } else {
+                write_large_values(&mut sim);
+                sim.set(OWNER, WEB, "failing");
+            }
+            let shows_live = |sim: &Simulation| {
+                let observer = sim.core(OBSERVER);
+                observer.has_joined()
+                    && lookup(sim).as_deref() == Some("passing")
+                    && sim.member(OBSERVER, OWNER).is_some_and(|member| member.standing == MemberState::Live)
+                    && !observer.unresponsive_nodes(sim.moment()).is_stale(sim.name(OWNER))
+            };
+            if sim.run_until(2 * MINUTE, shows_live).is_some() || !sim.core(OBSERVER).has_joined() {
+                wrong_cases.push((streams, restart_count, crashes));
+            }
+        }
+    }
+    assert_eq!(wrong_cases, []);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::lru_list::LruList;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::endpoint_state::EndpointState;
+use crate::types::delta::Introduction;
 use crate::types::delta_chunk::{ChunkRequest, DeltaChunk};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -63,8 +64,12 @@ impl PinnedReplicas {
                     .any(|cursor| (cursor.owner, cursor.generation, cursor.through) == position)
         };
         if let Some(pin) = self.0.take(is_requested) {
-            let introduction =
-                if is_running(&pin) { introduction.clone() } else { pin.endpoint.introduction(now) };
+            let introduction = if is_running(&pin) {
+                introduction.clone()
+            } else {
+                let is_unreachable = introduction.is_unreachable || endpoint.has_departed();
+                Introduction { is_unreachable, ..pin.endpoint.introduction(now) }
+            };
             let chunk =
                 pin.endpoint.replica().build_chunk(owner, &introduction, revision, request, now, max_bytes);
             self.insert(pin, now);

@@ -4,7 +4,7 @@
 //! running and still have an outdated replica of its keys. For example, the replica may list a service
 //! instance that was taken out of service during a partition.
 
-use super::Needs;
+use super::{Needs, raise_target};
 use crate::state::cluster::Cluster;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -102,6 +102,14 @@ impl Needs {
             self.set_doubt(missing.id, ReplicaLag::CatchingUp { missing });
         }
         self.is_doubted(missing.id)
+    }
+
+    /// Records that an owner has reached `missing` while an earlier state of it was being transferred.
+    pub(crate) fn on_transfer_overtaken(&mut self, mut missing: DigestEntry) {
+        if let Some(known) = self.doubt(missing.id).and_then(ReplicaLag::missing) {
+            raise_target(&mut missing, known);
+        }
+        self.set_doubt(missing.id, ReplicaLag::CatchingUp { missing });
     }
 
     /// Returns whether this node is still asking for health keys without which it has to doubt an owner.

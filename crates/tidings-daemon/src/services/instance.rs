@@ -35,7 +35,6 @@ mod task;
 mod tests;
 mod warnings;
 
-pub(super) use consul::has_failed_check;
 pub(super) use effects::{Effects, Transition};
 pub(super) use task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, TaskOutput, Work};
 
@@ -73,7 +72,7 @@ impl InstanceState {
         let checks = Checks::new(std::mem::replace(&mut instance.checks, CheckDefinitions::None), now);
         let has_native_probe = matches!(checks, Checks::Native(_)) && checks.has_probe();
         let mut state = Self {
-            drain: instance.drain_state.take().map(|process| Drain::new(process, now)),
+            drain: instance.drain_state.take().map(|process| Drain::restored(process, &checks, now)),
             hostname: instance.hostname.as_ref().map(|_| HostnameState::new(instance.lacks_address(), now)),
             instance,
             checks,
@@ -201,7 +200,7 @@ impl InstanceState {
             TaskOutput::Resolved(result) => state.on_lookup_finished(id, result, now, effects),
             TaskOutput::Done => {
                 state.on_check_task_finished(id, None, now, effects);
-                state.on_drain_task_finished(id, now);
+                state.on_drain_task_finished(id, now, effects);
                 take_if_finished(&mut state.first_check_reminder, id);
                 effects.should_publish |= take_if_finished(&mut state.publish_retry, id);
                 if take_if_finished(&mut state.removal, id) {
@@ -232,6 +231,7 @@ impl InstanceState {
         match error_kind {
             Some(CheckErrorKind::Inconclusive) => return,
             Some(CheckErrorKind::ConnectFailed) => self.record_process_exit(effects),
+            None if !is_probe && self.drain.as_ref().is_some_and(Drain::may_have_missed_heartbeats) => return,
             Some(CheckErrorKind::Unhealthy) | None => {}
         }
         self.end_drain_after_result(was_down, now, effects);

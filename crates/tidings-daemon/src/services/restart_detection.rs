@@ -49,6 +49,11 @@ impl DrainedProcessState {
         Self { boot: read_boot_id(), sockets, nothing_listened, has_ended }
     }
 
+    /// Returns whether the agent saw the process listen, and will therefore also see its successor.
+    pub(super) fn was_listening(&self) -> bool {
+        !self.sockets.is_empty()
+    }
+
     /// Returns whether the machine has rebooted since the drain began.
     pub(super) fn is_from_earlier_boot(&self) -> bool {
         self.boot.is_some() && self.boot != read_boot_id()

@@ -320,7 +320,7 @@ impl ConsulChecks {
     /// Returns whether any check is critical, ignoring checks that are only waiting to be re-run after the
     /// agent's restart.
     pub(super) fn is_down(&self) -> bool {
-        has_failed_check(&self.instance)
+        self.instance.checks().iter().any(|check| check.status == Status::Critical && !check.awaits_recheck())
     }
 
     /// Returns when the first check will have been critical for its `DeregisterCriticalServiceAfter`, counting
@@ -376,9 +376,4 @@ impl ConsulChecks {
             ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         }
     }
-}
-
-/// Returns whether a check of `instance` is critical for a reason other than the agent's restart.
-pub(in crate::services) fn has_failed_check(instance: &Instance) -> bool {
-    instance.checks().iter().any(|check| check.status == Status::Critical && !check.awaits_recheck())
 }

@@ -23,15 +23,28 @@ pub(super) struct Drain {
     restart_watch: Option<Timer>,
     /// The timer for [`LONG_DRAIN_THRESHOLD`]. `None` once that time has passed.
     reminder: Option<Timer>,
+    /// The timer for the first whole TTL after a restart of the agent. `None` once that time has passed.
+    first_ttl: Option<Timer>,
 }
 
 impl Drain {
-    pub(super) fn new(process: DrainedProcessState, now: Now) -> Self {
+    fn new(process: DrainedProcessState, now: Now) -> Self {
         Self {
             process,
             restart_watch: Some(Timer::after(Duration::ZERO, now)),
             reminder: Some(Timer::after(LONG_DRAIN_THRESHOLD, now)),
+            first_ttl: None,
         }
+    }
+
+    /// Resumes a drain that an earlier run of the agent began.
+    pub(super) fn restored(process: DrainedProcessState, checks: &Checks, now: Now) -> Self {
+        Self { first_ttl: checks.longest_ttl().map(|ttl| Timer::after(ttl, now)), ..Self::new(process, now) }
+    }
+
+    /// Returns whether a TTL may expire only because the agent was down, which says nothing about the process.
+    pub(super) fn may_have_missed_heartbeats(&self) -> bool {
+        self.first_ttl.is_some()
     }
 
     /// Returns whether the instance has been drained for so long that the operator may have forgotten it.
@@ -43,7 +56,8 @@ impl Drain {
         let await_restart =
             |timer: Timer| timer.task(Work::AwaitRestart(self.process.clone(), target.clone()));
         let reminder = self.reminder.map(|timer| timer.task(Work::Wake));
-        self.restart_watch.map(await_restart).into_iter().chain(reminder)
+        let first_ttl = self.first_ttl.map(|timer| timer.task(Work::Expire));
+        [self.restart_watch.map(await_restart), reminder, first_ttl].into_iter().flatten()
     }
 }
 
@@ -66,16 +80,22 @@ impl InstanceState {
         })
     }
 
-    pub(super) fn on_drain_task_finished(&mut self, id: TaskId, now: Now) {
+    pub(super) fn on_drain_task_finished(&mut self, id: TaskId, now: Now, effects: &mut Effects) {
         let Some(drain) = &mut self.drain else { return };
         take_if_finished(&mut drain.reminder, id);
         if take_if_finished(&mut drain.restart_watch, id) {
             self.checks.probe_at_once(true, now);
         }
+        if take_if_finished(&mut drain.first_ttl, id)
+            && !drain.process.was_listening()
+            && self.is_failing_now()
+        {
+            self.record_process_exit(effects);
+        }
     }
 
-    /// Records that a probe could not connect. That shows that the drained process is gone, whereas a timeout
-    /// or an error status does not.
+    /// Records that the drained process is gone. A refused connection or a whole TTL of silence shows that,
+    /// whereas a timeout or an error status does not.
     pub(super) fn record_process_exit(&mut self, effects: &mut Effects) {
         if let Some(drain) = self.drain.as_mut().filter(|drain| !drain.process.has_ended) {
             drain.process.has_ended = true;

@@ -3,7 +3,6 @@
 use tidings_api::timestamps::unix_time_ms;
 use tidings_consul::{Check, Status};
 
-use crate::services::instance::has_failed_check;
 use crate::services::local_instance::{CheckDefinitions, LocalInstance};
 use crate::services::restart_record::RestartRecord;
 
@@ -51,13 +50,11 @@ impl LocalInstance {
         }
     }
 
-    /// Expires the TTL checks whose TTL ran out while the agent was down. For a drained instance, an expired
-    /// TTL shows that the instance's process has exited.
+    /// Expires the TTL checks whose TTL ran out while the agent was down.
     ///
     /// `is_legacy_format` means that an earlier release saved Consul checks without the times of their
     /// heartbeats, so all their TTLs start over.
     pub(in crate::services) fn expire_overdue_ttl_checks(&mut self, now_ms: u64, is_legacy_format: bool) {
-        let was_down = self.is_known_down();
         match &mut self.checks {
             CheckDefinitions::None => {}
             CheckDefinitions::Native { schedule, last_heartbeat } => {
@@ -72,16 +69,6 @@ impl LocalInstance {
                 consul.resume_after_restart(now_ms);
             }
         }
-        let has_expired = !was_down && self.is_known_down();
-        if let Some(drain) = &mut self.drain_state {
-            drain.has_ended |= has_expired;
-        }
-    }
-
-    /// Returns whether a missed TTL heartbeat or a failing Consul check shows that the instance is down.
-    fn is_known_down(&self) -> bool {
-        self.last_ttl_heartbeat().is_some_and(|(_, heartbeat)| heartbeat.is_missed())
-            || self.consul_instance().is_some_and(has_failed_check)
     }
 }
 

@@ -49,6 +49,28 @@ fn drained_instance_returns_after_it_has_failed_and_passed() {
 }
 
 #[test]
+fn heartbeats_that_the_agent_could_not_receive_do_not_end_a_drain() {
+    for api in BOTH_APIS {
+        for (downtime_secs, silence_secs, expected) in [
+            (90, 0, Drained),
+            (90, 59, Drained),
+            (40, 30, Drained),
+            (90, 61, Live),
+            (40, 61, Live),
+            (0, 61, Live),
+        ] {
+            let mut web = Fixture::live(api, Ttl(60));
+            web.drain();
+            web.now.unix_ms += downtime_secs * 1_000;
+            web.restart_agent();
+            web.advance(seconds(silence_secs));
+            web.succeed();
+            assert_eq!(web.shown(), expected, "{api:?}, down for {downtime_secs} s, then {silence_secs} s");
+        }
+    }
+}
+
+#[test]
 fn new_process_returns_to_service_only_once_it_was_probed() {
     for api in BOTH_APIS {
         let mut web = Fixture::live(api, Http("/"));

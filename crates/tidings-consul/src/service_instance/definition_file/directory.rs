@@ -89,12 +89,15 @@ impl DefinitionDirectory {
     fn redefine(&self, saved: &Instance) -> Option<Instance> {
         let id = saved.id();
         let source = saved.sources.service.as_ref();
-        let is_source_unusable = source.is_some_and(|file| self.unusable.contains_key(file));
+        let unusable_source = match source {
+            Some(file) => self.unusable.contains_key(file).then_some(file),
+            // An earlier release did not record the file.
+            None => self.unusable_files_quoting(id).max(),
+        };
         // Of several definitions, the one in the last file counts.
-        let defined = self
-            .defined
-            .get(id)
-            .filter(|defined| !is_source_unusable || defined.sources.service.as_ref() > source);
+        let defined = self.defined.get(id).filter(|defined| {
+            unusable_source.is_none() || defined.sources.service.as_ref() > unusable_source
+        });
         let mut instance = match defined {
             Some(defined) => defined.clone(),
             None if self.may_be_in_unusable_file(id, source) => self.keep_service(saved),
@@ -136,7 +139,12 @@ impl DefinitionDirectory {
     /// Returns whether an unusable file may define the service or check `id`, which last came from `source`.
     fn may_be_in_unusable_file(&self, id: &str, source: Option<&String>) -> bool {
         source.map_or(!self.unusable.is_empty(), |file| self.unusable.contains_key(file))
-            || self.unusable.values().any(|text| text.contains(&format!("\"{id}\"")))
+            || self.unusable_files_quoting(id).next().is_some()
+    }
+
+    fn unusable_files_quoting(&self, id: &str) -> impl Iterator<Item = &String> {
+        let quoted_id = format!("\"{id}\"");
+        self.unusable.iter().filter(move |(_, text)| text.contains(&quoted_id)).map(|(file, _)| file)
     }
 
     fn is_named_in_unusable_file(&self, id: &str) -> bool {
@@ -156,5 +164,22 @@ impl Instance {
         self.sources
             .checks
             .extend(holder.sources.checks.get(&check.id).map(|file| (check.id.clone(), file.clone())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broken_file_still_overrides_for_an_instance_of_an_earlier_release() {
+        let parse = |suffix| {
+            let text = |port| format!(r#"service {{ name = "web", port = {port} }}"#);
+            let files = [("b.hcl".to_owned(), text(80)), ("z.hcl".to_owned(), text(81) + suffix)];
+            DefinitionDirectory::parse(files.into(), BTreeMap::new(), &DefinitionOptions::default()).unwrap()
+        };
+        let mut saved = parse("").instances([]).remove(0);
+        saved.sources.service = None;
+        assert_eq!(parse("{").instances([&saved])[0].service.port, 81);
     }
 }

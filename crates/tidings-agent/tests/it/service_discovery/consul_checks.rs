@@ -47,6 +47,25 @@ fn wait_for_health(agent: &Agent, name: &str, health: &str) {
 }
 
 #[test]
+fn failure_is_published_after_a_restart_with_lower_limits() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |max_bytes| {
+        let flags = ["--data-dir", dir.path().to_str().unwrap(), "--max-bytes", max_bytes];
+        Agent::start("a", &[&CONSUL_FLAGS[..], &flags].concat())
+    };
+    let agent = start("128KiB");
+    register_service_with_check(&agent, "web", &json!({"TTL": "1h", "Status": "passing"}));
+    for index in 0..4 {
+        assert_eq!(agent.request("PUT", &format!("/v1/kv/@self/{index}"), &vec![b'x'; 32_000]).status, 200);
+    }
+    drop(agent);
+    let agent = start("100KiB");
+    assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "passing");
+    consul_request(&agent, "PUT", "agent/check/fail/service:web", "");
+    assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "failing");
+}
+
+#[test]
 fn reregistration_keeps_the_current_check_result() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let failing_check = json!({"TCP": reserve_address().to_string(), "Interval": "1h", "Status": "passing"});

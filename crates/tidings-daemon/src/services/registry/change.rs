@@ -139,6 +139,12 @@ impl<'a> Change<'a> {
         if effects.should_publish {
             let error = match self.publish(&key, &state.registration()).await {
                 Err(error) if if_refused == IfRefused::Fail => return Err(error),
+                Err(
+                    error @ Error::Write(WriteError::TooManyBytes { .. } | WriteError::ValueTooLong { .. }),
+                ) => {
+                    self.publish_bare_failure(&key, &state.registration()).await;
+                    Some(error.to_string())
+                }
                 result => result.err().map(|error| error.to_string()),
             };
             if let Some(error) = error.as_ref().filter(|_| !state.has_publish_error()) {
@@ -199,6 +205,20 @@ impl<'a> Change<'a> {
                 node.register(service, id, &strip_health_details(registration)).await
             }
             result => result,
+        }
+    }
+
+    /// Takes an unhealthy instance out of service although its `registration` was refused. A node that is beyond
+    /// its limits, for example because they were lowered, still accepts a value that is no longer than the old one.
+    async fn publish_bare_failure(&self, key: &InstanceKey, registration: &Registration) {
+        if registration.health == Health::Failing || registration.doubtful {
+            let mut bare = strip_health_details(registration);
+            bare.health = Health::Failing;
+            bare.doubtful = false;
+            bare.inconclusive = false;
+            bare.consul = None;
+            // The first refusal is the one to report.
+            let _ = self.publish(key, &bare).await;
         }
     }
 

@@ -43,7 +43,7 @@ fn older_saved_instances_do_not_undo_withdrawals() {
         let config_flag = format!("--config={}", path("agent.toml").display());
         let args = [&RESTART_ON_INTERRUPT[..], &[&config_flag]].concat();
         let agent = machine.start("api-1", &args);
-        for name in ["drained", "failed", "gone", "kept"] {
+        for name in ["drained", "failed", "gone", "kept", "retagged"] {
             register(&agent, name, &json!({"port": 9, "check": "ttl:1h"}));
         }
         stop(agent, "INT");
@@ -58,11 +58,14 @@ fn older_saved_instances_do_not_undo_withdrawals() {
         if is_marked {
             agent.request("DELETE", "/v1/services/gone/1", b"");
             register(&agent, "failed", &json!({"port": 9, "check": "ttl:1h", "health": "failing"}));
+            register(&agent, "retagged", &json!({"port": 9, "check": "ttl:1h", "tags": {"role": "replica"}}));
+            expected["retagged"] = json!("failing");
         }
         stop(agent, signal);
         fs::remove_dir(path("services.new")).unwrap();
         if !is_marked {
             fs::remove_file(path("services.outdated")).unwrap();
+            expected["retagged"] = json!("passing");
             expected["gone"] = json!("passing");
             expected["failed"] = json!("passing");
         }

@@ -28,9 +28,11 @@ impl LocalInstance {
     /// Follows `published`, which is known to be at least as new. Returns `false` if the instance was deregistered
     /// or replaced. An instance from the configuration file is registered at each start, so it always stays.
     pub(super) fn follow_newer_key(&mut self, published: Option<&Registration>) -> bool {
-        let checked = self.initial_registration().checked;
+        let saved = self.initial_registration();
         let is_same = |key: &&Registration| {
-            self.has_address_of(key) && (key.checked.is_none() || key.checked == checked)
+            self.has_address_of(key)
+                && (key.checked.is_none() || key.checked == saved.checked)
+                && (self.source == RegistrationSource::File || has_same_attributes(key, &saved))
         };
         let Some(published) = published.filter(is_same) else {
             return self.source == RegistrationSource::File;
@@ -51,6 +53,10 @@ impl LocalInstance {
         (self.hostname.is_some() || published.address == self.registration.address)
             && published.port == self.registration.port
     }
+}
+
+fn has_same_attributes(published: &Registration, saved: &Registration) -> bool {
+    published.tags == saved.tags && published.zone == saved.zone
 }
 
 fn is_in_maintenance(published: &Registration) -> bool {

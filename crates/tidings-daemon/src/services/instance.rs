@@ -21,6 +21,7 @@ use checks::Checks;
 use drain::Drain;
 use hostname::HostnameState;
 use task::{Timer, take_if_finished};
+use unheard_ttls::{NATIVE_CHECK_ID, UnheardTtls};
 
 mod checks;
 mod consul;
@@ -33,6 +34,7 @@ mod probe_runs;
 mod task;
 #[cfg(all(test, feature = "consul"))]
 mod tests;
+mod unheard_ttls;
 mod warnings;
 
 pub(super) use effects::{Effects, Transition};
@@ -52,6 +54,7 @@ pub(super) struct InstanceState {
     instance: LocalInstance,
     checks: Checks,
     drain: Option<Drain>,
+    unheard_ttls: UnheardTtls,
     /// `None` unless the instance was registered with a host name.
     hostname: Option<HostnameState>,
     is_node_in_maintenance: bool,
@@ -72,10 +75,11 @@ impl InstanceState {
         let checks = Checks::new(std::mem::replace(&mut instance.checks, CheckDefinitions::None), now);
         let has_native_probe = matches!(checks, Checks::Native(_)) && checks.has_probe();
         let mut state = Self {
-            drain: instance.drain_state.take().map(|process| Drain::restored(process, &checks, now)),
+            drain: instance.drain_state.take().map(|process| Drain::new(process, now)),
             hostname: instance.hostname.as_ref().map(|_| HostnameState::new(instance.lacks_address(), now)),
             instance,
             checks,
+            unheard_ttls: UnheardTtls::default(),
             is_node_in_maintenance,
             failures_count_from: now.instant,
             removal: None,
@@ -97,6 +101,7 @@ impl InstanceState {
         let carried = record.health_of(&instance);
         let mut state = Self::new(instance, is_node_in_maintenance, now);
         state.checks.carry_over(carried, now);
+        state.unheard_ttls = UnheardTtls::new(&state.checks, now);
         if let Some(hostname) = &mut state.hostname
             && !record.resolved.contains(&state.instance.key())
         {
@@ -158,6 +163,7 @@ impl InstanceState {
         state.checks.inherit_from(&self.checks, previous.registration.health, has_same_address, now);
         if has_same_address {
             state.drain.clone_from(&self.drain);
+            state.unheard_ttls.clone_from(&self.unheard_ttls);
         }
         if has_same_hostname {
             state.hostname.clone_from(&self.hostname);
@@ -219,7 +225,7 @@ impl InstanceState {
         now: Now,
         effects: &mut Effects,
     ) {
-        let was_down = self.checks.is_down();
+        let was_down = self.is_known_down();
         let is_probe = outcome.is_some();
         let error_kind = outcome.as_ref().and_then(|outcome| Some(outcome.result.as_ref().err()?.kind));
         if !self.checks.on_task_finished(id, outcome, now, effects) {
@@ -231,7 +237,6 @@ impl InstanceState {
         match error_kind {
             Some(CheckErrorKind::Inconclusive) => return,
             Some(CheckErrorKind::ConnectFailed) => self.record_process_exit(effects),
-            None if !is_probe && self.drain.as_ref().is_some_and(Drain::may_have_missed_heartbeats) => return,
             Some(CheckErrorKind::Unhealthy) | None => {}
         }
         self.end_drain_after_result(was_down, now, effects);
@@ -241,12 +246,13 @@ impl InstanceState {
     /// which the instance was registered.
     pub(super) fn renew(&mut self, now: Now) -> Effects {
         self.handle(now, |state, effects| {
-            let was_down = state.checks.is_down();
+            let was_down = state.is_known_down();
             if let Checks::Native(check) = &mut state.checks
                 && check.schedule.ttl().is_some()
             {
                 let reported = TtlHeartbeatState::reporting(state.instance.registration.health);
                 check.record_heartbeat(TtlHeartbeat { at_ms: now.unix_ms, state: reported }, now, effects);
+                state.unheard_ttls.on_heartbeat(NATIVE_CHECK_ID);
                 state.end_drain_after_result(was_down, now, effects);
             }
             // This repairs a key that was changed outside the registry.
@@ -303,6 +309,7 @@ impl InstanceState {
         let has_address = self.hostname.is_none() || target.ip.is_some();
         let mut tasks = self.checks.tasks(&target, has_address);
         tasks.extend(self.drain.iter().flat_map(|drain| drain.tasks(&target)));
+        tasks.extend(self.unheard_ttls.tasks());
         tasks.extend(self.lookup_task());
         tasks.extend(self.removal.map(|timer| timer.task(Work::Expire)));
         let wake_timers = [self.first_check_reminder, self.publish_retry];
@@ -402,9 +409,10 @@ impl InstanceState {
         now: Now,
     ) -> Effects {
         self.handle(now, |state, effects| {
-            let was_down = state.checks.is_down();
+            let was_down = state.is_known_down();
             let Checks::Consul(checks) = &mut state.checks else { return };
             checks.on_heartbeat(check_id, status, output, now, effects);
+            state.unheard_ttls.on_heartbeat(check_id);
             state.end_drain_after_result(was_down, now, effects);
         })
     }

@@ -34,6 +34,9 @@ pub(crate) struct DrainedProcessState {
     /// next passing check implies a restart, and returns the instance to service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_ended: bool,
+    /// Whether the instance was already failing, so that a lasting failure is no sign of a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) was_failing: bool,
 }
 
 impl DrainedProcessState {
@@ -46,12 +49,7 @@ impl DrainedProcessState {
         let sockets = inodes.unwrap_or_default();
         // A process that still listens may recover before it is stopped.
         let has_ended = is_down && sockets.is_empty();
-        Self { boot: read_boot_id(), sockets, nothing_listened, has_ended }
-    }
-
-    /// Returns whether the agent saw the process listen, and will therefore also see its successor.
-    pub(super) fn was_listening(&self) -> bool {
-        !self.sockets.is_empty()
+        Self { boot: read_boot_id(), sockets, nothing_listened, has_ended, was_failing: is_down }
     }
 
     /// Returns whether the machine has rebooted since the drain began.

@@ -11,6 +11,9 @@ use tidings_api::timestamps::saturating_millis;
 
 use crate::services::health_check::CheckError;
 
+/// The output of a Consul TTL check whose saved heartbeat no longer proves anything.
+pub(super) const NO_HEARTBEAT_OUTPUT: &str = "no heartbeat since the agent started";
+
 /// The time and the state of an instance's last TTL heartbeat, or the time at which its TTL expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TtlHeartbeat {

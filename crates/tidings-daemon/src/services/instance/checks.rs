@@ -1,8 +1,6 @@
 //! Presents the native and the Consul checks of an instance through one interface, so that the rules for
 //! drains, doubt, host names and removal exist only once.
 
-use std::time::Duration;
-
 use tidings::services::{Health, Registration};
 use tidings_api::health_check::HealthCheckResultBody;
 use tokio::time::Instant;
@@ -174,20 +172,6 @@ impl Checks {
             Self::None => false,
             Self::Native(check) => check.schedule.ttl().is_none(),
             Self::Consul(checks) => checks.instance().checks().iter().any(|check| !check.is_ttl()),
-        }
-    }
-
-    pub(super) fn longest_ttl(&self) -> Option<Duration> {
-        match self {
-            Self::None => None,
-            Self::Native(check) => check.schedule.ttl(),
-            Self::Consul(checks) => checks
-                .instance()
-                .checks()
-                .iter()
-                .filter(|check| check.is_ttl())
-                .map(|check| check.every)
-                .max(),
         }
     }
 

@@ -23,28 +23,15 @@ pub(super) struct Drain {
     restart_watch: Option<Timer>,
     /// The timer for [`LONG_DRAIN_THRESHOLD`]. `None` once that time has passed.
     reminder: Option<Timer>,
-    /// The timer for the first whole TTL after a restart of the agent. `None` once that time has passed.
-    first_ttl: Option<Timer>,
 }
 
 impl Drain {
-    fn new(process: DrainedProcessState, now: Now) -> Self {
+    pub(super) fn new(process: DrainedProcessState, now: Now) -> Self {
         Self {
             process,
             restart_watch: Some(Timer::after(Duration::ZERO, now)),
             reminder: Some(Timer::after(LONG_DRAIN_THRESHOLD, now)),
-            first_ttl: None,
         }
-    }
-
-    /// Resumes a drain that an earlier run of the agent began.
-    pub(super) fn restored(process: DrainedProcessState, checks: &Checks, now: Now) -> Self {
-        Self { first_ttl: checks.longest_ttl().map(|ttl| Timer::after(ttl, now)), ..Self::new(process, now) }
-    }
-
-    /// Returns whether a TTL may expire only because the agent was down, which says nothing about the process.
-    pub(super) fn may_have_missed_heartbeats(&self) -> bool {
-        self.first_ttl.is_some()
     }
 
     /// Returns whether the instance has been drained for so long that the operator may have forgotten it.
@@ -56,15 +43,18 @@ impl Drain {
         let await_restart =
             |timer: Timer| timer.task(Work::AwaitRestart(self.process.clone(), target.clone()));
         let reminder = self.reminder.map(|timer| timer.task(Work::Wake));
-        let first_ttl = self.first_ttl.map(|timer| timer.task(Work::Expire));
-        [self.restart_watch.map(await_restart), reminder, first_ttl].into_iter().flatten()
+        self.restart_watch.map(await_restart).into_iter().chain(reminder)
     }
 }
 
 impl InstanceState {
     /// Returns whether the instance's checks are failing right now, which a drain has to know when it begins.
     pub(in crate::services) fn is_failing_now(&self) -> bool {
-        self.checks.is_down() && !self.checks.have_passed()
+        self.is_known_down() && !self.checks.have_passed()
+    }
+
+    pub(super) fn is_known_down(&self) -> bool {
+        self.unheard_ttls.is_known_down(&self.checks)
     }
 
     /// Drains `process`, the one that is running now. It may already have replaced a process that was drained
@@ -81,21 +71,20 @@ impl InstanceState {
     }
 
     pub(super) fn on_drain_task_finished(&mut self, id: TaskId, now: Now, effects: &mut Effects) {
+        let was_down =
+            self.is_known_down() || self.drain.as_ref().is_some_and(|drain| drain.process.was_failing);
+        if self.unheard_ttls.finish_task(id) {
+            self.end_drain_after_result(was_down, now, effects);
+        }
         let Some(drain) = &mut self.drain else { return };
         take_if_finished(&mut drain.reminder, id);
         if take_if_finished(&mut drain.restart_watch, id) {
             self.checks.probe_at_once(true, now);
         }
-        if take_if_finished(&mut drain.first_ttl, id)
-            && !drain.process.was_listening()
-            && self.is_failing_now()
-        {
-            self.record_process_exit(effects);
-        }
     }
 
-    /// Records that the drained process is gone. A refused connection or a whole TTL of silence shows that,
-    /// whereas a timeout or an error status does not.
+    /// Records that a probe could not connect. That shows that the drained process is gone, whereas a timeout
+    /// or an error status does not.
     pub(super) fn record_process_exit(&mut self, effects: &mut Effects) {
         if let Some(drain) = self.drain.as_mut().filter(|drain| !drain.process.has_ended) {
             drain.process.has_ended = true;
@@ -109,7 +98,7 @@ impl InstanceState {
         let Some(drain) = &self.drain else { return };
         // An instance that was already failing may recover without a restart, so only a new failure counts.
         // The checks keep the instance out of service from here on.
-        let has_failed = !was_down && self.checks.is_down();
+        let has_failed = !was_down && self.is_known_down();
         let has_returned = drain.process.has_ended && self.checks.have_passed();
         if has_failed || has_returned {
             self.end_drain(now, effects);

@@ -202,7 +202,7 @@ impl Fixture {
     /// Restarts the agent with what was saved.
     fn restart_agent(&mut self) {
         self.saved.expire_overdue_ttl_checks(self.now.unix_ms, false);
-        self.state = InstanceState::new(self.saved.clone(), false, self.now);
+        self.state = InstanceState::restored(self.saved.clone(), &RestartRecord::default(), false, self.now);
         self.published = self.state.registration();
     }
 }

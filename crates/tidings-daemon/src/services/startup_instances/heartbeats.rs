@@ -5,8 +5,7 @@ use tidings_consul::{Check, Status};
 
 use crate::services::local_instance::{CheckDefinitions, LocalInstance};
 use crate::services::restart_record::RestartRecord;
-
-const NO_HEARTBEAT_OUTPUT: &str = "no heartbeat since the agent started";
+use crate::services::ttl_heartbeat::NO_HEARTBEAT_OUTPUT;
 
 impl LocalInstance {
     /// Makes the TTL checks fail until their next heartbeat, because the saved one no longer proves anything.

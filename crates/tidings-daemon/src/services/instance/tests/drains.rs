@@ -71,6 +71,39 @@ fn heartbeats_that_the_agent_could_not_receive_do_not_end_a_drain() {
 }
 
 #[test]
+fn drain_right_after_an_outage_of_the_agent_outlasts_a_heartbeat() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Ttl(60));
+        web.now.unix_ms += 90_000;
+        web.restart_agent();
+        web.drain();
+        web.succeed();
+        assert_eq!(web.shown(), Drained, "{api:?}");
+    }
+}
+
+#[test]
+fn failure_after_an_outage_of_the_agent_ends_a_drain() {
+    let definition = json!({"Name": "web", "ID": "1", "Port": 80, "Checks": [{"TTL": "2s"}, {"TTL": "60s"}]});
+    let report = |web: &mut Fixture, status| {
+        for id in ["service:1:1", "service:1:2"] {
+            web.apply(|state, now| state.on_consul_heartbeat(id, status, "", now));
+        }
+    };
+    for (status, silence_secs) in [(Status::Critical, 0), (Status::Passing, 3)] {
+        let mut web = Fixture::new(Api::Consul, consul_instance(&definition));
+        report(&mut web, Status::Passing);
+        web.drain();
+        web.now.unix_ms += 90_000;
+        web.restart_agent();
+        report(&mut web, status);
+        web.advance(seconds(silence_secs));
+        report(&mut web, Status::Passing);
+        assert_eq!(web.shown(), Live, "{status:?}");
+    }
+}
+
+#[test]
 fn new_process_returns_to_service_only_once_it_was_probed() {
     for api in BOTH_APIS {
         let mut web = Fixture::live(api, Http("/"));

@@ -171,3 +171,19 @@ fn slow_subscribers_do_not_take_turns() {
         time_until_marker(sim, nodes[0], &nodes)
     });
 }
+
+#[test]
+fn fast_peer_does_not_wait_for_a_slow_one_that_reported_first() {
+    assert_runs_within(2 * SECOND, |sim| {
+        let nodes = start_cluster(sim, 3, &config());
+        sim.run(10 * SECOND);
+        sim.network.limit_bandwidth(Links::ToAny([nodes[1]].into()), kbit_per_second(244));
+        sim.network.limit_bandwidth(Links::ToAny([nodes[2]].into()), kbit_per_second(16_000));
+        write_values(sim, nodes[0], 50, 60_000);
+        sim.set(nodes[0], "marker", "x");
+        sim.pause(nodes[2], tidings_sim::PausedDelivery::Wait);
+        sim.run(SECOND / 4);
+        sim.resume(nodes[2]);
+        sim.run_until(MINUTE, |sim| sim.value(nodes[2], nodes[0], "marker").is_some())
+    });
+}

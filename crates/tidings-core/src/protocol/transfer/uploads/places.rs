@@ -33,6 +33,9 @@ const MAX_STEADY_RISE: f64 = 1.4;
 const MIN_REFUSED_SPEEDUP: f64 = 2.0;
 /// The bytes that they must have received. Even a slow uplink lets a short burst through.
 const MIN_REFUSED_BYTES: usize = 64 << 10;
+/// How many times as fast as all uploads together a new fetch must be to get a place of its own. It cannot be
+/// sharing their bottleneck.
+const MIN_OVERTAKING_SPEEDUP: f64 = 4.0;
 /// The time for which a place is reserved for a fetch that has not reported yet.
 const RESERVATION_TIME: Duration = Duration::from_millis(1_500);
 /// The time without a report after which a peer loses its place.
@@ -113,6 +116,13 @@ impl Upload {
         rate
     }
 
+    /// Returns the bytes per second since the last review, or the peak if that is higher.
+    fn best_rate(&self) -> f64 {
+        let (start, start_bytes) = self.mark;
+        let elapsed = self.heard_at.since(start).max(REVIEW_INTERVAL / 4);
+        self.peak_rate.max((self.turn_bytes - start_bytes) as f64 / elapsed.as_secs_f64())
+    }
+
     /// Estimates the seconds until the peer's turn ends. A peer whose turn is over ranks last.
     fn seconds_left(&self) -> f64 {
         let bytes_left = self.size.saturating_add(EXTRA_BYTES_PER_TURN).checked_sub(self.turn_bytes);
@@ -188,10 +198,14 @@ impl Places {
             self.place_count = 1;
             self.reviewed_at = now;
         }
+        let placed = self.uploads.values().filter(|upload| upload.state == UploadState::Placed);
+        let placed_rate: f64 = placed.map(Upload::best_rate).sum();
         let upload = self.uploads.get_mut(&peer)?;
         upload.heard_at = now;
         upload.turn_bytes = upload.turn_bytes.saturating_add(bytes);
-        if upload.state == UploadState::Starting && placed_count < self.place_count {
+        let overtakes =
+            bytes >= MIN_REFUSED_BYTES && upload.best_rate() > MIN_OVERTAKING_SPEEDUP * placed_rate;
+        if upload.state == UploadState::Starting && (placed_count < self.place_count || overtakes) {
             upload.state = UploadState::Placed;
             // The newcomer needs some time before it can be compared.
             self.reviewed_at = self.reviewed_at.max(now - REVIEW_INTERVAL / 2);

@@ -106,6 +106,8 @@ pub(super) const RECHECK_SPEEDUP: u32 = 5;
 /// How late a timer must fire for the agent to conclude that its own process was paused, for example by
 /// SIGSTOP.
 const PAUSE_DETECTION_THRESHOLD: Duration = Duration::from_millis(500);
+/// The longest pause that a client is assumed to wait out when it sends a heartbeat.
+const MAX_STALL: Duration = Duration::from_secs(2);
 /// The maximum number of bytes kept of a command's output or of an HTTP response body.
 pub(super) const MAX_OUTPUT_BYTES: usize = 2 << 10;
 /// The `state` of a reported check result if the instance's node replied with a health check result.
@@ -455,13 +457,15 @@ impl std::error::Error for CheckError {}
 /// heartbeats.
 ///
 /// If the process is paused or the machine is suspended, no heartbeat can reach the agent, so the wait starts
-/// over.
+/// over. A stall that is short compared with `duration` only delays heartbeats, and must not keep a dead instance
+/// live each time that it recurs.
 pub(crate) async fn sleep_for_unpaused_duration(duration: Duration) {
     sleep_unpaused_with_clock(duration, SystemTime::now).await;
 }
 
 async fn sleep_unpaused_with_clock(duration: Duration, wall_clock: impl Fn() -> SystemTime) {
     let sleep_step = pause_detection_step(duration);
+    let max_stall = (duration / 8).clamp(PAUSE_DETECTION_THRESHOLD, MAX_STALL);
     let mut last_tick = Instant::now();
     let mut last_wall_time = wall_clock();
     let mut deadline = last_tick + duration;
@@ -474,8 +478,12 @@ async fn sleep_unpaused_with_clock(duration: Duration, wall_clock: impl Fn() -> 
         // restarts the wait, needlessly.
         let suspended_for =
             wall_time.duration_since(last_wall_time).unwrap_or_default().saturating_sub(now - last_tick);
-        if now > wake_at + PAUSE_DETECTION_THRESHOLD || suspended_for > PAUSE_DETECTION_THRESHOLD {
+        let pause = now.saturating_duration_since(wake_at).max(suspended_for);
+        if pause > max_stall {
             deadline = now + duration;
+        } else if pause > PAUSE_DETECTION_THRESHOLD {
+            // A heartbeat may be waiting in a socket.
+            deadline = deadline.max(now + sleep_step / 4);
         } else if now >= deadline {
             return;
         }
@@ -634,6 +642,17 @@ mod tests {
         let started_at = Instant::now();
         sleep_for_unpaused_duration(duration).await;
         assert!(started_at.elapsed() < duration + PAUSE_DETECTION_THRESHOLD);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_stalls_do_not_restart_a_long_sleep() {
+        let sleep_task = tokio::spawn(sleep_for_unpaused_duration(Duration::from_secs(60)));
+        for _ in 0..6 {
+            assert!(!sleep_task.is_finished());
+            tokio::time::sleep(Duration::from_millis(9_900)).await;
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert!(sleep_task.is_finished());
     }
 
     /// After ten seconds the machine is suspended for an hour, which only the wall clock shows.

@@ -15,7 +15,7 @@
 //! async fn main() -> Result<(), Error> {
 //!     let node = Node::builder("api-1")
 //!         .listen(([127, 0, 0, 1], 8434))
-//!         .seeds(["127.0.0.1:8435"])
+//!         .seeds(["127.0.0.1:8436"])
 //!         .start()
 //!         .await?;
 //!     node.set("config/color", "green").await?;

@@ -110,7 +110,8 @@ use crate::status_builder::DriverStateView;
 /// The node runs until [`leave`](Self::leave) or [`stop`](Self::stop) is called, or the last handle is
 /// dropped. [`Services`](crate::services::Services) and
 /// [`Balancer`](crate::services::Balancer) count as handles unless they are
-/// [detached](crate::services::Balancer::detached); other readers do not. Only `leave` announces the
+/// [detached](crate::services::Balancer::detached). So do a balancer's picked instances and
+/// [`SharedKeys`](crate::shared::SharedKeys) with its watches, but other readers do not. Only `leave` announces the
 /// shutdown, so to other nodes anything else looks like a crash. A node can also stop by itself, for example
 /// if another process uses its name: see [`stop_error`](Self::stop_error).
 ///

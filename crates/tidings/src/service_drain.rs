@@ -53,8 +53,13 @@ impl Node {
             return Ok(());
         }
         let confirmed = ConfirmedNodes::default();
+        let hand_over = async {
+            self.confirm_by_query(&confirmed, DRAIN_ON_LEAVE_TIMEOUT).await?;
+            // After a cluster's first write, the new keepers also need this node's endorsement.
+            self.shared()?.wait_for_confirmations().await
+        };
         tokio::select! {
-            Ok(()) = self.confirm_by_query(&confirmed, DRAIN_ON_LEAVE_TIMEOUT) => Ok(()),
+            Ok(()) = hand_over => Ok(()),
             result = self.runtime().sleep(DRAIN_ON_LEAVE_TIMEOUT) => result,
         }
     }

@@ -106,18 +106,14 @@ impl SharedKeys {
         self.write(name, None, 0).await
     }
 
-    /// Deletes the keys whose names begin with `prefix`, one after another. The result includes earlier deletions,
+    /// Deletes the keys whose names begin with `prefix`, one after another. Earlier deletions are repeated,
     /// because they may not be confirmed yet.
     pub async fn delete_prefix(&self, prefix: &str) -> Result<Vec<SharedWrite>, Error> {
         let prefix = prefix.to_owned();
         let records: Vec<_> = self.read(move |core| core.shared_records(&prefix).cloned().collect()).await?;
         let mut writes = Vec::new();
         for record in records {
-            writes.push(if record.is_deleted() {
-                SharedWrite { keys: self.clone(), record: Some(record) }
-            } else {
-                self.delete(record.name()).await?
-            });
+            writes.push(self.delete(record.name()).await?);
         }
         Ok(writes)
     }
@@ -174,6 +170,12 @@ impl SharedKeys {
     /// Returns the node's readiness, the keepers and the size of the map.
     pub async fn status(&self) -> Result<SharedStatus, Error> {
         Ok(self.node.inspect_state(|view| view.core.shared_status()).await?.ok_or(SharedError::Disabled)?)
+    }
+
+    /// Waits until this node's writes are confirmed, unless no peer takes part in the shared keys.
+    pub(crate) async fn wait_for_confirmations(&self) -> Result<(), Error> {
+        let is_settled = |status: SharedStatus| status.unconfirmed_writes == 0 || !status.has_peers;
+        self.wait_for(move |core| core.shared_status().is_none_or(is_settled).then_some(())).await
     }
 
     async fn write(&self, name: &str, value: Option<Value>, flags: u64) -> Result<SharedWrite, Error> {

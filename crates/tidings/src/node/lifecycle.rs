@@ -76,13 +76,26 @@ impl Node {
     /// # Cancel safety
     /// This method is not cancel safe. If the future is dropped during the first step, the node keeps
     /// running, possibly with its instances drained. If it is dropped later, the node still leaves, provided
-    /// that a handle keeps it running until then.
+    /// that a handle keeps it running until then. A node with [shared keys](Builder::shared_keys) leaves in either
+    /// case, because it cannot take back their handover.
     pub async fn leave(&self) -> Result<(), Error> {
-        // A failed drain must not prevent the node from leaving.
-        let _ = tokio::join!(self.drain_all_instances(), self.hand_over_shared_keys());
-        self.send_command(Command::Leave).await?;
+        let (_guard, cancelled) = tokio::sync::oneshot::channel::<()>();
+        if self.shared().is_ok() {
+            let node = self.clone();
+            self.runtime().spawn(async move {
+                let _ = cancelled.await;
+                let _ = node.begin_leave().await;
+            });
+        }
+        self.begin_leave().await?;
         self.stopped().await;
         Ok(())
+    }
+
+    async fn begin_leave(&self) -> Result<(), Error> {
+        // A failed drain must not prevent the node from leaving.
+        let _ = tokio::join!(self.drain_all_instances(), self.hand_over_shared_keys());
+        self.send_command(Command::Leave).await
     }
 
     /// Stops this node for a restart, which other nodes treat as a short pause.

@@ -35,7 +35,8 @@ impl Node {
     }
 
     /// Sets several of this node's keys atomically, under one version: a reader on any node sees all of these
-    /// writes or none. Otherwise this behaves like [`set`](Self::set).
+    /// writes or none, except that a lagging node can skip a key that a later write has overwritten.
+    /// Otherwise this behaves like [`set`](Self::set).
     ///
     /// # Errors
     /// Fails like [`set`](Self::set).

@@ -66,6 +66,43 @@ async fn leaving_writer_hands_over_an_unconfirmed_write() -> Result<(), Error> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_writer_can_leave_at_once() -> Result<(), Error> {
+    let network = Network::new();
+    let ann = builder("ann", &network).start().await?;
+    let bob = builder("bob", &network).seeds(["ann"]).start().await?;
+    sleep(MINUTE).await;
+    bob.shared()?.set("color", "red").await?;
+    bob.leave().await?;
+    assert_eq!(ann.shared()?.get("color").await?.unwrap().value(), b"red");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_leave_does_not_strand_a_keeper() -> Result<(), Error> {
+    let network = Network::new();
+    let (ann, _bob) = start_pair(&network).await?;
+    network.cut(["ann"], ["bob"]);
+    assert!(timeout(Duration::from_millis(100), ann.leave()).await.is_err());
+    network.heal();
+    assert!(timeout(MINUTE, ann.stopped()).await.is_ok());
+    Ok(())
+}
+
+#[tokio::test]
+async fn deletion_of_a_prefix_is_not_confirmed_by_a_restart() -> Result<(), Error> {
+    let dir = TempDir::new().unwrap();
+    let node = start_on_disk(&dir, "shop").await?;
+    node.shared()?.set("color", "red").await?;
+    node.shared()?.delete_prefix("col").await?;
+    node.stop().await;
+    let node = start_on_disk(&dir, "shop").await?;
+    node.shared()?.delete_prefix("col").await?;
+    assert_eq!(node.shared()?.status().await?.unconfirmed_writes, 1);
+    node.stop().await;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn settled_map_does_not_delay_leaving_beside_a_dead_peer() -> Result<(), Error> {
     let network = Network::new();
     let (ann, _bob) = start_pair(&network).await?;

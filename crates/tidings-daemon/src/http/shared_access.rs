@@ -51,10 +51,18 @@ impl AppState {
         Ok(SharedRead { listing, warning: self.staleness_warning().await? })
     }
 
-    /// Deletes a shared key. Deleting an unknown name writes nothing, which is no success if the key may exist.
+    /// Deletes a shared key.
     pub(crate) async fn delete_shared(&self, name: &str) -> Result<SharedWrite, Problem> {
         let write = self.writable_shared()?.delete(name).await?;
-        if write.record().is_none() && self.catalog.is_cut_off().await? {
+        if write.record().is_none() {
+            self.check_empty_deletion().await?;
+        }
+        Ok(write)
+    }
+
+    /// Fails if a deletion that found nothing to delete is no success, because the keys may exist elsewhere.
+    pub(crate) async fn check_empty_deletion(&self) -> Result<(), Problem> {
+        if self.catalog.is_cut_off().await? {
             let detail = "this node does not know that shared key, but it is cut off from its cluster";
             return Err(Problem::new(
                 ProblemKind::SharedKeysUnknown,
@@ -62,7 +70,7 @@ impl AppState {
                 "delete the key at another agent",
             ));
         }
-        Ok(write)
+        Ok(())
     }
 
     async fn staleness_warning(&self) -> Result<Option<&'static str>, Error> {

@@ -34,6 +34,11 @@ fn keys_are_unknown_until_the_first_write_and_then_read_as_in_consul() {
     agent.wait_for_live_members(2);
     assert_eq!(status("DELETE", "kv/app/?recurse"), 200);
     repeat_blocking_query_until(&peer, "kv/?keys", |keys| *keys == json!(["apple"]));
+
+    peer.signal("STOP");
+    agent.poll_json_until("/v1/shared", |listing| listing["warning"].is_string());
+    assert_eq!(status("DELETE", "kv/unknown"), 500);
+    assert_eq!(status("DELETE", "kv/unknown?recurse"), 500);
 }
 
 #[test]

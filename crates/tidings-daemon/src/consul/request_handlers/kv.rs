@@ -73,6 +73,9 @@ impl ConsulApi {
             None if request.is_recursive => shared.delete_prefix(&request.key).await?,
             None => vec![self.app_state.delete_shared(&request.key).await?],
         };
+        if writes.is_empty() {
+            self.app_state.check_empty_deletion().await?;
+        }
         if self.app_state.confirm_shared(&writes, DEFAULT_CONFIRMATION_WAIT).await == Confirmation::TimedOut {
             return Err(Problem::new(
                 ProblemKind::OwnerTimeout,

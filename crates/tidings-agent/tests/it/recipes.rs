@@ -89,7 +89,7 @@ fn flags_outlive_their_writer_and_an_isolated_restart() {
     const FLAG: &str = r#"ask 'flags.load().get("dark-mode")'"#;
     const NEW_WORKER: &str = r#"python3 -c 'import flags; print(flags.load()["dark-mode"])'"#;
     let mut cluster = Cluster::start("flags");
-    cluster.run_everywhere(&cluster.documented("tidings shared watch"));
+    cluster.run_everywhere(&format!("2>watch.log {}", cluster.documented("tidings shared watch")));
     cluster.run("api-1", &cluster.documented("tidings shared set"));
     for machine in MACHINE_NAMES {
         cluster.start_worker(machine, "import flags");
@@ -97,7 +97,9 @@ fn flags_outlive_their_writer_and_an_isolated_restart() {
     }
 
     cluster.run("api-1", KILL_AGENT);
+    cluster.run("api-3", "mkdir flags.new");
     cluster.run("api-2", "tidings shared set flags/dark-mode off");
+    cluster.run("api-3", "until grep flags.new watch.log; do :; done; rmdir flags.new");
     cluster.wait_for_output("api-3", FLAG, "off");
     assert_eq!(cluster.run("api-1", NEW_WORKER), "on");
 

@@ -121,7 +121,7 @@ impl Builder {
         let seed_addresses =
             if has_seeds { seeds::wait_for_initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
         let cluster = config.cluster.clone();
-        let has_intact_state = saved_state.is_some() && damage.is_empty();
+        let has_intact_state = saved_state.is_some() && damage.lost_write_warnings().is_empty();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
         let mut core =
             Gossiper::with_extended_config(config, self.extended_config, identity, rng_seed, clock.now())?;

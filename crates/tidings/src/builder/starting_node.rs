@@ -21,7 +21,7 @@ impl StartingNode<'_> {
         self.core.address()
     }
 
-    /// Returns whether the node has restored its keys without finding damage.
+    /// Returns whether the node has restored its keys without a sign of lost writes.
     #[must_use]
     pub fn has_intact_state(&self) -> bool {
         self.has_intact_state

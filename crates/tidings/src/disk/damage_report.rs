@@ -51,10 +51,6 @@ pub(crate) enum RecoverableDamage {
 }
 
 impl DamageReport {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.quarantined_files.is_empty() && self.recoverable_damage.is_empty()
-    }
-
     /// Logs an error for each file that was moved aside, and a warning for each kind of damage that the node
     /// recovered from.
     pub(crate) fn log(&self) {

@@ -63,6 +63,8 @@ fn older_saved_instances_do_not_undo_withdrawals() {
         }
         stop(agent, signal);
         fs::remove_dir(path("services.new")).unwrap();
+        // A full disk can also tear one of the two snapshots.
+        fs::write(path("state-0"), "torn").unwrap();
         if !is_marked {
             fs::remove_file(path("services.outdated")).unwrap();
             expected["retagged"] = json!("passing");

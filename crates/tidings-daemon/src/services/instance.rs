@@ -101,7 +101,9 @@ impl InstanceState {
         let carried = record.health_of(&instance);
         let mut state = Self::new(instance, is_node_in_maintenance, now);
         state.checks.carry_over(carried, now);
-        state.unheard_ttls = UnheardTtls::new(&state.checks, now);
+        if !record.expired.contains(&state.key()) {
+            state.unheard_ttls = UnheardTtls::new(&state.checks, now);
+        }
         if let Some(hostname) = &mut state.hostname
             && !record.resolved.contains(&state.instance.key())
         {

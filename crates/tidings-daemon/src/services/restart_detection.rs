@@ -34,7 +34,7 @@ pub(crate) struct DrainedProcessState {
     /// next passing check implies a restart, and returns the instance to service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_ended: bool,
-    /// Whether the instance was already failing, so that a lasting failure is no sign of a restart.
+    /// Whether the instance has been failing since before the drain, which is no sign of a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) was_failing: bool,
 }

@@ -37,6 +37,9 @@ pub(super) struct RestartRecord {
     /// The instances whose host names resolved in time for that agent's start. The others have their saved addresses.
     #[serde(skip)]
     pub(super) resolved: BTreeSet<InstanceKey>,
+    /// The instances whose TTL had already expired when they were saved.
+    #[serde(skip)]
+    pub(super) expired: BTreeSet<InstanceKey>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -106,7 +109,13 @@ impl RestartRecord {
             instances,
             patience: Duration::ZERO,
             resolved: BTreeSet::new(),
+            expired: BTreeSet::new(),
         }
+    }
+
+    /// Notes which of the `saved` instances were silent before the agent's downtime.
+    pub(super) fn note_expired_ttls(&mut self, saved: &[LocalInstance]) {
+        self.expired = saved.iter().filter(|saved| saved.has_expired_ttl()).map(LocalInstance::key).collect();
     }
 
     pub(super) fn with_start_time(self, started_at_ms: u64) -> Self {

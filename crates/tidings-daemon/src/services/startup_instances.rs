@@ -90,6 +90,7 @@ impl StartupInstances {
         if let Some(path) = &self.restart_record_path {
             let resolved = std::mem::take(&mut self.restart_record.resolved);
             self.restart_record = RestartRecord::load(path).with_patience(patience).with_resolved(resolved);
+            self.restart_record.note_expired_ttls(&self.instances);
         }
     }
 

@@ -71,8 +71,7 @@ impl InstanceState {
     }
 
     pub(super) fn on_drain_task_finished(&mut self, id: TaskId, now: Now, effects: &mut Effects) {
-        let was_down =
-            self.is_known_down() || self.drain.as_ref().is_some_and(|drain| drain.process.was_failing);
+        let was_down = self.is_known_down();
         if self.unheard_ttls.finish_task(id) {
             self.end_drain_after_result(was_down, now, effects);
         }
@@ -95,10 +94,14 @@ impl InstanceState {
     /// Ends the drain if a check has just had a result that shows that the drained process is gone.
     /// `was_down` says whether the instance was failing before that result.
     pub(super) fn end_drain_after_result(&mut self, was_down: bool, now: Now, effects: &mut Effects) {
-        let Some(drain) = &self.drain else { return };
+        let is_down = self.is_known_down();
+        let Some(drain) = &mut self.drain else { return };
+        if self.checks.have_passed() {
+            effects.should_save |= std::mem::take(&mut drain.process.was_failing);
+        }
         // An instance that was already failing may recover without a restart, so only a new failure counts.
         // The checks keep the instance out of service from here on.
-        let has_failed = !was_down && self.is_known_down();
+        let has_failed = is_down && !was_down && !drain.process.was_failing;
         let has_returned = drain.process.has_ended && self.checks.have_passed();
         if has_failed || has_returned {
             self.end_drain(now, effects);

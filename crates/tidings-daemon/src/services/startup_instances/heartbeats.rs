@@ -8,6 +8,12 @@ use crate::services::restart_record::RestartRecord;
 use crate::services::ttl_heartbeat::NO_HEARTBEAT_OUTPUT;
 
 impl LocalInstance {
+    pub(in crate::services) fn has_expired_ttl(&self) -> bool {
+        let has_expired = |check: &Check| check.is_ttl() && check.output.starts_with(Check::TTL_EXPIRED);
+        self.last_ttl_heartbeat().is_some_and(|(_, heartbeat)| heartbeat.is_missed())
+            || self.consul_instance().is_some_and(|consul| consul.checks().iter().any(has_expired))
+    }
+
     /// Makes the TTL checks fail until their next heartbeat, because the saved one no longer proves anything.
     pub(in crate::services) fn forget_heartbeats(&mut self) {
         match &mut self.checks {

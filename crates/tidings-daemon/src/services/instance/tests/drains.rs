@@ -83,6 +83,37 @@ fn drain_right_after_an_outage_of_the_agent_outlasts_a_heartbeat() {
 }
 
 #[test]
+fn expiry_before_a_restart_of_the_agent_still_counts_for_a_drain() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Ttl(60));
+        web.fail();
+        web.restart_agent();
+        web.drain();
+        web.succeed();
+        assert_eq!(web.shown(), Live, "{api:?}");
+    }
+}
+
+#[test]
+fn failure_that_outlasts_a_restart_of_the_agent_does_not_end_a_drain() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Http("/"));
+        web.fail();
+        let mut listening_process = DrainedProcessState::default();
+        listening_process.was_failing = true;
+        web.apply(|state, now| state.drain(listening_process, now));
+        web.restart_agent();
+        for expected in [Drained, Live] {
+            web.fail();
+            for _ in 0..3 {
+                web.succeed();
+            }
+            assert_eq!(web.shown(), expected, "{api:?}");
+        }
+    }
+}
+
+#[test]
 fn failure_after_an_outage_of_the_agent_ends_a_drain() {
     let definition = json!({"Name": "web", "ID": "1", "Port": 80, "Checks": [{"TTL": "2s"}, {"TTL": "60s"}]});
     let report = |web: &mut Fixture, status| {

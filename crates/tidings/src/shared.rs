@@ -54,6 +54,8 @@ pub struct SharedKeys {
 pub struct SharedWrite {
     keys: SharedKeys,
     record: Option<SharedRecord>,
+    /// Whether the record was already in the map, so that this process may not have followed its confirmation.
+    is_earlier_write: bool,
 }
 
 /// The shared keys under a prefix, at one moment.
@@ -106,14 +108,18 @@ impl SharedKeys {
         self.write(name, None, 0).await
     }
 
-    /// Deletes the keys whose names begin with `prefix`, one after another. Earlier deletions are repeated,
+    /// Deletes the keys whose names begin with `prefix`, one after another. The result includes earlier deletions,
     /// because they may not be confirmed yet.
     pub async fn delete_prefix(&self, prefix: &str) -> Result<Vec<SharedWrite>, Error> {
         let prefix = prefix.to_owned();
         let records: Vec<_> = self.read(move |core| core.shared_records(&prefix).cloned().collect()).await?;
         let mut writes = Vec::new();
         for record in records {
-            writes.push(self.delete(record.name()).await?);
+            writes.push(if record.is_deleted() {
+                SharedWrite { keys: self.clone(), record: Some(record), is_earlier_write: true }
+            } else {
+                self.delete(record.name()).await?
+            });
         }
         Ok(writes)
     }
@@ -181,7 +187,7 @@ impl SharedKeys {
     async fn write(&self, name: &str, value: Option<Value>, flags: u64) -> Result<SharedWrite, Error> {
         let build_command = |reply| Command::WriteShared(name.to_owned(), value.clone(), flags, reply);
         let record = self.once_ready(|| self.node.call_driver(build_command)).await?;
-        let write = SharedWrite { keys: self.clone(), record };
+        let write = SharedWrite { keys: self.clone(), record, is_earlier_write: false };
         write.wait_while(SharedWriteState::Saving).await?;
         Ok(write)
     }
@@ -245,6 +251,9 @@ impl SharedWrite {
     ///
     /// That never happens while the node is alone or cut off, so use a timeout. Cancelling does not undo the write.
     pub async fn confirmed(&self) -> Result<(), Error> {
+        if let Some(record) = self.record.clone().filter(|_| self.is_earlier_write) {
+            return self.keys.wait_for(move |core| core.is_shared_record_kept(&record).then_some(())).await;
+        }
         self.wait_while(SharedWriteState::Unconfirmed).await
     }
 

@@ -116,6 +116,8 @@ impl Participant {
     pub(crate) fn on_record(&mut self, key: Key, value: Value, now: Time) {
         let Some(record) = SharedRecord::decode(key, value) else { return };
         self.reviewed_in = None;
+        // A repeated deletion may be waiting for a keeper to publish a tombstone that this node already has.
+        self.has_news |= record.is_deleted();
         if self.offers.contains_key(record.key()) {
             self.offers_to_check.insert(record.key().clone());
         }
@@ -280,6 +282,11 @@ impl Participant {
     fn needs_handover(&self, survey: &Survey<'_>, now: Moment) -> bool {
         let is_unsettled = now.since(self.unsettled_at) < SETTLING_INTERVALS * survey.interval
             || survey.live.iter().any(|peer| !peer.is_holder);
-        (self.role.is_keeper() || !self.offers.is_empty()) && is_unsettled
+        (self.role.is_keeper() || !self.offers.is_empty()) && is_unsettled || !self.saves.staged.is_empty()
+    }
+
+    /// Returns the number of keys with a write of this node that is being saved or offered.
+    fn unconfirmed_count(&self) -> usize {
+        self.offers.len() + self.saves.staged.keys().filter(|key| !self.offers.contains_key(*key)).count()
     }
 }

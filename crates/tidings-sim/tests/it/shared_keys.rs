@@ -69,6 +69,14 @@ fn fill(sim: &mut Simulation, node: NodeIndex, prefix: &str) {
 }
 
 #[test]
+fn write_that_is_being_saved_needs_a_handover() {
+    let (mut sim, nodes) = start(3, &durable_config());
+    set(&mut sim, nodes[0], "color", "red");
+    assert!(sim.begin_shared_handover(nodes[0]));
+    assert_eq!(status(&sim, nodes[0]).unconfirmed_writes, 1);
+}
+
+#[test]
 fn random_scenarios_keep_the_promises() {
     let files = (9_000_000..).map(generate_scenario_file).filter(|file| !file.shared_writes.is_empty());
     for file in files.take(40) {

@@ -84,18 +84,18 @@ impl Node {
             let node = self.clone();
             self.runtime().spawn(async move {
                 let _ = cancelled.await;
-                let _ = node.begin_leave().await;
+                let _ = node.drain_and_depart().await;
             });
         }
-        self.begin_leave().await?;
-        self.stopped().await;
-        Ok(())
+        self.drain_and_depart().await
     }
 
-    async fn begin_leave(&self) -> Result<(), Error> {
+    async fn drain_and_depart(&self) -> Result<(), Error> {
         // A failed drain must not prevent the node from leaving.
         let _ = tokio::join!(self.drain_all_instances(), self.hand_over_shared_keys());
-        self.send_command(Command::Leave).await
+        self.send_command(Command::Leave).await?;
+        self.stopped().await;
+        Ok(())
     }
 
     /// Stops this node for a restart, which other nodes treat as a short pause.

@@ -45,6 +45,7 @@ async fn watch_follows_only_its_prefix_and_survives_cancellation() -> Result<(),
     assert!(timeout(MINUTE, watch.next()).await.is_err());
     ann.shared()?.delete("color").await?;
     assert_eq!(watch.next().await.unwrap().records, []);
+    bob.shared()?.delete_prefix("col").await?[0].confirmed().await?;
     bob.stop().await;
     assert_eq!(watch.next().await, None);
     Ok(())
@@ -96,8 +97,10 @@ async fn deletion_of_a_prefix_is_not_confirmed_by_a_restart() -> Result<(), Erro
     node.shared()?.delete_prefix("col").await?;
     node.stop().await;
     let node = start_on_disk(&dir, "shop").await?;
-    node.shared()?.delete_prefix("col").await?;
-    assert_eq!(node.shared()?.status().await?.unconfirmed_writes, 1);
+    let index = node.shared()?.list("").await?.index;
+    let writes = node.shared()?.delete_prefix("col").await?;
+    assert_eq!(node.shared()?.list("").await?.index, index);
+    assert!(timeout(Duration::from_millis(200), writes[0].confirmed()).await.is_err());
     node.stop().await;
     Ok(())
 }

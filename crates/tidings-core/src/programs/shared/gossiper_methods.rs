@@ -93,6 +93,12 @@ impl Gossiper {
             .map_or(SharedWriteState::Failed, |state| state.write_state(self.cluster(), record))
     }
 
+    /// Returns whether another node, as a working keeper, now publishes `record` or one that beats it.
+    #[must_use]
+    pub fn is_shared_record_kept(&self, record: &SharedRecord) -> bool {
+        self.shared_state().is_some_and(|state| state.is_kept_by_peer(self.cluster(), record))
+    }
+
     /// Returns the newest record of the shared key `name`, which may be a tombstone.
     #[must_use]
     pub fn shared_record(&self, name: &str) -> Option<&SharedRecord> {
@@ -129,7 +135,7 @@ impl Gossiper {
             missing_copies: wanted_count.saturating_sub(keepers.len()),
             keepers: self.names_of(keepers),
             has_peers: participant.peers.values().any(|peer| peer.header.is_some()),
-            unconfirmed_writes: participant.offers.len(),
+            unconfirmed_writes: participant.unconfirmed_count(),
             size: participant.map.size,
             limit: participant.map.limit,
             is_overgrown: participant.map.is_overgrown(),

@@ -116,7 +116,7 @@ mod enabled {
         /// Applies a shadow replica before its last chunk has arrived. Violates S7 (replicas are complete up
         /// to their version).
         SwapsInIncompleteShadow,
-        /// Continues a shadow replica although tombstones were collected since its last chunk. Violates S4
+        /// Keeps all keys of a shadow replica although tombstones were collected since its last chunk. Violates S4
         /// (deleted keys stay deleted).
         ContinuesShadowAcrossCollection,
         /// Builds and applies a delta on top of a version from another incarnation. Violates S7 (replicas are

@@ -3,11 +3,17 @@
 //! Chunks divide a delta by key, not by version. Two sources can hold the same key at different versions, so
 //! in version order a key could fall between the chunks of one source and those of the next.
 
+use std::collections::BTreeSet;
+
 use crate::types::delta::Delta;
 use crate::types::key_value::Key;
 use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
 use crate::types::version::{Generation, Version};
+
+/// The most bytes that a chunk spends on updating keys that an earlier source has sent. These updates cannot
+/// be divided, so beyond this limit the transfer starts again.
+pub(crate) const MAX_CATCH_UP_BYTES: usize = 128 << 10;
 
 /// The entries of a delta whose keys lie in one range.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +24,9 @@ pub struct DeltaChunk {
     /// The `through` version and the last key of the preceding chunk, or `None` in the first chunk. This
     /// chunk also has the writes that were made to earlier keys since that version.
     pub after: Option<(Version, Key)>,
+    /// If the chunk [follows a collection](Self::follows_collection), the earlier keys that are unchanged. The
+    /// tombstones of the others may be gone.
+    pub unchanged_keys: BTreeSet<Key>,
     /// The last key of the range, or `None` in the last chunk.
     pub last_key: Option<Key>,
     /// The size of the sender's replica, by which a receiver can refuse it at the first chunk.
@@ -25,6 +34,12 @@ pub struct DeltaChunk {
 }
 
 impl DeltaChunk {
+    /// Returns whether the sender has collected tombstones that are newer than the preceding chunk.
+    #[must_use]
+    pub fn follows_collection(&self) -> bool {
+        self.after.as_ref().is_some_and(|(version, _)| *version < self.partial_delta.gc)
+    }
+
     /// Returns the position after this chunk, or `None` if it is the last one.
     #[must_use]
     pub fn end(&self) -> Option<ChunkCursor> {

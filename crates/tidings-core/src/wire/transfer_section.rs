@@ -3,11 +3,12 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Reader, WireError, Writer, field_codecs};
 use crate::types::delta::{Delta, DeltaSpan};
-use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk};
+use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk, MAX_CATCH_UP_BYTES};
 use crate::types::key_value::Key;
 use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
@@ -196,6 +197,12 @@ fn write_chunk(out: &mut Writer, chunk: &DeltaChunk) {
     write_optional_key(out, chunk.last_key.as_ref());
     out.write_varint(chunk.replica_size.keys as u64);
     out.write_varint(chunk.replica_size.bytes as u64);
+    if chunk.follows_collection() {
+        for key in &chunk.unchanged_keys {
+            write_optional_key(out, Some(key));
+        }
+        write_optional_key(out, None);
+    }
 }
 
 /// Reads the fields that follow a chunk's delta.
@@ -212,13 +219,29 @@ fn read_chunk_bounds(reader: &mut Reader<'_>, mut partial_delta: Delta) -> Resul
     let is_in_range = |key: &Key| last_key.as_ref().is_none_or(|last_key| key <= last_key);
     let is_valid = !matches!(partial_delta.span, DeltaSpan::Forgotten(_))
         && partial_delta.entries.iter().all(|(key, _)| is_in_range(key))
-        && after.as_ref().is_none_or(|(version, key)| {
-            (partial_delta.gc..=partial_delta.through).contains(version) && is_in_range(key)
-        });
+        && after.as_ref().is_none_or(|(version, key)| *version <= partial_delta.through && is_in_range(key));
     if !is_valid {
         return Err(WireError::Malformed("a chunk that contradicts its bounds"));
     }
-    Ok(DeltaChunk { partial_delta, after, last_key, replica_size })
+    let mut chunk =
+        DeltaChunk { partial_delta, after, unchanged_keys: BTreeSet::new(), last_key, replica_size };
+    if chunk.follows_collection() {
+        chunk.unchanged_keys = read_unchanged_keys(reader)?;
+    }
+    Ok(chunk)
+}
+
+fn read_unchanged_keys(reader: &mut Reader<'_>) -> Result<BTreeSet<Key>, WireError> {
+    let mut keys = BTreeSet::new();
+    let mut len = 0;
+    while let Some(key) = read_optional_key(reader)? {
+        len += key.as_str().len();
+        if len > MAX_CATCH_UP_BYTES || keys.last().is_some_and(|previous| *previous >= key) {
+            return Err(WireError::Malformed("unchanged keys that are too many or out of order"));
+        }
+        keys.insert(key);
+    }
+    Ok(keys)
 }
 
 fn write_optional_key(out: &mut Writer, key: Option<&Key>) {

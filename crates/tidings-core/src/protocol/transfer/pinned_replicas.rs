@@ -1,6 +1,6 @@
 //! Keeps replicas as they were when their first chunk was sent.
 //!
-//! Chunks of the current replica would have to repeat every overwritten key, and start again after every
+//! Chunks of the current replica would have to repeat every overwritten key, and list all earlier keys after every
 //! collection. Over a slow link, a busy owner's state would then never be complete.
 
 use std::time::Duration;

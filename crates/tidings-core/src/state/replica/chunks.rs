@@ -2,16 +2,12 @@
 
 use super::{Replica, encoded_entries_len};
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
-use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk};
+use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk, MAX_CATCH_UP_BYTES};
 use crate::types::key_value::{Entry, Key};
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::{Revision, Version};
 use crate::wire::size;
-
-/// The most bytes that a chunk spends on updating keys that an earlier source has sent. These updates cannot
-/// be divided, so beyond this limit the transfer starts again.
-const MAX_CATCH_UP_BYTES: usize = 128 << 10;
 
 impl Replica {
     /// Builds the next chunk for a peer at `peer_revision`, or returns `None` if the peer lacks nothing.
@@ -38,9 +34,7 @@ impl Replica {
         let can_continue = |cursor: &&ChunkCursor| {
             (cursor.owner, cursor.generation, cursor.base) == (owner, self.generation, base)
                 && (base..=through).contains(&cursor.through)
-                && (self.gc_version <= cursor.through || planted!(ContinuesShadowAcrossCollection))
-                && encoded_entries_len(self.writes_behind(cursor, through), MAX_CATCH_UP_BYTES)
-                    <= MAX_CATCH_UP_BYTES
+                && self.catch_up_len(cursor, through) <= MAX_CATCH_UP_BYTES
         };
         let cursor = request.cursors.iter().filter(can_continue).max_by_key(|cursor| &cursor.last_key);
 
@@ -74,7 +68,24 @@ impl Replica {
             entries: entries.iter().map(|&(key, entry)| (key.clone(), entry.to_relative_time(now))).collect(),
         };
         let after = cursor.map(|cursor| (cursor.through, cursor.last_key.clone()));
-        Some(DeltaChunk { partial_delta, after, last_key, replica_size: self.size() })
+        let unchanged_keys =
+            cursor.into_iter().flat_map(|cursor| self.keys_to_confirm(cursor)).cloned().collect();
+        Some(DeltaChunk { partial_delta, after, unchanged_keys, last_key, replica_size: self.size() })
+    }
+
+    /// Returns the bytes that it takes to bring the keys that `cursor` has passed up to `through`.
+    fn catch_up_len(&self, cursor: &ChunkCursor, through: Version) -> usize {
+        let names_len: usize = self.keys_to_confirm(cursor).map(|key| 1 + key.as_str().len()).sum();
+        names_len + encoded_entries_len(self.writes_behind(cursor, through), MAX_CATCH_UP_BYTES)
+    }
+
+    /// Iterates over the unchanged keys that `cursor` has passed, if tombstones no longer show all deletions since.
+    fn keys_to_confirm(&self, cursor: &ChunkCursor) -> impl Iterator<Item = &Key> {
+        self.entries
+            .starting_at_key("")
+            .take_while(|(key, _)| cursor.through < self.gc_version && **key <= cursor.last_key)
+            .filter(|(_, entry)| cursor.base < entry.version && entry.version <= cursor.through)
+            .map(|(key, _)| key)
     }
 
     /// Iterates over the newer writes, up to `through`, to the keys that `cursor` has passed.

@@ -56,6 +56,7 @@ impl ShadowReplica {
     #[must_use]
     pub fn assemble(shadow: Option<Self>, chunk: DeltaChunk, now: Moment) -> Assembly {
         let end = chunk.end().filter(|_| !planted!(SwapsInIncompleteShadow));
+        let lacks_tombstones = chunk.follows_collection() && !planted!(ContinuesShadowAcrossCollection);
         let mut delta = chunk.partial_delta;
         let mut entries = BTreeMap::new();
         let mut bytes = 0;
@@ -65,8 +66,10 @@ impl ShadowReplica {
             delta.max = delta.max.max(shadow.max);
             entries = shadow.entries;
             bytes = shadow.size.bytes;
-            if *after_key < shadow.cursor.last_key {
-                entries.retain(|key, _| key <= after_key);
+            if *after_key < shadow.cursor.last_key || lacks_tombstones {
+                entries.retain(|key, _| {
+                    key <= after_key && (!lacks_tombstones || chunk.unchanged_keys.contains(key))
+                });
                 bytes = entries.iter().map(|(key, entry)| key_value_bytes(key, entry.value.as_ref())).sum();
             }
         }

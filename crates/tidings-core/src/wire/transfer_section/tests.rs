@@ -61,6 +61,10 @@ fn sections_encode_to_and_decode_from_the_golden_bytes() {
     let codec = MessageCodec::new("golden");
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ");
     let [first_chunk, last_chunk] = chunks("v").map(chunk_frame);
+    let [_, mut after_collection] = chunks("v");
+    after_collection.partial_delta.gc = Version(3);
+    after_collection.after = Some((Version(2), Key::new("a").unwrap()));
+    after_collection.unchanged_keys.insert(Key::new("a").unwrap());
     let [fetch, fetch_pieces] = requests(1);
     let progress = Progress { fetch: FETCH, bytes: 70_000, is_complete: false };
     for (name, envelope) in [
@@ -68,6 +72,7 @@ fn sections_encode_to_and_decode_from_the_golden_bytes() {
         ("fetch_pieces", fetch_pieces),
         ("first_chunk", first_chunk),
         ("last_chunk", last_chunk),
+        ("chunk_after_collection", chunk_frame(after_collection)),
         ("progress", response(TransferSection::Progress(progress))),
         ("wait", response(TransferSection::Wait { fetch: FETCH, delay: Duration::from_secs(2) })),
         ("congested", response(TransferSection::Congested)),
@@ -96,9 +101,10 @@ fn sections_out_of_bounds_are_malformed() {
     let codec = MessageCodec::new("golden");
     let [first, last] = chunks("v");
     let after = |version, key| Some((Version(version), Key::new(key).unwrap()));
+    let too_many_keys = (0..20_000).map(|index| Key::new(&format!("{index:08}")).unwrap()).collect();
     let chunks = [
         DeltaChunk { last_key: first.last_key.clone(), ..last.clone() },
-        DeltaChunk { after: after(1, "a"), ..last.clone() },
+        DeltaChunk { after: after(1, "a"), unchanged_keys: too_many_keys, ..last.clone() },
         DeltaChunk { after: after(4, "a"), ..last },
         DeltaChunk { after: after(3, "b"), ..first },
     ];

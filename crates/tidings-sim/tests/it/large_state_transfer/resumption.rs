@@ -213,6 +213,31 @@ fn owner_that_keeps_restarting_does_not_prevent_a_join() {
 }
 
 #[test]
+fn reset_survives_collections_while_its_only_source_keeps_restarting() {
+    assert_runs_within(3 * MINUTE, |sim| {
+        let nodes = start_cluster(sim, 3, &Config { grace: 2 * SECOND, ..durable_config() });
+        let nodes @ [owner, relay, viewer] = nodes.try_into().unwrap();
+        write_values(sim, owner, 100, 10_000);
+        sim.set(owner, "early", "x");
+        sim.run(10 * SECOND);
+        sim.network.limit_bandwidth(Links::ToAny([viewer].into()), kbit_per_second(256));
+        sim.network.cut(owner, viewer);
+        sim.network.cut(viewer, owner);
+        restart_with_marker(sim, owner);
+        let time = time_until_marker(sim, nodes, |sim, second| {
+            leave_a_tombstone(sim, owner, second);
+            if second == 8 {
+                sim.delete(owner, "early");
+            } else if second.is_multiple_of(15) {
+                restart_with_marker(sim, relay);
+            }
+        });
+        assert_eq!(sim.value(viewer, owner, "early"), None);
+        time
+    });
+}
+
+#[test]
 fn backlog_of_a_busy_owner_does_not_wait_for_a_stalled_stream() {
     assert_runs_within(2 * SECOND, |sim| {
         sim.network.streams = StreamFault::Stalled;

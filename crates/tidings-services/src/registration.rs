@@ -84,6 +84,11 @@ pub struct Registration {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drained_process: Option<serde_json::Value>,
+    /// The IDs of the TTL checks that expired although an agent was waiting for heartbeats all the time. `None`
+    /// if no check lacks a heartbeat, and before release 0.1.3.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expired_ttls: Option<Vec<String>>,
 }
 
 /// The health of a service instance, as reported by its node.
@@ -153,6 +158,7 @@ impl Registration {
             checked: None,
             consul: None,
             drained_process: None,
+            expired_ttls: None,
         }
     }
 

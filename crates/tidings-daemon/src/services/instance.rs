@@ -16,12 +16,12 @@ use crate::services::local_instance::{
     CheckDefinitions, InstanceKey, LocalInstance, RegistrationSource, host_not_found_reason,
 };
 use crate::services::restart_record::{PassingCheck, RestartRecord};
-use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
+use crate::services::ttl_heartbeat::{NATIVE_CHECK_ID, TtlHeartbeat, TtlHeartbeatState};
 use checks::Checks;
 use drain::Drain;
 use hostname::HostnameState;
 use task::{Timer, take_if_finished};
-use unheard_ttls::{NATIVE_CHECK_ID, UnheardTtls};
+use unheard_ttls::UnheardTtls;
 
 mod checks;
 mod consul;
@@ -101,8 +101,9 @@ impl InstanceState {
         let carried = record.health_of(&instance);
         let mut state = Self::new(instance, is_node_in_maintenance, now);
         state.checks.carry_over(carried, now);
-        if !record.expired.contains(&state.key()) {
-            state.unheard_ttls = UnheardTtls::new(&state.checks, now);
+        state.unheard_ttls = UnheardTtls::new(&state.checks, now);
+        for check_id in record.expired.get(&state.key()).into_iter().flatten() {
+            state.unheard_ttls.remove(check_id);
         }
         if let Some(hostname) = &mut state.hostname
             && !record.resolved.contains(&state.instance.key())
@@ -190,7 +191,9 @@ impl InstanceState {
     fn handle(&mut self, now: Now, event: impl FnOnce(&mut Self, &mut Effects)) -> Effects {
         let mut effects = Effects::default();
         let was_protected = self.is_protected_from_removal();
+        let expiries = self.unheard_ttls.observed_expiries(&self.checks);
         event(self, &mut effects);
+        effects.should_publish |= expiries != self.unheard_ttls.observed_expiries(&self.checks);
         self.adopt_checked_address(&mut effects);
         self.end_drain_after_restart(now, &mut effects);
         self.checks.schedule_probes(self.drain.is_some(), now);
@@ -254,7 +257,7 @@ impl InstanceState {
             {
                 let reported = TtlHeartbeatState::reporting(state.instance.registration.health);
                 check.record_heartbeat(TtlHeartbeat { at_ms: now.unix_ms, state: reported }, now, effects);
-                state.unheard_ttls.on_heartbeat(NATIVE_CHECK_ID);
+                state.unheard_ttls.remove(NATIVE_CHECK_ID);
                 state.end_drain_after_result(was_down, now, effects);
             }
             // This repairs a key that was changed outside the registry.
@@ -342,6 +345,7 @@ impl InstanceState {
             truncate_to_bytes(&reason.replace(char::is_control, " "), MAX_REASON_BYTES).to_owned()
         });
         self.checks.describe_in(&mut registration);
+        registration.expired_ttls = self.unheard_ttls.observed_expiries(&self.checks);
         registration
     }
 
@@ -414,7 +418,7 @@ impl InstanceState {
             let was_down = state.is_known_down();
             let Checks::Consul(checks) = &mut state.checks else { return };
             checks.on_heartbeat(check_id, status, output, now, effects);
-            state.unheard_ttls.on_heartbeat(check_id);
+            state.unheard_ttls.remove(check_id);
             state.end_drain_after_result(was_down, now, effects);
         })
     }

@@ -5,13 +5,14 @@
 //! because it is void after a reboot anyway. A missing or damaged file only means that instances are failing until
 //! their first check.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use tidings::services::Registration;
 use tidings_api::timestamps::saturating_millis;
 use tidings_consul::Status;
 
@@ -37,9 +38,9 @@ pub(super) struct RestartRecord {
     /// The instances whose host names resolved in time for that agent's start. The others have their saved addresses.
     #[serde(skip)]
     pub(super) resolved: BTreeSet<InstanceKey>,
-    /// The instances whose TTL had already expired when they were saved.
+    /// The IDs of the TTL checks that an earlier run has seen expire.
     #[serde(skip)]
-    pub(super) expired: BTreeSet<InstanceKey>,
+    pub(super) expired: BTreeMap<InstanceKey, Vec<String>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -109,13 +110,17 @@ impl RestartRecord {
             instances,
             patience: Duration::ZERO,
             resolved: BTreeSet::new(),
-            expired: BTreeSet::new(),
+            expired: BTreeMap::new(),
         }
     }
 
-    /// Notes which of the `saved` instances were silent before the agent's downtime.
-    pub(super) fn note_expired_ttls(&mut self, saved: &[LocalInstance]) {
-        self.expired = saved.iter().filter(|saved| saved.has_expired_ttl()).map(LocalInstance::key).collect();
+    /// Notes the expiries that an instance's last key reports, unless the instance was `saved` with a later heartbeat.
+    pub(super) fn note_expired_ttls(&mut self, saved: &LocalInstance, published: &Registration) {
+        // Earlier releases give a reason, but do not say which expiries they saw.
+        let is_reported = |id: &String| {
+            published.expired_ttls.as_ref().map_or(published.reason.is_some(), |ids| ids.contains(id))
+        };
+        self.expired.insert(saved.key(), saved.silent_check_ids().into_iter().filter(is_reported).collect());
     }
 
     pub(super) fn with_start_time(self, started_at_ms: u64) -> Self {

@@ -24,10 +24,7 @@ use crate::services::instance::InstanceState;
 use crate::services::local_instance::{CheckDefinitions, InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::now;
-
-/// The output recorded for a Consul check while the Consul API is disabled.
-const SUSPENDED_CHECK_OUTPUT: &str =
-    "the agent was restarted without Consul's API, so this check does not run";
+use crate::services::ttl_heartbeat::SUSPENDED_CHECK_OUTPUT;
 
 /// The configured and the saved service instances, merged and ready to start the registry with.
 #[derive(Debug)]
@@ -90,7 +87,6 @@ impl StartupInstances {
         if let Some(path) = &self.restart_record_path {
             let resolved = std::mem::take(&mut self.restart_record.resolved);
             self.restart_record = RestartRecord::load(path).with_patience(patience).with_resolved(resolved);
-            self.restart_record.note_expired_ttls(&self.instances);
         }
     }
 
@@ -131,6 +127,9 @@ impl StartupInstances {
         for instance in saved.iter_mut().chain(unsaved) {
             if let Some(published) = published(instance) {
                 instance.keep_withdrawal(&published);
+                if !are_keys_newer || published.expired_ttls.is_some() {
+                    self.restart_record.note_expired_ttls(instance, &published);
+                }
             }
         }
         let configured = std::mem::take(&mut self.configured);

@@ -8,11 +8,33 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings::services::Health;
 use tidings_api::timestamps::saturating_millis;
+use tidings_consul::{Check, Instance, Status};
 
 use crate::services::health_check::CheckError;
 
 /// The output of a Consul TTL check whose saved heartbeat no longer proves anything.
 pub(super) const NO_HEARTBEAT_OUTPUT: &str = "no heartbeat since the agent started";
+
+/// The output recorded for a Consul check while the Consul API is disabled.
+pub(super) const SUSPENDED_CHECK_OUTPUT: &str =
+    "the agent was restarted without Consul's API, so this check does not run";
+
+/// Stands for an instance's native check, which has no ID.
+pub(super) const NATIVE_CHECK_ID: &str = "ttl";
+
+/// Returns the IDs of the checks that lack a heartbeat, given a `native` check's last one or a `consul` instance.
+pub(super) fn silent_check_ids(native: Option<TtlHeartbeat>, consul: Option<&Instance>) -> Vec<String> {
+    let native_id = native.is_some_and(TtlHeartbeat::is_missed).then(|| NATIVE_CHECK_ID.to_owned());
+    let consul_checks = consul.into_iter().flat_map(Instance::checks).filter(|check| is_silent(check));
+    consul_checks.map(|check| check.id.clone()).chain(native_id).collect()
+}
+
+/// Returns whether a Consul check is failing for lack of a heartbeat.
+pub(super) fn is_silent(check: &Check) -> bool {
+    check.is_ttl()
+        && check.status == Status::Critical
+        && (check.output.starts_with(Check::TTL_EXPIRED) || check.output == NO_HEARTBEAT_OUTPUT)
+}
 
 /// The time and the state of an instance's last TTL heartbeat, or the time at which its TTL expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

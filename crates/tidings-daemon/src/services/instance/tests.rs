@@ -202,7 +202,7 @@ impl Fixture {
     /// Restarts the agent with what was saved.
     fn restart_agent(&mut self) {
         let mut record = RestartRecord::default();
-        record.note_expired_ttls(std::slice::from_ref(&self.saved));
+        record.note_expired_ttls(&self.saved, &self.published);
         self.saved.expire_overdue_ttl_checks(self.now.unix_ms, false);
         self.state = InstanceState::restored(self.saved.clone(), &record, false, self.now);
         self.published = self.state.registration();

@@ -4,14 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use tidings_consul::{Check, Status};
+use tidings_consul::Status;
 
 use super::checks::Checks;
 use super::task::{Now, Task, TaskId, Timer, Work};
-use crate::services::ttl_heartbeat::{NO_HEARTBEAT_OUTPUT, TtlHeartbeat};
-
-/// Stands for an instance's native check, which has no ID.
-pub(super) const NATIVE_CHECK_ID: &str = "";
+use crate::services::ttl_heartbeat::{
+    NATIVE_CHECK_ID, SUSPENDED_CHECK_OUTPUT, TtlHeartbeat, is_silent, silent_check_ids,
+};
 
 /// The TTL checks that have had neither a heartbeat nor a whole TTL since the agent started, by ID.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +30,7 @@ impl UnheardTtls {
         Self(ttls.into_iter().map(|(id, ttl)| (id.to_owned(), Timer::after(ttl, now))).collect())
     }
 
-    pub(super) fn on_heartbeat(&mut self, check_id: &str) {
+    pub(super) fn remove(&mut self, check_id: &str) {
         self.0.remove(check_id);
     }
 
@@ -46,6 +45,18 @@ impl UnheardTtls {
         self.0.values().map(|timer| timer.task(Work::Expire))
     }
 
+    /// Returns the IDs of the checks that have been silent for a whole TTL while an agent was running. They are
+    /// published, because a key is saved even if the disk is full.
+    pub(super) fn observed_expiries(&self, checks: &Checks) -> Option<Vec<String>> {
+        let silent_ids = match checks {
+            Checks::None => Vec::new(),
+            Checks::Native(check) => silent_check_ids(check.last_heartbeat, None),
+            Checks::Consul(checks) => silent_check_ids(None, Some(checks.instance())),
+        };
+        (!silent_ids.is_empty())
+            .then(|| silent_ids.into_iter().filter(|id| !self.0.contains_key(id)).collect())
+    }
+
     /// Returns whether any of `checks` is failing for a reason other than the agent's restart.
     pub(super) fn is_known_down(&self, checks: &Checks) -> bool {
         match checks {
@@ -55,9 +66,9 @@ impl UnheardTtls {
                 checks.is_down() && !(is_silent && self.0.contains_key(NATIVE_CHECK_ID))
             }
             Checks::Consul(checks) => checks.instance().checks().iter().any(|check| {
-                let is_silent =
-                    check.output.starts_with(Check::TTL_EXPIRED) || check.output == NO_HEARTBEAT_OUTPUT;
-                let is_unknown = check.awaits_recheck() || is_silent && self.0.contains_key(&check.id);
+                let is_unknown = check.awaits_recheck()
+                    || check.output == SUSPENDED_CHECK_OUTPUT
+                    || is_silent(check) && self.0.contains_key(&check.id);
                 check.status == Status::Critical && !is_unknown
             }),
         }

@@ -270,6 +270,7 @@ impl ServiceRegistry {
 fn strip_health_details(registration: &Registration) -> Registration {
     let mut stripped = registration.clone();
     stripped.reason = None;
+    stripped.expired_ttls = None;
     let checks = stripped.consul.as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
     // Each check is `[id, name, status, output]`.
     for output in checks.into_iter().flatten().filter_map(|check| check.get_mut(3)) {

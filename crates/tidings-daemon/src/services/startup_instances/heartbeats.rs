@@ -5,13 +5,26 @@ use tidings_consul::{Check, Status};
 
 use crate::services::local_instance::{CheckDefinitions, LocalInstance};
 use crate::services::restart_record::RestartRecord;
-use crate::services::ttl_heartbeat::NO_HEARTBEAT_OUTPUT;
+use crate::services::ttl_heartbeat::{
+    NO_HEARTBEAT_OUTPUT, TtlHeartbeat, TtlHeartbeatState, silent_check_ids,
+};
 
 impl LocalInstance {
-    pub(in crate::services) fn has_expired_ttl(&self) -> bool {
-        let has_expired = |check: &Check| check.is_ttl() && check.output.starts_with(Check::TTL_EXPIRED);
-        self.last_ttl_heartbeat().is_some_and(|(_, heartbeat)| heartbeat.is_missed())
-            || self.consul_instance().is_some_and(|consul| consul.checks().iter().any(has_expired))
+    pub(in crate::services) fn silent_check_ids(&self) -> Vec<String> {
+        silent_check_ids(self.last_ttl_heartbeat().map(|(_, heartbeat)| heartbeat), self.consul_instance())
+    }
+
+    /// Expires the TTL check `check_id`, whatever its saved heartbeat says.
+    pub(super) fn expire_ttl(&mut self, check_id: &str, now_ms: u64) {
+        match &mut self.checks {
+            CheckDefinitions::Native { schedule, last_heartbeat } if schedule.ttl().is_some() => {
+                *last_heartbeat = Some(TtlHeartbeat { at_ms: now_ms, state: TtlHeartbeatState::Missed });
+            }
+            CheckDefinitions::Consul(consul) => {
+                consul.record_check_result(check_id, Status::Critical, Check::TTL_EXPIRED, now_ms);
+            }
+            CheckDefinitions::Native { .. } | CheckDefinitions::None => {}
+        }
     }
 
     /// Makes the TTL checks fail until their next heartbeat, because the saved one no longer proves anything.

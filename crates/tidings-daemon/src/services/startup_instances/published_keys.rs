@@ -4,6 +4,7 @@
 //! instances, for example after the disk was full.
 
 use tidings::services::{Health, Registration};
+use tidings_api::timestamps::unix_time_ms;
 
 use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
@@ -27,7 +28,7 @@ impl LocalInstance {
 
     /// Follows `published`, which is known to be at least as new. Returns `false` if the instance was deregistered
     /// or replaced. An instance from the configuration file is registered at each start, so it always stays.
-    pub(super) fn follow_newer_key(&mut self, published: Option<&Registration>) -> bool {
+    pub(in crate::services) fn follow_newer_key(&mut self, published: Option<&Registration>) -> bool {
         let saved = self.initial_registration();
         let is_same = |key: &&Registration| {
             self.has_address_of(key)
@@ -39,6 +40,11 @@ impl LocalInstance {
         };
         self.set_maintenance(is_in_maintenance(published));
         self.drain_state.take_if(|_| !published.is_drained());
+        for check_id in published.expired_ttls.iter().flatten() {
+            if !self.silent_check_ids().contains(check_id) {
+                self.expire_ttl(check_id, unix_time_ms());
+            }
+        }
         if published.health == Health::Failing {
             self.forget_heartbeats();
             if self.checks == CheckDefinitions::None {

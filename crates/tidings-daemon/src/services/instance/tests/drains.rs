@@ -1,6 +1,7 @@
 //! The rules that end a drain.
 
 use super::*;
+use crate::services::ttl_heartbeat::SUSPENDED_CHECK_OUTPUT;
 
 #[test]
 fn drain_probes_at_once_and_then_five_times_as_often() {
@@ -79,6 +80,66 @@ fn drain_right_after_an_outage_of_the_agent_outlasts_a_heartbeat() {
         web.drain();
         web.succeed();
         assert_eq!(web.shown(), Drained, "{api:?}");
+    }
+}
+
+#[test]
+fn second_restart_of_the_agent_does_not_change_what_an_expiry_means() {
+    for api in BOTH_APIS {
+        for (silence_secs, expected) in [(0, Drained), (59, Drained), (61, Live)] {
+            let mut web = Fixture::live(api, Ttl(60));
+            web.now.unix_ms += 90_000;
+            web.restart_agent();
+            web.advance(seconds(silence_secs));
+            web.restart_agent();
+            web.drain();
+            web.succeed();
+            assert_eq!(web.shown(), expected, "{api:?} after {silence_secs} s");
+        }
+    }
+}
+
+#[test]
+fn drain_after_a_full_disk_goes_by_the_last_published_expiry() {
+    for api in BOTH_APIS {
+        let live = Fixture::live(api, Ttl(60));
+        let mut expired = live.clone();
+        expired.advance(seconds(61));
+        for (outdated, latest, expected) in [(&expired, &live, Drained), (&live, &expired, Live)] {
+            let mut web = Fixture { saved: outdated.saved.clone(), ..latest.clone() };
+            assert!(web.saved.follow_newer_key(Some(&web.published)));
+            web.restart_agent();
+            web.drain();
+            web.succeed();
+            assert_eq!(web.shown(), expected, "{api:?}");
+        }
+    }
+}
+
+#[test]
+fn expiry_before_an_upgrade_still_counts_for_a_drain() {
+    for api in BOTH_APIS {
+        let mut web = Fixture::live(api, Ttl(60));
+        web.advance(seconds(61));
+        web.published.expired_ttls = None;
+        web.restart_agent();
+        web.drain();
+        web.succeed();
+        assert_eq!(web.shown(), Live, "{api:?}");
+    }
+}
+
+#[test]
+fn run_without_the_consul_api_does_not_count_as_a_failure_for_a_drain() {
+    for (silence_secs, expected) in [(0, Drained), (61, Live)] {
+        let mut web = Fixture::live(Api::Consul, Ttl(60));
+        let CheckDefinitions::Consul(consul) = &mut web.saved.checks else { unreachable!() };
+        consul.record_check_result("service:1", Status::Critical, SUSPENDED_CHECK_OUTPUT, web.now.unix_ms);
+        web.restart_agent();
+        web.drain();
+        web.advance(seconds(silence_secs));
+        web.succeed();
+        assert_eq!(web.shown(), expected, "after {silence_secs} s");
     }
 }
 

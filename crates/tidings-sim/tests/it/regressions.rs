@@ -72,6 +72,7 @@ regression_tests! {
     local_subscriber_gets_messages_after_a_clock_rollback: "local-subscriber-gets-messages-after-a-clock-rollback";
     subscriber_does_not_wait_for_an_abandoned_generation: "subscriber-does-not-wait-for-an-abandoned-generation";
     reused_generation_loses_no_publication: "reused-generation-loses-no-publication";
+    later_isolation_does_not_delay_a_verdict: "later-isolation-does-not-delay-a-verdict";
     last_node_in_push_mode_detects_all_crashes: "last-node-in-push-mode-detects-all-crashes";
     checker_allows_a_round_and_a_new_incarnation_in_one_call: "checker-allows-a-round-and-a-new-incarnation-in-one-call";
     no_gap_when_the_first_part_omits_how_an_incarnation_ended: "no-gap-when-the-first-part-omits-how-an-incarnation-ended";

@@ -4,6 +4,7 @@
 //! node marks no individual node as unreachable. If the isolation lasts, it marks all of them together.
 
 use crate::protocol::failure::detection::FailureDetection;
+use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
 use crate::state::suspicion::MAX_REPORTED_FAILURES;
@@ -85,20 +86,29 @@ impl FailureDetection<'_> {
     /// Marks all other nodes as unreachable if this node has been isolated for
     /// [`ISOLATION_TIMEOUT_INTERVALS`]. Nodes that recovered recently are exempt (flap damping). An overloaded
     /// node waits, because it has not searched for peers that are still running.
+    ///
+    /// For a node that stopped responding before the isolation, the time counts from its first failed probe.
     fn mark_all_unreachable_if_isolated(&mut self) {
         let timeout = ISOLATION_TIMEOUT_INTERVALS * self.config.interval + self.config.excused_silence();
         let time_without_messages = self.now.moment.since(self.detector.recent_contacts.last_message_at());
-        if time_without_messages < timeout
+        if time_without_messages < SILENCE_THRESHOLD_INTERVALS * self.config.interval
             || self.detector.are_verdicts_suspended(self.now.moment)
             || self.detector.local_health.backoff_level() > 0
         {
             return;
         }
-        if self.rules().isolation_duration() < timeout && !self.rules().are_all_peers_silent() {
+        if self.rules().isolation_duration().is_zero() && !self.rules().are_all_peers_silent() {
             return;
         }
         let last_message_at = self.detector.recent_contacts.last_message_at();
         for id in self.cluster.live_members().to_vec() {
+            let own_suspicion =
+                self.rules().suspicion(id).filter(|suspicion| suspicion.own_failed_probes > 0);
+            let silent_since = own_suspicion
+                .map_or(last_message_at, |suspicion| suspicion.first_failure_at.min(last_message_at));
+            if self.now.moment.since(silent_since) < timeout {
+                continue;
+            }
             if self.rules().is_flap_damped(id, self.last_contact_at(id)) {
                 self.begin_outage(id, last_message_at, true);
                 continue;

@@ -300,8 +300,26 @@ fn keepers_of_an_overgrown_map_resign_but_go_on_serving() {
 }
 
 #[test]
+fn crash_of_two_first_writers_does_not_block_their_peers() {
+    let (mut sim, nodes) = start(4, &config());
+    set(&mut sim, nodes[2], "color", "red");
+    set(&mut sim, nodes[3], "size", "9");
+    sim.run(SECOND / 25);
+    sim.crash(nodes[2]);
+    sim.crash(nodes[3]);
+    sim.run(MINUTE);
+    assert_eq!(get(&sim, nodes[0], "shape"), Ok(None));
+}
+
+#[test]
 fn map_adds_no_traffic_at_rest() {
-    let (mut sim, nodes) = start(10, &config());
+    let mut sim = Simulation::new(1);
+    sim.enable_shared_keys();
+    // All nodes are seeds, because the random extra exchanges with a seed would vary by more than the tolerance.
+    let nodes: Vec<_> = (0..10).map(NodeIndex).collect();
+    for node in &nodes {
+        sim.start(&format!("node-{}", node.0), config(), &nodes);
+    }
     let bytes_at_rest = |sim: &mut Simulation| {
         sim.run(2 * MINUTE);
         let before = sim.counts().bytes;

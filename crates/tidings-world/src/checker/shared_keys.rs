@@ -132,7 +132,12 @@ impl SharedOracle {
 fn known_holders(core: &Gossiper) -> impl Iterator<Item = (NodeId, Generation)> {
     core.node_ids().iter().filter_map(|&id| {
         let replica = core.replica(id)?;
-        replica.entry(HOLDER_KEY).map(|_| (id, replica.generation()))
+        // Unconfirmed first writes may be lost with their node (guarantee 9).
+        let is_provisional =
+            replica.entry(HOLDER_KEY)?.value.as_ref().is_some_and(|mark| mark.starts_with(&[1]));
+        let is_awaited =
+            !is_provisional || core.member_state(id).is_none_or(|state| state == MemberState::Live);
+        is_awaited.then(|| (id, replica.generation()))
     })
 }
 

@@ -79,6 +79,25 @@ async fn first_writer_can_leave_at_once() -> Result<(), Error> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn loss_of_the_first_writer_does_not_block_its_peers() -> Result<(), Error> {
+    for delay_ms in [0, 2, 5, 10, 20, 40, 80] {
+        let network = Network::new();
+        let ann = builder("ann", &network).start().await?;
+        let bob = builder("bob", &network).seeds(["ann"]).start().await?;
+        sleep(MINUTE).await;
+        bob.shared()?.set("color", "red").await?;
+        sleep(Duration::from_millis(delay_ms)).await;
+        network.cut(["ann"], ["bob"]);
+        sleep(MINUTE).await;
+        ann.shared()?.set("size", "9").await?;
+        network.heal();
+        sleep(MINUTE).await;
+        assert_eq!(ann.shared()?.get("color").await?.unwrap().value(), b"red", "after {delay_ms} ms");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_leave_does_not_strand_a_keeper() -> Result<(), Error> {
     let network = Network::new();
     let (ann, _bob) = start_pair(&network).await?;

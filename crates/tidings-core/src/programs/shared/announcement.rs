@@ -14,8 +14,15 @@ pub(super) const ENDORSEMENTS_KEY: &str = "tidings/map/endorsed";
 pub(super) struct Announcement {
     /// `None` if the node has departed, or only relays the map.
     pub header: Option<Header>,
-    pub is_holder: bool,
+    pub mark: Option<Mark>,
     pub seal: Option<Seal>,
+}
+
+/// The entry by which a node says that it is a holder.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Mark {
+    /// Whether the node has only a cluster's first writes, which its peers have yet to confirm.
+    pub is_provisional: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +45,7 @@ impl Announcement {
     pub(super) fn read(replica: &Replica) -> Self {
         Self {
             header: published_value(replica, HEADER_KEY).and_then(Header::decode),
-            is_holder: published_value(replica, Key::SHARED_HOLDER_KEY).is_some(),
+            mark: published_value(replica, Key::SHARED_HOLDER_KEY).map(Mark::decode),
             seal: published_value(replica, SEAL_KEY).and_then(Seal::decode),
         }
     }
@@ -57,6 +64,16 @@ impl Header {
     fn decode(value: &Value) -> Option<Self> {
         let flags = value.first()?;
         Some(Self { has_disk: flags & 1 != 0, is_keeper: flags & 2 != 0, is_available: flags & 4 != 0 })
+    }
+}
+
+impl Mark {
+    pub(super) fn encode(self) -> Value {
+        [u8::from(self.is_provisional)].into()
+    }
+
+    fn decode(value: &Value) -> Self {
+        Self { is_provisional: value.first().is_some_and(|flags| flags & 1 != 0) }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::Participant;
-use super::announcement::{ENDORSEMENTS_KEY, HEADER_KEY, SEAL_KEY, Seal};
+use super::announcement::{ENDORSEMENTS_KEY, HEADER_KEY, Mark, SEAL_KEY, Seal};
 use super::map::SharedMap;
 use super::record::{entry_checksum, published_value};
 use crate::state::owner::WriteBatch;
@@ -132,7 +132,7 @@ impl Participant {
     pub(super) fn role_write(&self, own: &Replica, now: Moment) -> WriteBatch {
         let entries = [
             (HEADER_KEY, Some(self.header(now).encode())),
-            (Key::SHARED_HOLDER_KEY, self.readiness.is_holder().then(|| Value::from(b""))),
+            (Key::SHARED_HOLDER_KEY, self.readiness.mark().map(Mark::encode)),
             (ENDORSEMENTS_KEY, self.endorsements.encode()),
             (SEAL_KEY, self.publisher.seal()),
         ];

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::SharedRecord;
-use super::announcement::{Incarnation, endorses, incarnation};
+use super::announcement::{Incarnation, Mark, endorses, incarnation};
 use super::map::SharedMap;
 use super::survey::Survey;
 use crate::protocol::peers::join_progress::JoinStage;
@@ -18,6 +18,7 @@ const MAX_ENDORSEMENTS: usize = 16;
 pub(super) struct Readiness {
     is_ready: bool,
     is_holder: bool,
+    is_provisional: bool,
     /// Whether a saved map could not be loaded, which shows that the cluster is not new.
     has_lost_map: bool,
     /// The map's index when this node became a ready holder.
@@ -31,6 +32,7 @@ impl Readiness {
         Self {
             is_ready: false,
             is_holder,
+            is_provisional: false,
             has_lost_map,
             complete_at: None,
             founder_waits_until: Some(founder_waits_until),
@@ -45,12 +47,19 @@ impl Readiness {
         self.is_holder
     }
 
+    pub(super) fn mark(&self) -> Option<Mark> {
+        self.is_holder.then_some(Mark { is_provisional: self.is_provisional })
+    }
+
     pub(super) fn on_own_write(&mut self) {
+        self.is_provisional |= !self.is_holder;
         self.is_holder = true;
     }
 
     /// Returns whether the readiness has changed. That of a holder is final, unless its map overflows.
     pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_keeper: bool) -> bool {
+        // Without peers, writes are acknowledged unconfirmed, so later nodes have to wait for them.
+        self.is_provisional &= !survey.live.is_empty() && survey.working_keepers().next().is_none();
         let was_ready = self.is_ready;
         self.is_ready =
             !map.has_overflowed && (was_ready && self.is_holder || self.has_whole_map(survey, is_keeper));

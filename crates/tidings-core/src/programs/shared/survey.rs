@@ -17,7 +17,7 @@ pub(super) struct Survey<'a> {
     pub interval: Duration,
     pub join_stage: JoinStage,
     pub live: Vec<Peer<'a>>,
-    /// The holders that are unreachable or have departed.
+    /// The holders that are unreachable or have departed, unless their marks are provisional.
     pub absent_holders: Vec<NodeId>,
     /// Whether this node rejects the state of some node, which may be a holder.
     pub has_rejected_owners: bool,
@@ -42,12 +42,12 @@ impl<'a> Survey<'a> {
     ) -> Self {
         let mut live = Vec::new();
         let mut absent_holders = Vec::new();
-        for (&id, &Announcement { header, is_holder, seal }) in peers {
+        for (&id, &Announcement { header, mark, seal }) in peers {
             let endpoint =
                 cluster.endpoint(id).filter(|_| cluster.member_state(id) == Some(MemberState::Live));
             if let Some((endpoint, header)) = endpoint.zip(header) {
-                live.push(Peer { id, header, is_holder, seal, replica: endpoint.replica() });
-            } else if is_holder {
+                live.push(Peer { id, header, is_holder: mark.is_some(), seal, replica: endpoint.replica() });
+            } else if mark.is_some_and(|mark| !mark.is_provisional) {
                 absent_holders.push(id);
             }
         }

@@ -140,7 +140,7 @@ fn agent_routes() -> Vec<Route> {
         get("/livez", livez, "Liveness probe: returns 200 as long as the agent is responsive")
             .scope(Scope::Probe)
             .returns_json::<OkBody>(),
-        get("/readyz", readyz, "Readiness probe: returns 200 once this node has joined its cluster")
+        get("/readyz", readyz, "Readiness probe: returns 200 unless this agent is starting or stopping")
             .scope(Scope::Probe)
             .returns_json::<OkBody>()
             .may_fail_with(&[NotJoined, NodeLeaving]),

@@ -75,7 +75,7 @@ async fn compare(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut clusters =
         Comparison::start(bench, &[], async |_, program| MeteredCluster::start(program, nodes).await).await;
     // Traffic at rest is so low that the last effects of joining would show in it.
-    sleep(bench.settling_time() * 2).await;
+    sleep(bench.settling_time() * 4).await;
     let mut rows = Vec::new();
     for case in cases {
         bench.report_progress(&format!("real-cost, rate {}, writers {}", case.rate, case.writers));

@@ -1,7 +1,7 @@
 //! Evaluates live nodes with the rule in `verdict`, and drops them from lookups or marks them as unreachable.
 //!
 //! A node that has contact with other nodes decides quickly, because the fault cannot be its own. An isolated
-//! node marks no individual node as unreachable. If the isolation lasts, it marks all of them together.
+//! node holds its verdicts back. If the isolation lasts, it marks all other nodes as unreachable.
 
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;

@@ -74,6 +74,8 @@ pub(super) struct GossipPath {
     pub(super) crash_known: TimeSet,
     /// No packet passes between the two in either direction.
     pub(super) cut: TimeSet,
+    /// No packet passes in at least one direction, so neither can fetch anything from the other.
+    pub(super) blocked: TimeSet,
     /// The owner may be too large for the observer's limits.
     pub(super) maybe_rejected: TimeSet,
     /// The observer reports that it rejects the owner's updates, and its interfaces have had the time to show it.
@@ -145,6 +147,7 @@ impl GossipPath {
                 .move_ends(-SCHEDULING_SECS),
             crash_known: watched_crashes(model, observer, owner),
             cut: cut.intersection(&two_way).move_ends(-SCHEDULING_SECS),
+            blocked: cut.move_ends(-SCHEDULING_SECS),
             maybe_rejected,
             rejected: history
                 .times(Rejecting { observer, owner })

@@ -200,7 +200,7 @@ impl ClusterModel<'_> {
                     .span_at(startup.start)
                     .is_some_and(|process| process.start < startup.start)
                 && !timeline.paused.delay_starts(SCHEDULING_SECS).covers(startup)
-                && !self.path(observer, source).cut.covers(startup)
+                && !self.path(observer, source).blocked.covers(startup)
         };
         self.nodes.keys().copied().filter(|&source| is_possible(source)).collect()
     }

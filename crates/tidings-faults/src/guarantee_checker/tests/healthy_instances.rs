@@ -134,6 +134,17 @@ fn a_new_agent_answers_as_well_as_its_sources() {
 }
 
 #[test]
+fn a_new_agent_cannot_fetch_the_state_across_a_one_way_partition() {
+    let restart = |scenario: Scenario, host| scenario.down(host, ago(20.0, 2.0));
+    let restarted = HOSTS.into_iter().filter(|&host| host != OWNER).fold(Scenario::new(), restart);
+    assert_eq!(restarted.clone().cut_off_one_way(OWNER, since(30.0)).catalog_lists(ABSENT), Accepted);
+    assert_eq!(
+        restarted.cut_off_one_way(OWNER, since(1.5)).catalog_lists(ABSENT),
+        Breaks(ReadyAgentHasFullState)
+    );
+}
+
+#[test]
 fn only_a_new_registration_needs_its_name_to_resolve() {
     let named = Scenario::new()
         .with_instance(|instance| instance.host_names = HostNames::AddressAndCheck)

@@ -24,6 +24,11 @@ use crate::types::time::{Moment, Time};
 use crate::types::version::{Heartbeat, HeartbeatState};
 use crate::wire::message::{Body, Evidence, Push};
 
+/// For how many gossip intervals before it forgets a node this node asks its peers for a later heartbeat.
+const HEARTBEAT_REQUEST_INTERVALS: u32 = 10;
+/// The maximum number of such requests per round.
+const MAX_HEARTBEAT_REQUESTS: u32 = 16;
+
 /// The result of a successful [`Gossiper::remove`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedNode {
@@ -106,10 +111,28 @@ impl Gossiper {
         if self.detector.are_verdicts_suspended(now.moment) {
             return;
         }
-        for id in self.retention_rules().expired_nodes(now.moment) {
+        for id in self.retention_rules().nodes_expiring_within(Duration::ZERO, now.moment) {
             if let Some(certificate) = self.retention_rules().new_death_certificate(id, now.moment) {
                 self.forget_node(now, id, certificate);
             }
+        }
+    }
+
+    /// Asks peers for the last heartbeats of the nodes that are about to be forgotten, if a partition may have hidden
+    /// them. Gossip relays only the heartbeats of live nodes, and the first death certificate applies everywhere, so
+    /// the least informed node would otherwise decide when the whole cluster forgets.
+    pub(super) fn request_last_heartbeats(&mut self, now: Time) {
+        let Some(last_recovery_at) = self.detector.last_recovery_at else { return };
+        let notice = HEARTBEAT_REQUEST_INTERVALS * self.config.interval;
+        let mut heartbeats: Vec<_> =
+            (self.retention_rules().nodes_expiring_within(notice, now.moment).into_iter())
+                .filter_map(|id| Some(self.cluster.endpoint(id)?.heartbeat_entry(id, now.moment)))
+                .filter(|heartbeat| now.moment - heartbeat.age < last_recovery_at)
+                .collect();
+        self.rng.shuffle(&mut heartbeats);
+        heartbeats.truncate(self.detector.local_health.scale_budget(MAX_HEARTBEAT_REQUESTS).max(1) as usize);
+        for heartbeat in heartbeats {
+            self.detection_handler(now).request_later_heartbeat(heartbeat);
         }
     }
 
@@ -236,12 +259,12 @@ pub(super) struct RetentionRules<'a> {
 }
 
 impl RetentionRules<'_> {
-    fn expired_nodes(&self, now: Moment) -> Vec<NodeId> {
+    fn nodes_expiring_within(&self, duration: Duration, now: Moment) -> Vec<NodeId> {
         let absent_members = [MemberState::Unreachable, MemberState::Departed]
             .map(|member_state| self.cluster.members_in(member_state));
-        let is_expired =
-            |id: &NodeId| self.time_until_forgotten(*id, now).is_some_and(|remaining| remaining.is_zero());
-        absent_members.concat().into_iter().filter(is_expired).collect()
+        let is_expiring =
+            |id: &NodeId| self.time_until_forgotten(*id, now).is_some_and(|remaining| remaining <= duration);
+        absent_members.concat().into_iter().filter(is_expiring).collect()
     }
 
     /// Returns the time until node `id` is forgotten, unless a newer heartbeat arrives. Returns `None` if the

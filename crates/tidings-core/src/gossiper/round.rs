@@ -116,6 +116,7 @@ impl Gossiper {
         self.cluster.begin_round();
         self.programs.topics.begin_round(self.cluster.round());
         self.forget_expired_nodes(now);
+        self.request_last_heartbeats(now);
         self.detector.update_heartbeat_rate(&self.config);
         self.schedule.new_node_counts =
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
@@ -441,12 +442,11 @@ impl HeartbeatRelay<'_> {
         let rounds_ahead = short_heartbeat.round.wrapping_sub(known_heartbeat as u16).cast_signed();
         let rounds = u64::try_from(rounds_ahead).ok().filter(|rounds| *rounds > 0)?;
         let heartbeat = Heartbeat(known_heartbeat.checked_add(rounds)?);
-        let heartbeat_entry = HeartbeatEntry {
-            id,
-            generation: endpoint.generation(),
-            heartbeat,
-            age: short_heartbeat.age.to_duration(),
-        };
+        // The sender has rounded the age up. A departed node's last heartbeat may be hours old, and says when the
+        // node is forgotten, so its age is rounded down instead.
+        let age = CompactDuration(short_heartbeat.age.0.saturating_sub(endpoint.has_departed().into()));
+        let heartbeat_entry =
+            HeartbeatEntry { id, generation: endpoint.generation(), heartbeat, age: age.to_duration() };
         (id != self.cluster.local_id()).then_some(heartbeat_entry)
     }
 

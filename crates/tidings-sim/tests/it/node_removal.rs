@@ -177,6 +177,36 @@ fn node_removed_during_a_partition_never_reappears() {
     }
 }
 
+/// The last heartbeat that a cut-off node knows is older than the one that the others know, so its `forget_after`
+/// would end first, and its death certificate would apply to all.
+#[test]
+fn earlier_partition_does_not_make_the_cluster_forget_a_node_early() {
+    for seed in 0..40 {
+        let mut sim = Simulation::new(2_000 + seed);
+        sim.enable_checker();
+        let nodes = start_cluster(&mut sim, 7, &short_forget_after_config());
+        let (gone, survivors) = (nodes[5], &nodes[..5]);
+        sim.network.partition(&nodes[..2], &nodes[2..]);
+        sim.run(40 * SECOND);
+        if seed % 2 == 0 {
+            leave_and_stop(&mut sim, gone);
+        } else {
+            sim.crash(gone);
+        }
+        // An unreachable node stops the short heartbeats, which include those of departed nodes.
+        sim.run(15 * SECOND);
+        if seed % 4 < 2 {
+            sim.crash(nodes[6]);
+        }
+        sim.run(5 * SECOND);
+        sim.network.heal();
+        sim.run(98 * SECOND);
+        assert!(survivors.iter().all(|&node| has_member(&sim, node, gone)), "seed {seed}");
+        run_until_forgotten(&mut sim, survivors, gone, 5 * SECOND);
+        assert!(sim.first_violation().is_none(), "seed {seed}: {:?}", sim.first_violation());
+    }
+}
+
 /// Two hundred nodes join and then crash or leave. All are forgotten, none is resurrected, and the member
 /// table returns to its original size.
 #[test]

@@ -20,6 +20,8 @@ const SLOW_PROBE_INTERVALS: u32 = 5;
 /// searches for surviving nodes by probing those without recent contact. In a small cluster, the number is
 /// one lower.
 const QUIET_PROBING_MIN_SUSPECTS: usize = 3;
+/// The number of gossip intervals after a recovery in which this node probes additional unreachable nodes.
+const EXPECTED_RECOVERY_INTERVALS: u32 = 5;
 
 impl FailureDetection<'_> {
     /// Records that the probe sent to the node `id` at `sent_at` has timed out, and schedules a retry. As
@@ -108,7 +110,8 @@ impl FailureDetection<'_> {
     /// Probes a random unreachable node if another node has recovered recently, because both may have been
     /// affected by the same fault.
     pub(crate) fn probe_unreachable_after_recovery(&mut self) {
-        if self.now.moment < self.detector.expecting_recoveries_until
+        let window = EXPECTED_RECOVERY_INTERVALS * self.config.interval;
+        if self.detector.last_recovery_at.is_some_and(|recovery_at| self.now.moment < recovery_at + window)
             && let Some(&id) = self.rng.pick(self.cluster.members_in(MemberState::Unreachable))
         {
             self.owe_probe(id, self.now.moment);

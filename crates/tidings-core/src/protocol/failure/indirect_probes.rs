@@ -75,6 +75,16 @@ impl FailureDetection<'_> {
         }
     }
 
+    /// Asks a random live peer whether it knows a later heartbeat than `head`. The request is one for an indirect
+    /// probe, because every report on it carries the helper's newest heartbeat.
+    pub(crate) fn request_later_heartbeat(&mut self, head: HeartbeatEntry) {
+        let partners = self.contacts.gossip_partners_in_state(self.cluster, MemberState::Live);
+        if let Some(&helper) = self.rng.pick(&partners) {
+            let evidence = Evidence { head, since: head.age, until: head.age, accusers: Vec::new() };
+            self.send_to_member(helper, Body::Help(evidence));
+        }
+    }
+
     /// Makes the next failed probes repeat the requests that `helper` has forgotten in its restart.
     pub(super) fn ask_restarted_helper_again(&mut self, helper: NodeId) {
         for id in self.detector.troubled.locally_suspected().clone() {

@@ -553,7 +553,8 @@ impl PartnerChooser<'_> {
                     last_heartbeat_at,
                 )
             });
-        let live_partner = drawn_live.copied().map(|id| self.replace_partner_if_suspected(id));
+        let live_partner = self.detection_rules.overdue_partner().or(drawn_live.copied());
+        let live_partner = live_partner.map(|id| self.replace_partner_if_suspected(id));
         self.round_targets.rounds += 1;
         self.round_targets.live += u64::from(partners.live.is_some());
         self.round_targets.unreachable += u64::from(partners.unreachable.is_some());

@@ -102,6 +102,27 @@ fn node_that_keeps_stalling_detects_a_crash_within_twelve_intervals() {
     }
 }
 
+/// Partners are random, so only many runs include one in which nobody draws the lost node for a while. Its late
+/// answers have also raised its peers' probe timeouts.
+#[test]
+fn throttled_node_that_is_cut_off_is_always_omitted_within_six_intervals() {
+    for seed in 0..300 {
+        let (mut sim, nodes) = lan_cluster(seed, 5);
+        let (lost, viewers) = nodes.split_at(2);
+        let throttled = lost[0];
+        let quota = Stalls { stall_millis: 370, period_millis: 430, offset_millis: 0 };
+        quota.run_until(&mut sim, &[throttled], 35 * SECOND, |_| false);
+        assert_eq!(verdict_count(&sim, &nodes, &nodes), 0, "seed {seed}");
+        sim.network.partition(lost, viewers);
+        sim.run(6 * SECOND);
+        let is_omitted_by = |&viewer: &NodeIndex| {
+            member_state(&sim, viewer, throttled) == Some(MemberState::Unreachable)
+                || sim.core(viewer).unresponsive_nodes(sim.moment()).excludes(sim.name(throttled))
+        };
+        assert!(viewers.iter().all(is_omitted_by), "seed {seed}");
+    }
+}
+
 #[test]
 fn dead_nodes_stay_dead_when_a_third_of_150_are_lost_on_busy_hosts() {
     let mut detection_times = Vec::new();

@@ -3,6 +3,7 @@
 //! whether this node is isolated.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::protocol::failure::detector_state::DetectorState;
@@ -36,6 +37,9 @@ const MASS_FAILURE_MIN_SUSPECTS: usize = 16;
 /// The number of gossip intervals without contact after which a peer counts as silent, or this node as
 /// isolated.
 pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
+/// The gossip intervals of silence during which a peer is preferred as a partner. The range ends because a probe that
+/// cannot be sent is neither answered nor missed.
+const OVERDUE_INTERVALS: Range<u32> = 2..4;
 /// The minimum and maximum number of extra probes per round with which a node searches for survivors after a
 /// mass failure. These probes go to live nodes without recent contact.
 pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
@@ -109,6 +113,23 @@ impl<'a> DetectionRules<'a> {
     /// [`SILENCE_THRESHOLD_INTERVALS`].
     pub(super) fn has_frequent_heartbeats(&self) -> bool {
         self.min_heartbeat_interval() <= SILENCE_THRESHOLD_INTERVALS * self.config.interval
+    }
+
+    /// Returns the peer that this node should probe in place of a random one, because its heartbeats are overdue.
+    /// With random partners alone, several rounds can pass before any node probes a failed one.
+    ///
+    /// Silence says little unless every response carries all heartbeats. A peer that has missed the last probe does
+    /// not qualify, because it would take up many rounds if only its link to this node were broken.
+    pub(crate) fn overdue_partner(&self) -> Option<NodeId> {
+        if self.config.mode == Mode::Push || self.cluster.live_members().len() > self.config.heads {
+            return None;
+        }
+        let interval = self.config.interval;
+        let overdue = OVERDUE_INTERVALS.start * interval..OVERDUE_INTERVALS.end * interval;
+        let is_candidate = |id: &NodeId| {
+            overdue.contains(&self.silence(*id)) && self.contacts.wrong_address_hints(*id).missed_answers == 0
+        };
+        self.live_gossip_partners().iter().copied().filter(is_candidate).max_by_key(|id| self.silence(*id))
     }
 
     /// Returns the time by which the node `id` will certainly be marked as unreachable if no more of its

@@ -4,6 +4,8 @@
 //! Unlike in SWIM there is no separate ping message. Every gossip exchange that this node starts is a probe,
 //! which fails if the ACK does not arrive in time.
 
+use std::time::Duration;
+
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::QUIET_NODE_PROBE_LIMITS;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
@@ -55,21 +57,24 @@ impl FailureDetection<'_> {
             }
             suspicion.own_failed_probes
         });
-        self.schedule_retry(id, sent_at + min_spacing);
+        self.schedule_retry(id, sent_at, min_spacing);
         self.report_failures_to_requesters(id, failed_probes.unwrap_or_default());
         self.request_indirect_probes(id);
         self.broadcast_if_evidence_escalated(id);
     }
 
-    /// Schedules the next probe of the suspected node `id`, at `earliest_at` or later. Retries continue even when
-    /// more failures would not raise the phi, because a response would also refute the suspicion at other nodes.
-    fn schedule_retry(&mut self, id: NodeId, earliest_at: Moment) {
+    /// Schedules the next probe of the suspected node `id`, at least `min_spacing` after the one that was sent at
+    /// `sent_at`. Retries continue even when more failures would not raise the phi, because a response would also
+    /// refute the suspicion at other nodes.
+    fn schedule_retry(&mut self, id: NodeId, sent_at: Moment, min_spacing: Duration) {
         let now = self.now.moment;
         let interval = self.config.interval;
         let patience = self.config.patience_duration();
         let failed_probes_before_backoff = self.rules().failed_probes_before_backoff(id);
         let Some(suspicion) = self.suspicion_mut(id) else { return };
-        let retry_at = (now + suspicion.retry_delay).max(earliest_at);
+        // A long timeout has already spaced the probes out, so it counts towards the delay.
+        let delay_starts_at = now.min(sent_at + MIN_PROBE_SPACING);
+        let retry_at = (delay_starts_at + suspicion.retry_delay).max(sent_at + min_spacing).max(now);
         let patience_ends_at = suspicion.first_failure_at + patience;
         let due_at = if planted!(SkipsProbeBackoff) {
             now

@@ -38,6 +38,44 @@ fn retries_slow_down_after_sixteen_failures() {
 }
 
 #[test]
+fn long_timeout_counts_towards_the_retry_delay() {
+    let mut observer = Observer::with_peers(1);
+    let peer = observer.peers[0];
+    for (timeout, delay) in [(millis(50), millis(100)), (millis(500), Duration::ZERO)] {
+        let sent_at = observer.now.moment;
+        observer.wait(timeout);
+        observer.detection().record_failed_probe(peer, sent_at);
+        observer.node.detector.begin_round(64);
+        assert_eq!(observer.node.detector.probe_queue.next_due_at(), Some(observer.now.moment + delay));
+        observer.probes_within(SECOND);
+    }
+}
+
+#[test]
+fn silent_peer_is_the_preferred_partner_for_two_rounds_in_a_cluster_of_up_to_nine() {
+    for (peer_count, preferences) in [(8, [false, true, true, false]), (9, [false; 4])] {
+        let mut observer = Observer::with_peers(peer_count);
+        let peer = observer.peers[0];
+        for is_preferred in preferences {
+            observer.wait(SECOND);
+            observer.hear_all_except(&[peer]);
+            assert_eq!(observer.rules().overdue_partner(), is_preferred.then_some(peer));
+        }
+    }
+}
+
+#[test]
+fn silent_peer_is_not_preferred_after_it_has_missed_a_probe() {
+    let mut observer = Observer::with_peers(1);
+    let peer = observer.peers[0];
+    observer.wait(2 * SECOND);
+    assert_eq!(observer.rules().overdue_partner(), Some(peer));
+    let address = observer.node.routes().sendable_address(peer).unwrap();
+    observer.node.address_tracker().on_address_failed(peer, address);
+    assert_eq!(observer.rules().overdue_partner(), None);
+}
+
+#[test]
 fn in_a_mass_failure_only_helpers_retry_and_they_probe_again_after_the_patience() {
     let mut observer = Observer::with_peers(200);
     let peers = observer.peers[..60].to_vec();

@@ -118,21 +118,16 @@ impl Gossiper {
         }
     }
 
-    /// Asks peers for the last heartbeats of the nodes that are about to be forgotten, if a partition may have hidden
-    /// them. Gossip relays only the heartbeats of live nodes, and the first death certificate applies everywhere, so
-    /// the least informed node would otherwise decide when the whole cluster forgets.
+    /// Asks peers for the last heartbeats of the nodes that are about to be forgotten, which a partition or a pause
+    /// may have hidden. The first death certificate applies everywhere, so the least informed node would otherwise
+    /// decide when the whole cluster forgets.
     pub(super) fn request_last_heartbeats(&mut self, now: Time) {
-        let Some(last_recovery_at) = self.detector.last_recovery_at else { return };
-        let notice = HEARTBEAT_REQUEST_INTERVALS * self.config.interval;
-        let mut heartbeats: Vec<_> =
-            (self.retention_rules().nodes_expiring_within(notice, now.moment).into_iter())
-                .filter_map(|id| Some(self.cluster.endpoint(id)?.heartbeat_entry(id, now.moment)))
-                .filter(|heartbeat| now.moment - heartbeat.age < last_recovery_at)
-                .collect();
-        self.rng.shuffle(&mut heartbeats);
-        heartbeats.truncate(self.detector.local_health.scale_budget(MAX_HEARTBEAT_REQUESTS).max(1) as usize);
-        for heartbeat in heartbeats {
-            self.detection_handler(now).request_later_heartbeat(heartbeat);
+        let lead_time = HEARTBEAT_REQUEST_INTERVALS * self.config.interval;
+        let mut ids = self.retention_rules().nodes_expiring_within(lead_time, now.moment);
+        self.rng.shuffle(&mut ids);
+        ids.truncate(self.detector.local_health.scale_budget(MAX_HEARTBEAT_REQUESTS).max(1) as usize);
+        for id in ids {
+            self.detection_handler(now).request_later_heartbeat(id);
         }
     }
 

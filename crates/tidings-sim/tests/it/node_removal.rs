@@ -207,6 +207,25 @@ fn earlier_partition_does_not_make_the_cluster_forget_a_node_early() {
     }
 }
 
+#[test]
+fn pause_during_a_departure_does_not_make_the_cluster_forget_the_node_early() {
+    for seed in 0..10 {
+        let mut sim = Simulation::new(2_100 + seed);
+        let nodes = start_cluster(&mut sim, 5, &short_forget_after_config());
+        let (gone, survivors) = (nodes[4], &nodes[..3]);
+        sim.pause(nodes[0], PausedDelivery::AreLost);
+        sim.run(MINUTE);
+        leave_and_stop(&mut sim, gone);
+        sim.run(10 * SECOND);
+        sim.crash(nodes[3]);
+        sim.run(10 * SECOND);
+        sim.resume(nodes[0]);
+        sim.run(98 * SECOND);
+        assert!(survivors.iter().all(|&node| has_member(&sim, node, gone)), "seed {seed}");
+        run_until_forgotten(&mut sim, survivors, gone, 5 * SECOND);
+    }
+}
+
 /// Two hundred nodes join and then crash or leave. All are forgotten, none is resurrected, and the member
 /// table returns to its original size.
 #[test]

@@ -37,8 +37,8 @@ pub(crate) struct DetectorState {
     pub(super) restart_heartbeats: BTreeMap<NodeId, (HeartbeatState, Moment)>,
     /// No node is marked as unreachable before this time.
     pub(super) verdicts_suspended_until: Moment,
-    /// When an unreachable node last became live again.
-    pub last_recovery_at: Option<Moment>,
+    /// The time until which this node probes additional unreachable nodes, because one has recovered.
+    pub(super) expecting_recoveries_until: Moment,
     /// The time until which this node is assumed to be still discovering most of the cluster. Until then, a
     /// lack of heartbeats from a newly discovered node is no sign of failure.
     pub(super) discovering_members_until: Moment,
@@ -78,7 +78,7 @@ impl DetectorState {
             recent_contacts: RecentContacts::new(now),
             restart_heartbeats: BTreeMap::new(),
             verdicts_suspended_until: now,
-            last_recovery_at: None,
+            expecting_recoveries_until: now,
             discovering_members_until: now,
             unknown_nodes_in_last_message: 0,
             probe_responses_this_round: 0,

@@ -4,8 +4,6 @@
 //! Unlike in SWIM there is no separate ping message. Every gossip exchange that this node starts is a probe,
 //! which fails if the ACK does not arrive in time.
 
-use std::time::Duration;
-
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::QUIET_NODE_PROBE_LIMITS;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
@@ -22,8 +20,6 @@ const SLOW_PROBE_INTERVALS: u32 = 5;
 /// searches for surviving nodes by probing those without recent contact. In a small cluster, the number is
 /// one lower.
 const QUIET_PROBING_MIN_SUSPECTS: usize = 3;
-/// The number of gossip intervals after a recovery in which this node probes additional unreachable nodes.
-const EXPECTED_RECOVERY_INTERVALS: u32 = 5;
 
 impl FailureDetection<'_> {
     /// Records that the probe sent to the node `id` at `sent_at` has timed out, and schedules a retry. As
@@ -57,24 +53,21 @@ impl FailureDetection<'_> {
             }
             suspicion.own_failed_probes
         });
-        self.schedule_retry(id, sent_at, min_spacing);
+        self.schedule_retry(id, sent_at + min_spacing);
         self.report_failures_to_requesters(id, failed_probes.unwrap_or_default());
         self.request_indirect_probes(id);
         self.broadcast_if_evidence_escalated(id);
     }
 
-    /// Schedules the next probe of the suspected node `id`, at least `min_spacing` after the one that was sent at
-    /// `sent_at`. Retries continue even when more failures would not raise the phi, because a response would also
-    /// refute the suspicion at other nodes.
-    fn schedule_retry(&mut self, id: NodeId, sent_at: Moment, min_spacing: Duration) {
+    /// Schedules the next probe of the suspected node `id`, at `earliest_at` or later. Retries continue even when
+    /// more failures would not raise the phi, because a response would also refute the suspicion at other nodes.
+    fn schedule_retry(&mut self, id: NodeId, earliest_at: Moment) {
         let now = self.now.moment;
         let interval = self.config.interval;
         let patience = self.config.patience_duration();
         let failed_probes_before_backoff = self.rules().failed_probes_before_backoff(id);
         let Some(suspicion) = self.suspicion_mut(id) else { return };
-        // A long timeout has already spaced the probes out, so it counts towards the delay.
-        let delay_starts_at = now.min(sent_at + MIN_PROBE_SPACING);
-        let retry_at = (delay_starts_at + suspicion.retry_delay).max(sent_at + min_spacing).max(now);
+        let retry_at = (now + suspicion.retry_delay).max(earliest_at);
         let patience_ends_at = suspicion.first_failure_at + patience;
         let due_at = if planted!(SkipsProbeBackoff) {
             now
@@ -115,8 +108,7 @@ impl FailureDetection<'_> {
     /// Probes a random unreachable node if another node has recovered recently, because both may have been
     /// affected by the same fault.
     pub(crate) fn probe_unreachable_after_recovery(&mut self) {
-        let window = EXPECTED_RECOVERY_INTERVALS * self.config.interval;
-        if self.detector.last_recovery_at.is_some_and(|recovery_at| self.now.moment < recovery_at + window)
+        if self.now.moment < self.detector.expecting_recoveries_until
             && let Some(&id) = self.rng.pick(self.cluster.members_in(MemberState::Unreachable))
         {
             self.owe_probe(id, self.now.moment);

@@ -75,9 +75,10 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Asks a random live peer whether it knows a later heartbeat than `head`. The request is one for an indirect
-    /// probe, because every report on it carries the helper's newest heartbeat.
-    pub(crate) fn request_later_heartbeat(&mut self, head: HeartbeatEntry) {
+    /// Asks a random live peer for a later heartbeat of the node `id`. This uses a request for an indirect probe,
+    /// because every report on one carries the helper's newest heartbeat.
+    pub(crate) fn request_later_heartbeat(&mut self, id: NodeId) {
+        let Some(head) = self.rules().newest_heartbeat(id) else { return };
         let partners = self.contacts.gossip_partners_in_state(self.cluster, MemberState::Live);
         if let Some(&helper) = self.rng.pick(&partners) {
             let evidence = Evidence { head, since: head.age, until: head.age, accusers: Vec::new() };

@@ -18,6 +18,8 @@ use crate::types::time::Moment;
 /// The number of gossip intervals after a peer's last response in which its datagrams may still be waiting in
 /// the socket of a stalled node, which then relays them as new.
 const STALLED_RELAY_INTERVALS: u32 = 4;
+/// The number of gossip intervals after a recovery in which this node probes additional unreachable nodes.
+const EXPECTED_RECOVERY_INTERVALS: u32 = 5;
 /// The rate per gossip interval at which all nodes together probe a peer after news of it.
 const NEWS_PROBES_PER_INTERVAL: u32 = 256;
 
@@ -136,7 +138,8 @@ impl FailureDetection<'_> {
             self.schedule_silence_check(id);
             self.emit_event(id, EventKind::Live);
             self.broadcast_refutation(id, alive_at);
-            self.detector.last_recovery_at = Some(now);
+            self.detector.expecting_recoveries_until =
+                now + EXPECTED_RECOVERY_INTERVALS * self.config.interval;
             self.probe_unreachable_after_recovery();
         }
     }

@@ -38,20 +38,6 @@ fn retries_slow_down_after_sixteen_failures() {
 }
 
 #[test]
-fn long_timeout_counts_towards_the_retry_delay() {
-    let mut observer = Observer::with_peers(1);
-    let peer = observer.peers[0];
-    for (timeout, delay) in [(millis(50), millis(100)), (millis(500), Duration::ZERO)] {
-        let sent_at = observer.now.moment;
-        observer.wait(timeout);
-        observer.detection().record_failed_probe(peer, sent_at);
-        observer.node.detector.begin_round(64);
-        assert_eq!(observer.node.detector.probe_queue.next_due_at(), Some(observer.now.moment + delay));
-        observer.probes_within(SECOND);
-    }
-}
-
-#[test]
 fn silent_peer_is_the_preferred_partner_for_two_rounds_in_a_cluster_of_up_to_nine() {
     for (peer_count, preferences) in [(8, [false, true, true, false]), (9, [false; 4])] {
         let mut observer = Observer::with_peers(peer_count);
@@ -72,6 +58,16 @@ fn silent_peer_is_not_preferred_after_it_has_missed_a_probe() {
     assert_eq!(observer.rules().overdue_partner(), Some(peer));
     let address = observer.node.routes().sendable_address(peer).unwrap();
     observer.node.address_tracker().on_address_failed(peer, address);
+    assert_eq!(observer.rules().overdue_partner(), None);
+}
+
+/// More probes would only lengthen the queue of a peer that is silent because it is slow.
+#[test]
+fn silent_peer_is_not_preferred_while_answers_are_late() {
+    let mut observer = Observer::with_peers(1);
+    observer.wait(2 * SECOND);
+    observer.node.detector.local_health.record_answer(true);
+    observer.node.detector.local_health.begin_round(Duration::ZERO, Duration::ZERO, SECOND);
     assert_eq!(observer.rules().overdue_partner(), None);
 }
 

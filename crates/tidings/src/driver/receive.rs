@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Body, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
+use tidings_core::{Body, Envelope, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
 use tokio::time::Instant;
 
 use super::Driver;
@@ -168,11 +168,7 @@ impl Driver {
                 let source = MessageSource::Datagram { from, len };
                 let answered_exchange = contact_attempts::answered_exchange_id(message);
                 let sender = message.sender.id;
-                // Direct pushes and health notices travel on an ACK2, but may be unsolicited.
-                let is_direct_push = matches!(message.body, Body::Ack2(_)) && message.exchange == 0;
-                let is_reply = matches!(message.body, Body::Ack(_) | Body::Ack2(_) | Body::Report(_))
-                    && envelope.health_notice.is_none()
-                    && !is_direct_push;
+                let is_reply = is_reply(&envelope);
                 let now = self.clock.now();
                 if let Err(rejected) = self.core.handle_envelope(now, source, envelope) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
@@ -214,4 +210,14 @@ impl Driver {
             history.record_contact_while_joining(sender, live_peer_count, now, interval);
         }
     }
+}
+
+/// Returns whether `envelope` shows that its sender receives this node's messages.
+fn is_reply(envelope: &Envelope) -> bool {
+    let message = &envelope.message;
+    if matches!(message.body, Body::Ack2(_)) {
+        // Direct pushes and health notices travel on an ACK2 too, but may be unsolicited.
+        return message.exchange != 0 && envelope.health_notice.is_none();
+    }
+    matches!(message.body, Body::Ack(_) | Body::Report(_))
 }

@@ -1,6 +1,7 @@
 //! Tests of nodes on custom transports, which are implemented here with only the public API.
 
 mod lookup_state_after_join;
+mod lookup_state_during_backlog;
 
 use std::collections::BTreeMap;
 use std::io;

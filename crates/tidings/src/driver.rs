@@ -121,6 +121,7 @@ pub(crate) struct Driver {
     peer_save_waiters: PeerSaveWaiters,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
     peer_save_deadline: Instant,
+    has_saved_peers_since_join: bool,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
     /// `None` if they all match.
     maintenance_sync_at: Option<Instant>,
@@ -241,6 +242,7 @@ impl Driver {
             saved_peers: SavedPeers::default(),
             peer_save_waiters: PeerSaveWaiters::default(),
             peer_save_deadline: Instant::now(),
+            has_saved_peers_since_join: false,
             maintenance_sync_at: Some(Instant::now()),
             pending_writes: Vec::new(),
             pending_change_requests: BTreeMap::new(),
@@ -501,6 +503,7 @@ impl Driver {
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
         self.pending_queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
+        self.save_peers_after_join();
         self.retry_seeds_that_reached_self().await;
         while let Some(action) = self.core.poll_network_action() {
             match action {

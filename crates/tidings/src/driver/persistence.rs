@@ -145,6 +145,15 @@ impl Driver {
         }
     }
 
+    /// Saves the peers as soon as the node has joined. If a list of them was lost, the other list is until then the
+    /// only sign that the next start has to wait for a cluster.
+    pub(super) fn save_peers_after_join(&mut self) {
+        if !self.has_saved_peers_since_join && self.core.has_joined() && self.peers_save_task.is_none() {
+            self.has_saved_peers_since_join = true;
+            self.state_saver().save_peers();
+        }
+    }
+
     async fn finish_peers_save(&mut self) {
         if self.peers_save_task.is_some() {
             let result = join_task_if_running(&mut self.peers_save_task).await;

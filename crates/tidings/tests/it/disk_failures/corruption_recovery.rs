@@ -152,6 +152,31 @@ async fn unreadable_peer_and_member_files_lose_no_keys() {
     }
 }
 
+/// Without either list, a node that has no seeds would take itself for a new cluster at its next start.
+#[tokio::test(start_paused = true)]
+async fn a_lost_list_of_nodes_is_saved_again_as_soon_as_the_node_has_joined() {
+    for file in ["peers", "members"] {
+        let dir = TempDir::new().unwrap();
+        let network = tidings::testing::Network::new();
+        let _ann = Node::builder("ann").network(&network).start().await.unwrap();
+        let start_bob = || Node::builder("bob").network(&network).seeds(["ann"]).data_dir(dir.path()).start();
+        let bob = start_bob().await.unwrap();
+        bob.joined().await.unwrap();
+        bob.stop().await;
+        let path = dir.path().join(file);
+        let saved = fs::read(&path).unwrap();
+        fs::write(&path, "").unwrap();
+
+        let bob = start_bob().await.unwrap();
+        bob.joined().await.unwrap();
+        // A dropped node finishes its running saves, but starts no others.
+        let ended = bob.ended();
+        drop(bob);
+        ended.await;
+        assert_eq!(fs::read(&path).ok(), Some(saved), "{file}");
+    }
+}
+
 #[tokio::test]
 async fn a_fatal_read_error_names_the_file() {
     let dir = data_dir_after_crash().await;

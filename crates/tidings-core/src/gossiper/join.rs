@@ -82,8 +82,9 @@ impl Gossiper {
     }
 
     /// Contacts several seeds per round until a node that has already joined responds. Regular rounds would
-    /// take too long to find the few joined nodes among many new ones.
-    pub(super) fn search_for_joined_node(&mut self, now: Time) {
+    /// take too long to find the few joined nodes among many that are new or down. Skips the addresses that the
+    /// round has already `contacted`.
+    pub(super) fn search_for_joined_node(&mut self, now: Time, contacted: &[Option<SocketAddr>]) {
         let Some(round) = self.join_progress.begin_round(now.moment, &self.config) else { return };
         let seeds = [self.address_book.usable_seeds(), self.address_book.remembered_addresses()].concat();
         let count = seeds_per_round(seeds.len());
@@ -91,6 +92,9 @@ impl Gossiper {
         let offset = usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * count;
         for index in 0..count {
             let seed = seeds[(offset + index) % seeds.len()];
+            if contacted.contains(&Some(seed)) {
+                continue;
+            }
             // A SYN to a known live node is much shorter than one to a bare address.
             let is_at_seed = |id: &NodeId| self.routes().sendable_address(*id) == Some(seed);
             let expected_peer = self.cluster.live_members().iter().copied().find(is_at_seed);

@@ -143,7 +143,7 @@ impl Gossiper {
         for address in addresses.into_iter().flatten() {
             self.gossip_with_address(now, address, None);
         }
-        self.search_for_joined_node(now);
+        self.search_for_joined_node(now, &addresses);
         self.retry_advertised_address(now);
         self.fetch_planner().expire_needs(now);
         self.postpone_rejections_during_fetches(now);

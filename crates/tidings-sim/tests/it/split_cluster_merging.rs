@@ -136,3 +136,15 @@ fn new_node_joins_through_any_working_seed() {
         sim.run_until(MINUTE, is_known_to_all).expect("all nodes see the new node");
     }
 }
+
+#[test]
+fn new_node_finds_the_only_reachable_one_of_eight_seeds_within_three_intervals() {
+    for seed in 0..20 {
+        let mut sim = Simulation::new(seed);
+        let seeds = start_cluster(&mut sim, 8, &config());
+        let new_node = NodeIndex(seeds.len());
+        sim.network.partition(&seeds[1..], &[new_node]);
+        sim.start("newcomer", config(), &seeds);
+        assert!(sim.run_until(3 * SECOND, |sim| sim.core(new_node).has_joined()).is_some(), "seed {seed}");
+    }
+}

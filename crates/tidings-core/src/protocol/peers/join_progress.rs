@@ -59,10 +59,11 @@ pub(crate) struct JoinProgress {
     initial_sync: Option<InitialSync>,
 }
 
-/// The state of the search for a joined node, which runs while only other new nodes respond.
+/// The state of the search for a joined node, which runs while no such node responds.
 #[derive(Debug, Default)]
 struct SearchForJoinedPeer {
     started_at: Option<Moment>,
+    round_count: usize,
     /// The number of rounds in which another new node responded. Rounds without a response do not count,
     /// because this node may have been cut off.
     answered_round_count: usize,
@@ -202,11 +203,14 @@ impl JoinProgress {
         let has_source = self
             .joined_peer_answered_at
             .is_some_and(|answered_at| now.since(answered_at) < SEED_RETRY_INTERVALS * config.interval);
-        if !was_answered || has_source {
+        if self.has_joined || has_source {
             return None;
         }
-        self.search.answered_round_count += 1;
-        Some(self.search.answered_round_count - 1)
+        self.search.answered_round_count += usize::from(was_answered);
+        let earlier_round_count = self.search.round_count;
+        self.search.round_count += 1;
+        // The first round tries only one seed, which usually suffices.
+        (was_answered || earlier_round_count > 0).then_some(earlier_round_count)
     }
 
     /// Returns whether this joining node has been fetching the cluster state by datagram for so long that it

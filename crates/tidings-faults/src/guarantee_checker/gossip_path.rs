@@ -2,10 +2,12 @@
 
 use super::bounds::{
     CONGESTED_HEALTH_SECS, CRASH_WATCH_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS, MASS_FAILURE_SECS,
-    ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS, SILENCE_SECS,
+    ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, RESTART_TRUST_SECS, SCHEDULING_SECS,
+    SILENCE_SECS,
 };
 use super::cluster_model::ClusterModel;
 use super::link_capacity::Bottleneck;
+use super::transfer_backlog::STEP_SECS;
 use crate::fault_plan::SHORT_FORGET_AFTER_SECS;
 use crate::run_history::ClusterCondition::{
     Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, PacketLoss, Rejecting, ShortRetention,
@@ -66,6 +68,8 @@ pub(super) struct GossipPath {
     pub(super) out_of_contact: TimeSet,
     /// The owner is away, other than for a planned restart.
     pub(super) owner_away: TimeSet,
+    /// The owner's health from before a planned restart has expired, and other data fills the route.
+    pub(super) restart_overdue: TimeSet,
     /// The observer may have dropped the owner's state, after `forget_after`.
     pub(super) forgettable: TimeSet,
     /// The owner's process is certainly dead or suspended.
@@ -134,6 +138,7 @@ impl GossipPath {
             silence: silence_deadlines(model, observer),
             out_of_contact: unreachable.union(&model.stalls).union(&maybe_rejected),
             owner_away,
+            restart_overdue: links.overdue_restarts(&owner_times.smooth_restarts),
             // The time counts from the last contact, and a short contact may go unnoticed.
             forgettable: unreachable
                 .union(&maybe_stuck)
@@ -190,6 +195,17 @@ impl LinkConditions {
         let relays_behind = upload.union(&backlog.intersection(&model.history.times(PacketLoss)));
         let without_notices = model.nodes[&owner].on_previous_release.minus(&relayed.minus(&relays_behind));
         Self { lossy, bad: bad.into_iter().collect(), backlog, without_notices }
+    }
+
+    /// Returns when the observer stops trusting the old health after each of the `restarts` that found the route
+    /// already full. A restart's own state does not count, because the health could be sent ahead of it.
+    fn overdue_restarts(&self, restarts: &TimeSet) -> TimeSet {
+        let full = self.backlog.intersection(&self.bad);
+        let is_behind_backlog = |restart: &Span| {
+            full.covers(Span { start: restart.start - STEP_SECS, end: restart.end + RESTART_TRUST_SECS })
+        };
+        let delayed: TimeSet = restarts.spans().filter(is_behind_backlog).collect();
+        delayed.move_ends(RESTART_TRUST_SECS).delay_starts(RESTART_TRUST_SECS)
     }
 }
 

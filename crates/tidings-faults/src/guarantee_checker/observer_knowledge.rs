@@ -58,6 +58,11 @@ impl Knowledge {
         self.window.start > DISTANT_PAST
     }
 
+    /// Returns whether the observer must have confirmed the health that it has of the owner's instances.
+    pub(super) fn is_health_confirmed(&self) -> bool {
+        self.is_in_contact && !self.path.restart_overdue.overlaps(self.window)
+    }
+
     /// Returns the rule by which none of the owner's instances may be live, if there is one.
     pub(super) fn node_failure(&self) -> Option<Rule> {
         let silence = Span { start: self.silence_horizon, end: self.request.end };

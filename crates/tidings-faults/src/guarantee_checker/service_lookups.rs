@@ -187,7 +187,7 @@ impl LookupChecker<'_> {
             return; // `check_listed` judges an absence from these.
         }
         let seen_key = (lookup.observer, listing.port);
-        if !knowledge.is_in_contact || truth.maybe_not_passing.overlaps(knowledge.window) {
+        if !knowledge.is_health_confirmed() || truth.maybe_not_passing.overlaps(knowledge.window) {
             self.seen_live.remove(&seen_key);
             let names_failures =
                 matches!(lookup.interface, LookupInterface::HttpCatalog | LookupInterface::Events);

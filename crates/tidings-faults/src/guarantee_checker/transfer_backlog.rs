@@ -14,7 +14,7 @@ use crate::run_history::{HOSTS, Node};
 use crate::time_set::{ElapsedSecs, Span, TimeSet};
 
 /// The resolution with which a queue is simulated, in seconds.
-const STEP_SECS: f64 = 0.1;
+pub(super) const STEP_SECS: f64 = 0.1;
 
 impl ClusterModel<'_> {
     /// Returns the times at which no other node can have all the data of the host `owner` yet.

@@ -153,3 +153,20 @@ fn a_backlog_justifies_a_gap_only_if_it_outlasts_the_retention() {
     assert!(!accepts_gap(OBSERVER));
     assert!(!accepts_gap(BYSTANDER));
 }
+
+#[test]
+fn a_planned_restart_may_cause_doubt_only_behind_a_link_that_was_already_full() {
+    let restarted = |scenario: &Scenario, secs_ago: f64| {
+        let gap = ago(secs_ago, secs_ago - 0.2);
+        scenario.clone().down(OWNER, gap).with(PlannedRestart(OWNER), gap)
+    };
+    let rule = PlannedRestartKeepsInstancesLive;
+    let idle = Scenario::new().with(SlowLink { node: OBSERVER, kbit_per_sec: 128 }, since(150.0));
+    assert_eq!(restarted(&idle, 2.0).catalog_lists(DOUBTFUL), Breaks(rule));
+
+    let full = idle.with(Ballast(BYSTANDER), since(30.0));
+    assert_eq!(restarted(&full, 0.8).catalog_lists(DOUBTFUL), Breaks(rule));
+    assert_eq!(restarted(&full, 2.0).catalog_lists(DOUBTFUL), Accepted);
+    assert_eq!(restarted(&full, 2.0).catalog_lists(FAILING), Breaks(HealthyInstanceNotFailing));
+    assert_eq!(restarted(&full, 12.0).catalog_lists(DOUBTFUL), Breaks(RecoveredInstanceIsLive));
+}

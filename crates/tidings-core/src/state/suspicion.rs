@@ -115,6 +115,11 @@ impl Suspicion {
         }
     }
 
+    /// Returns whether any other node has reported a failed probe.
+    pub(crate) fn has_reports(&self) -> bool {
+        !self.failures_by_reporter.is_empty()
+    }
+
     /// Returns whether the first and the latest failed probe are at least `patience` apart. If so, a shorter
     /// stall cannot explain both failures.
     pub(crate) fn has_failures_spanning(&self, patience: Duration) -> bool {

@@ -1,10 +1,11 @@
 //! Failures are detected correctly while the observers are throttled, stalled or busy, and while nodes come and go.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{EventKind, Gossiper, MemberState};
-use tidings_sim::{NodeIndex, PausedDelivery, Simulation};
+use tidings_sim::{Links, NodeIndex, PausedDelivery, Simulation, ballast};
 
 use crate::cpu_overload::place_on_shared_host;
 use crate::{SECOND, config, live_member_count, member_state};
@@ -49,6 +50,12 @@ impl Stalls {
         }
         is_done(sim)
     }
+}
+
+/// Returns whether the lookups of `viewer` omit `subject`.
+fn is_omitted(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
+    member_state(sim, viewer, subject) == Some(MemberState::Unreachable)
+        || sim.core(viewer).unresponsive_nodes(sim.moment()).excludes(sim.name(subject))
 }
 
 /// Returns how often `viewers` have marked one of `subjects` as unreachable.
@@ -115,11 +122,30 @@ fn throttled_node_that_is_cut_off_is_always_omitted_within_six_intervals() {
         assert_eq!(verdict_count(&sim, &nodes, &nodes), 0, "seed {seed}");
         sim.network.partition(lost, viewers);
         sim.run(6 * SECOND);
-        let is_omitted_by = |&viewer: &NodeIndex| {
-            member_state(&sim, viewer, throttled) == Some(MemberState::Unreachable)
-                || sim.core(viewer).unresponsive_nodes(sim.moment()).excludes(sim.name(throttled))
-        };
-        assert!(viewers.iter().all(is_omitted_by), "seed {seed}");
+        assert!(viewers.iter().all(|&viewer| is_omitted(&sim, viewer, throttled)), "seed {seed}");
+    }
+}
+
+/// The node's answers are late, so its probes time out slowly, and each failure means little.
+#[test]
+fn node_behind_a_full_link_is_omitted_within_six_intervals_of_silence() {
+    for seed in 0..20 {
+        let (mut sim, nodes) = lan_cluster(seed, 5);
+        let (&slow, viewers) = nodes.split_first().unwrap();
+        for links in [Links::FromAny([slow].into()), Links::ToAny([slow].into())] {
+            sim.network.limit_bandwidth(links, NonZeroU32::new(2_000).unwrap());
+        }
+        sim.set(slow, "large", &ballast(seed, 60_000));
+        for number in 0..100 {
+            sim.set(nodes[number % nodes.len()], "counter", &number.to_string());
+            sim.run(SECOND / 4);
+            assert!(!viewers.iter().any(|&viewer| is_omitted(&sim, viewer, slow)), "seed {seed}");
+        }
+        sim.lose_machine(slow);
+        // The node is not silent until its last datagrams have left the queue.
+        let max_queue_delay = SECOND;
+        sim.run(max_queue_delay + 6 * SECOND);
+        assert!(viewers.iter().all(|&viewer| is_omitted(&sim, viewer, slow)), "seed {seed}");
     }
 }
 

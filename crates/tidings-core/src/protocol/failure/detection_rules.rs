@@ -115,16 +115,18 @@ impl<'a> DetectionRules<'a> {
         self.min_heartbeat_interval() <= SILENCE_THRESHOLD_INTERVALS * self.config.interval
     }
 
+    /// Returns whether each round brings the latest heartbeats that its partner has of all live nodes.
+    pub(super) fn do_responses_carry_all_heartbeats(&self) -> bool {
+        self.config.mode != Mode::Push && self.cluster.live_members().len() <= self.config.heads
+    }
+
     /// Returns the peer that this node should probe in place of a random one, because its heartbeats are overdue.
     /// With random partners alone, several rounds can pass before any node probes a failed one.
     ///
     /// Silence says little unless every response carries all heartbeats, and arrives in time. A peer that has missed
     /// the last probe does not qualify, because it would take up many rounds if only its link to this node were broken.
     pub(crate) fn overdue_partner(&self) -> Option<NodeId> {
-        if self.config.mode == Mode::Push
-            || self.cluster.live_members().len() > self.config.heads
-            || self.detector.local_health.backoff_level() > 0
-        {
+        if !self.do_responses_carry_all_heartbeats() || self.detector.local_health.backoff_level() > 0 {
             return None;
         }
         let interval = self.config.interval;

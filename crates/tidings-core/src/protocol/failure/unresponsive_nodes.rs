@@ -18,6 +18,8 @@ use crate::types::time::Moment;
 /// The number of consecutive probes that a node must leave unanswered, while it is known to be running,
 /// before its link is reported as losing messages in one direction (`one_way`).
 pub(crate) const ONE_WAY_LOSS_MIN_FAILED_PROBES: u8 = 12;
+/// The number of gossip intervals of silence after which the failed probes of any two nodes suffice.
+const CONFIRMED_SILENCE_INTERVALS: u32 = 4;
 
 /// The nodes that still count as live, but do not respond or whose state may be out of date on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -99,7 +101,8 @@ impl DetectionRules<'_> {
     }
 
     /// Returns the live nodes that have been without contact for [`SILENCE_THRESHOLD_INTERVALS`], and whose phi
-    /// from this node's own failed probes reaches the threshold, or that have missed all its fast probes.
+    /// from this node's own failed probes reaches the threshold, that have missed all its fast probes, or whose
+    /// silence another node confirms.
     fn silent_suspects(&self) -> Vec<(NodeId, &Suspicion)> {
         let interval = self.config.interval;
         let has_lost_contact = |(id, suspicion): &(NodeId, &Suspicion)| {
@@ -114,10 +117,20 @@ impl DetectionRules<'_> {
             // A node that cannot send learns to expect failures, and its probes slow down before they suffice.
             suspects.retain(|&(id, suspicion)| {
                 suspicion.own_failed_probes >= MAX_FAST_PROBES
+                    || self.is_silence_confirmed(id, suspicion)
                     || self.do_own_failures_reach_threshold([(id, suspicion)])
             });
         }
         suspects
+    }
+
+    /// Returns whether the node `id` has long been silent, and fails the probes of another node too.
+    ///
+    /// Behind a full queue, probes take long to time out, and each adds little phi because answers are often late.
+    /// A late answer still ends a silence, however, so silence remains good evidence.
+    fn is_silence_confirmed(&self, id: NodeId, suspicion: &Suspicion) -> bool {
+        let min_silence = CONFIRMED_SILENCE_INTERVALS * self.config.interval + self.config.excused_silence();
+        self.do_responses_carry_all_heartbeats() && suspicion.has_reports() && self.silence(id) >= min_silence
     }
 
     fn local_suspicions(&self) -> impl Iterator<Item = (NodeId, &Suspicion)> {

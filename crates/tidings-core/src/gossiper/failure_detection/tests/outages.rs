@@ -195,3 +195,22 @@ fn incarnation_that_was_introduced_as_unreachable_is_not_flap_damped() {
     observer.lose_first_peer();
     assert_eq!(observer.judge(peer), Unreachable);
 }
+
+#[test]
+fn few_failures_drop_a_node_after_four_silent_intervals_if_a_small_cluster_confirms_them() {
+    for (peer_count, is_reported, is_dropped) in [(8, true, true), (8, false, false), (9, true, false)] {
+        let mut observer = Observer::with_peers(peer_count);
+        let peers = observer.peers.clone();
+        observer.fail_probes(&peers[..1], 1);
+        for _ in 0..2 {
+            observer.wait(millis(1_750));
+            observer.hear_all_except(&peers[..1]);
+        }
+        if is_reported {
+            observer.report(peers[0], &peers[1..2], 2 * SECOND);
+        }
+        assert!(!observer.has_dropped(peers[0]));
+        observer.wait(millis(200));
+        assert_eq!((observer.has_dropped(peers[0]), observer.judge(peers[0])), (is_dropped, Live));
+    }
+}

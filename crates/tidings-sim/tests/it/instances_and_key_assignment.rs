@@ -88,10 +88,11 @@ fn count_lookup_omissions(
     omissions
 }
 
-/// Returns whether any of `viewers` knows of an unanswered probe of `subject` since its last sign of life.
+/// Returns whether any running viewer knows of an unanswered probe of `subject` since its last sign of life.
 fn has_failed_probes(sim: &Simulation, viewers: &[NodeIndex], subject: NodeIndex) -> bool {
     let mut phis = viewers
         .iter()
+        .filter(|&&viewer| sim.is_up(viewer))
         .filter_map(|&viewer| sim.core(viewer).state(sim.name(subject), sim.moment())?.suspected);
     phis.any(|phi| !phi.accusers.is_empty())
 }
@@ -122,7 +123,7 @@ fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
                 sim.crash(node);
             }
             let mut omissions = count_lookup_omissions(&mut sim, healthy, &viewers, SECOND);
-            while omissions == 0 && has_failed_probes(&sim, healthy, paused) {
+            while omissions == 0 && has_failed_probes(&sim, &nodes, paused) {
                 omissions += count_lookup_omissions(&mut sim, healthy, &viewers, SECOND / 10);
             }
             sim.pause(paused, PausedDelivery::Wait);

@@ -27,6 +27,7 @@ mod diagnostics;
 pub(crate) mod simulator_hooks;
 
 // The protocol.
+mod backup_round;
 mod call_prologue_epilogue;
 mod congestion_notices;
 mod connectivity_check;
@@ -211,6 +212,7 @@ struct RoundSchedule {
     /// the delay has been applied. The delay is random, so that nodes that start together do not gossip in
     /// lockstep.
     first_round_delay: Option<Duration>,
+    backup_round: Option<BackupRound>,
     /// The last time that this node finished an exchange holding every update that the peer had.
     last_caught_up_at: Moment,
     new_node_counts: NewNodeCounts,
@@ -235,11 +237,20 @@ impl RoundSchedule {
             next_exchange_at: now.moment,
             exchange_index_in_round: 0,
             first_round_delay: Some(rng.random_fraction_of(config.interval)),
+            backup_round: None,
             last_caught_up_at: now.moment,
             new_node_counts: NewNodeCounts::default(),
             repair_count: 0,
         }
     }
+}
+
+/// The further exchanges that a round starts unless it gets a response first.
+#[derive(Debug, Clone, Copy)]
+struct BackupRound {
+    due_at: Moment,
+    /// The round's regular partner.
+    partner: NodeId,
 }
 
 /// The extra traffic that this node may still send in the current round, on top of its regular exchanges.

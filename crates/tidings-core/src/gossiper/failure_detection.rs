@@ -89,13 +89,17 @@ impl Gossiper {
             self.record_failed_probe(now, &exchange);
         }
         self.detection_handler(now).evaluate_due_nodes();
+        self.start_backup_round_if_due(now);
     }
 
     /// Returns when [`judge_peers`](Self::judge_peers) next has something to do, apart from its work in each round.
     pub(super) fn next_judgement_at(&self) -> Option<Moment> {
         self.detector.local_stalls.draining_until().or_else(|| {
-            let deadlines =
-                [self.pending_exchanges.next_timeout(), self.detector.crash_checks.next_deadline()];
+            let deadlines = [
+                self.pending_exchanges.next_timeout(),
+                self.detector.crash_checks.next_deadline(),
+                self.schedule.backup_round.map(|round| round.due_at),
+            ];
             deadlines.into_iter().flatten().min()
         })
     }
@@ -138,6 +142,7 @@ impl Gossiper {
     /// Records that `sender` responded to `exchange`, and updates its address, round-trip time and suspicion.
     pub(super) fn on_exchange_answered(&mut self, now: Time, sender: Sender, exchange: &PendingExchange) {
         let id = sender.id;
+        self.schedule.backup_round = None;
         if self.has_joined() && !self.cluster.live_members().is_empty() {
             // The addresses remembered from an earlier incarnation are no longer needed.
             self.address_book.clear_remembered_addresses();

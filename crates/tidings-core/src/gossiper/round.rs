@@ -15,7 +15,6 @@ use super::{Gossiper, NewNodeCounts, RoundBudget};
 use crate::protocol::digest::{self, DigestScope, LivenessPiggyback, SynOptions};
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::failure::detector_state::DetectorState;
-use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::partner_selection::{self, PeerCounts, RoundTargets};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
@@ -136,8 +135,8 @@ impl Gossiper {
         self.probe_quiet_nodes(now);
         self.detection_handler(now).probe_unreachable_after_recovery();
         let (partner_ids, addresses) = self.partner_chooser().choose_partners();
-        let backup_partner = partner_ids[0].and_then(|id| self.partner_chooser().choose_backup_partner(id));
-        for id in partner_ids.into_iter().chain([backup_partner]).flatten() {
+        self.schedule.backup_round = partner_ids[0].and_then(|id| self.plan_backup_round(now.moment, id));
+        for id in partner_ids.into_iter().flatten() {
             self.gossip_with(now, id);
         }
         for address in addresses.into_iter().flatten() {
@@ -575,18 +574,6 @@ impl PartnerChooser<'_> {
         let unsuspected: Vec<_> =
             self.routes.gossip_partners().iter().copied().filter(|&id| rules.is_unsuspected(id)).collect();
         self.rng.pick(&unsuspected).copied().unwrap_or(drawn)
-    }
-
-    /// Returns a further partner for a round whose live `partner` is running, but does not respond to this node.
-    /// Such a peer refutes each suspicion itself, so it would take up its full share of the rounds.
-    fn choose_backup_partner(&mut self, partner: NodeId) -> Option<NodeId> {
-        let missed_answers = |id| self.address_book.wrong_address_hints(id).missed_answers;
-        if missed_answers(partner) < ONE_WAY_LOSS_MIN_FAILED_PROBES {
-            return None;
-        }
-        let responding: Vec<_> =
-            self.routes.gossip_partners().iter().copied().filter(|&id| missed_answers(id) == 0).collect();
-        self.rng.pick(&responding).copied()
     }
 
     /// Returns the addresses of up to `count` random live nodes.

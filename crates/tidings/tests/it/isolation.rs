@@ -169,3 +169,22 @@ async fn node_is_not_cut_off_when_its_last_peer_leaves_after_another_has_failed(
     cluster.nodes[2].leave().await.unwrap();
     assert_eq!(cluster.observe(20).await, [observation(LookupState::Normal, 1)]);
 }
+
+/// The peers that cannot receive have taught the node to expect failed probes, so it is slow to ask for help.
+#[tokio::test(start_paused = true)]
+async fn node_that_loses_a_peer_while_two_others_cannot_receive_is_never_cut_off() {
+    for seed in 0..30 {
+        let mut cluster = Cluster::start(5, seed).await;
+        let faults = NetworkFaults::default().cut_off(cluster.nodes[3..].iter().map(Node::address));
+        for node in &cluster.nodes[..3] {
+            node.inject_faults(&faults).await.unwrap();
+        }
+        let mut observations = cluster.observe(5).await;
+        cluster.cut_off(2);
+        observations.extend(cluster.observe(20).await);
+        assert!(
+            observations.iter().all(|seen| seen.state == LookupState::Normal),
+            "{seed}: {observations:?}"
+        );
+    }
+}

@@ -111,7 +111,7 @@ impl<'a> DetectionRules<'a> {
 
     /// Returns whether the cluster is so small that a heartbeat of each live node can arrive at least every
     /// [`SILENCE_THRESHOLD_INTERVALS`].
-    pub(super) fn has_frequent_heartbeats(&self) -> bool {
+    pub(crate) fn has_frequent_heartbeats(&self) -> bool {
         self.min_heartbeat_interval() <= SILENCE_THRESHOLD_INTERVALS * self.config.interval
     }
 

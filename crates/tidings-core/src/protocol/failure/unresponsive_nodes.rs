@@ -146,7 +146,7 @@ impl DetectionRules<'_> {
     }
 
     /// Returns for how long this node has been running without contact with the node `id`.
-    pub(super) fn silence(&self, id: NodeId) -> Duration {
+    pub(crate) fn silence(&self, id: NodeId) -> Duration {
         self.cluster.endpoint(id).map_or(Duration::ZERO, |endpoint| {
             let history = &endpoint.heartbeat_history;
             self.now_without_pauses(history).since(history.last_contact_at)

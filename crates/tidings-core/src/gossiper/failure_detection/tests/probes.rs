@@ -122,11 +122,14 @@ fn round_with_a_one_way_peer_also_reaches_a_peer_that_responds() {
     for _ in 0..12 {
         observer.node.address_tracker().on_address_failed(deaf_peer, address);
     }
+    observer.node.rtt_estimator.record_sample(other_peer, millis(1), SECOND);
     let mut deaf_peer_rounds = 0;
     for _ in 0..20 {
-        observer.wait(SECOND);
+        observer.wait(millis(750));
         observer.hear_all_except(&[]);
         observer.node.start_scheduled_exchange(observer.now);
+        observer.wait(millis(250));
+        observer.node.start_backup_round_if_due(observer.now);
         let recipients: Vec<_> = (observer.node.outbox.transmits.drain(..))
             .filter_map(
                 |action| if let NetworkAction::Datagram { to, .. } = action { Some(to) } else { None },

@@ -162,9 +162,9 @@ pub(super) struct ClusterModel<'a> {
     pub(super) upload_backlogs: BTreeMap<Node, TimeSet>,
     /// The result of `download_backlog` for each node and the whole cluster's state.
     pub(super) state_backlogs: BTreeMap<Node, TimeSet>,
-    /// The last established member stopped while another agent was joining. Starting agents cannot tell that
-    /// from a partition, so they do not form a cluster of their own yet.
-    pub(super) cold_start_deferred: TimeSet,
+    /// By node: the last established member stopped or went out of its reach while an agent was joining.
+    /// Starting agents then know that a cluster exists, so they do not form one of their own yet.
+    pub(super) cold_start_deferred: BTreeMap<Node, TimeSet>,
     /// Pods have recently died, which they do in groups.
     pub(super) mass_failures: TimeSet,
     /// A fault somewhere in the cluster may keep a push from reaching every node.
@@ -194,7 +194,10 @@ impl<'a> ClusterModel<'a> {
             node_faults.chain(load).chain([any_bad_link.clone(), mass_failures.clone()]).collect();
         let mut model = Self {
             history,
-            cold_start_deferred: deferred_cold_starts(history, &nodes),
+            cold_start_deferred: nodes
+                .keys()
+                .map(|&node| (node, deferred_cold_starts(history, &nodes, node)))
+                .collect(),
             nodes,
             instances: BTreeMap::new(),
             stalls,
@@ -240,7 +243,7 @@ impl<'a> ClusterModel<'a> {
     }
 }
 
-fn deferred_cold_starts(history: &History, nodes: &BTreeMap<Node, NodeTimeline>) -> TimeSet {
+fn deferred_cold_starts(history: &History, nodes: &BTreeMap<Node, NodeTimeline>, observer: Node) -> TimeSet {
     let (with_seeds, seedless): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|&(&node, _)| history.spans_for(Seedless(node)).is_empty());
     let joined: TimeSet = with_seeds.iter().map(|(_, timeline)| timeline.serving.clone()).collect();
@@ -251,9 +254,14 @@ fn deferred_cold_starts(history: &History, nodes: &BTreeMap<Node, NodeTimeline>)
         .chain(joined.spans())
         .collect();
     let joining: TimeSet = nodes.values().map(|timeline| timeline.running.minus(&timeline.serving)).collect();
+    let serving_within_reach = |peer: &NodeTimeline| {
+        peer.serving.minus(&peer.isolated.symmetric_difference(&nodes[&observer].isolated))
+    };
+    let within_reach = established.intersection(&nodes.values().map(serving_within_reach).collect());
     established
         .complement()
         .spans()
+        .chain(within_reach.complement().spans())
         .filter(|gap| joining.contains(gap.start))
         .map(|gap| Span { end: gap.end.min(gap.start + LOST_MEMBER_WAIT_SECS), ..gap })
         .collect()

@@ -154,9 +154,7 @@ impl GossipPath {
             cut: cut.intersection(&two_way).move_ends(-SCHEDULING_SECS),
             blocked: cut.move_ends(-SCHEDULING_SECS),
             maybe_rejected,
-            rejected: history
-                .times(Rejecting { observer, owner })
-                .close_gaps(STATUS_POLL_SECS + SCHEDULING_SECS)
+            rejected: confirmed_times(history.spans_for(Rejecting { observer, owner }))
                 .intersection(&observer_times.active)
                 .delay_starts(PUSH_SECS),
         }
@@ -232,6 +230,16 @@ fn two_helpers(model: &ClusterModel<'_>, observer: Node) -> TimeSet {
         at_least_one = at_least_one.union(&can_help);
     }
     at_least_two
+}
+
+/// Returns the times from each of the status requests in `reports` to the start of the next, unless a request
+/// between them reported otherwise. The condition may have ended while the last response was on its way.
+fn confirmed_times(reports: &[Span]) -> TimeSet {
+    let pairs = reports.iter().zip(reports.iter().skip(1));
+    pairs
+        .filter(|(report, next)| next.start - report.end <= STATUS_POLL_SECS + SCHEDULING_SECS)
+        .map(|(report, next)| Span { start: report.start, end: next.start })
+        .collect()
 }
 
 /// Returns the times at which `observer` may reject the updates of `owner`. An observer that had the time to

@@ -128,7 +128,7 @@ fn times_after_losing_last_peer(model: &ClusterModel<'_>, observer: Node) -> Tim
 /// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.
 fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> ElapsedSecs {
     let timeline = &model.nodes[&observer];
-    let obstacles = timeline.paused.union(&model.stalls).union(&model.cold_start_deferred);
+    let obstacles = timeline.paused.union(&model.stalls).union(&model.cold_start_deferred[&observer]);
     let backlog = &model.state_backlogs[&observer];
     let deadline_with = |peer: Node| {
         let lossy = model.lossy_times(observer, peer);

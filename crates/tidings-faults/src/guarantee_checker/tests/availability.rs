@@ -31,6 +31,21 @@ fn a_joiner_waits_a_minute_for_the_last_established_member_only_if_it_could_have
 }
 
 #[test]
+fn joiners_also_wait_if_the_remaining_established_member_is_out_of_reach() {
+    let lose = |scenario: Scenario, &host| scenario.down(host, since(40.0));
+    let scenario = HOSTS[3..].iter().fold(Scenario::new(), lose);
+    let joining =
+        scenario.down(OWNER, ago(100.0, 41.0)).down(OBSERVER, ago(100.0, 41.0)).never_ready(OBSERVER);
+    let judge_joiners = |scenario: &Scenario| {
+        let mut history = scenario.history_with_lookup(HttpLive, Err("503"));
+        history.lookups.retain(|lookup| lookup.observer != OWNER);
+        judge(&history)
+    };
+    assert_eq!(judge_joiners(&joining), Breaks(AgentAnswers));
+    assert_eq!(judge_joiners(&joining.cut_off(BYSTANDER, since(50.0))), Accepted);
+}
+
+#[test]
 fn a_refusal_has_the_status_that_makes_clients_try_again() {
     let starting = Scenario::new().down(OBSERVER, ago(50.0, 1.0)).never_ready(OBSERVER);
     for (interface, documented, other) in [

@@ -170,8 +170,11 @@ fn an_event_stream_does_not_revive_an_expired_instance() {
 
 #[test]
 fn a_rejected_or_replaced_node_has_no_live_instances() {
-    let rejected =
-        |secs_ago| Scenario::new().with(Rejecting { observer: OBSERVER, owner: OWNER }, since(secs_ago));
+    let rejecting = Rejecting { observer: OBSERVER, owner: OWNER };
+    let reported = |secs_ago: f64| Scenario::new().with(rejecting, ago(secs_ago, secs_ago - 0.1));
+    let during_last_report = reported(2.5).with(rejecting, ago(0.4, -0.1));
+    assert_eq!(during_last_report.catalog_lists(LIVE), Accepted);
+    let rejected = |secs_ago| reported(secs_ago).with(rejecting, ago(-1.0, -1.1));
     assert_eq!(rejected(0.9).catalog_lists(LIVE), Accepted);
     assert_eq!(rejected(1.1).catalog_lists(LIVE), Breaks(RejectedNodeNotLive));
     let replaced = |secs_ago| Scenario::new().down(OWNER, since(50.0)).with(Replaced(OWNER), since(secs_ago));

@@ -217,7 +217,11 @@ impl Gossiper {
             // Ageing the heartbeat ensures that the pieces cannot make a node look alive, however long
             // they are in transit. A departed node would only be forgotten too early.
             let min_age = PIECEWISE_MIN_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2);
-            introduction.age = introduction.age.max(min_age);
+            if introduction.age < min_age {
+                introduction.age = min_age;
+                // Only a later heartbeat can correct the age, and a crashed node produces no more.
+                introduction.heartbeat.0 = introduction.heartbeat.0.saturating_sub(1);
+            }
         }
         Some(part)
     }

@@ -9,7 +9,7 @@ use tidings_core::{
     Body, Config, DeathCertificate, Delta, DeltaBatch, EventKind, Heartbeat, HeartbeatState, MemberState,
     Message, MessageCodec, Moment, NodeId, NodeName, PlantedFault, RemoveError, Sender, Version, plant,
 };
-use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
 use crate::{
     MINUTE, SECOND, are_mutually_live, config, live_member_count, member_state, start_cluster, value_text,
@@ -223,6 +223,25 @@ fn pause_during_a_departure_does_not_make_the_cluster_forget_the_node_early() {
         sim.run(98 * SECOND);
         assert!(survivors.iter().all(|&node| has_member(&sim, node, gone)), "seed {seed}");
         run_until_forgotten(&mut sim, survivors, gone, 5 * SECOND);
+    }
+}
+
+/// Pieces overstate the age of their owner's heartbeat.
+#[test]
+fn join_without_streams_does_not_make_the_cluster_forget_a_node_early() {
+    for seed in 0..10 {
+        let mut sim = Simulation::new(2_200 + seed);
+        sim.network.streams = StreamFault::Refused;
+        let nodes = start_cluster(&mut sim, 3, &short_forget_after_config());
+        let (&gone, survivors) = nodes.split_last().unwrap();
+        sim.set(gone, "large", &ballast(seed, 20_000));
+        sim.run(20 * SECOND);
+        sim.lose_machine(gone);
+        sim.run(10 * SECOND);
+        sim.start("newcomer", short_forget_after_config(), survivors);
+        sim.run(107 * SECOND);
+        assert!(survivors.iter().all(|&node| has_member(&sim, node, gone)), "seed {seed}");
+        run_until_forgotten(&mut sim, survivors, gone, 6 * SECOND);
     }
 }
 

@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tidings::services::{Label, Registration};
 use tidings::{Event, EventKind, Node, Notice, Watch};
 use tidings_api::timestamps::unix_time_ms;
 use tidings_consul::{Directory, Host, LatestCheckOutputs, ReadRequest, ReadResponse, WatchScope};
 use tokio::sync::{OnceCell, oneshot, watch};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
 use crate::consul::ConsulApi;
@@ -68,6 +70,8 @@ impl Drop for BlockingQueryWaiter<'_> {
 /// How often to poll for live nodes that have become unresponsive. Polling is needed because no event reports
 /// this change.
 const NODE_LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often one refresh reads the membership while nodes keep changing. The next poll catches up with the rest.
+const MAX_MEMBERSHIP_READS: usize = 3;
 /// The maximum wait for a blocking query whose index this agent never issued. Such an index may come from
 /// another agent, so this agent may already have the change that the client is waiting for.
 const UNKNOWN_INDEX_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -188,10 +192,14 @@ impl CatalogView {
     /// Rebuilds the catalog's service instances and node list from the local node's copy of the cluster
     /// state. Returns a watch for later changes to service registrations.
     async fn resync(&self) -> Result<Watch, tidings::Error> {
-        let mut watch = self.node.watch_registrations().await?;
-        self.replace_directory_from_snapshot(watch.take_state());
-        self.refresh_node_liveness().await?;
-        Ok(watch)
+        loop {
+            let mut watch = self.node.watch_registrations().await?;
+            self.replace_directory_from_snapshot(watch.take_state());
+            self.refresh_node_liveness(&mut watch).await?;
+            if watch.is_synced() {
+                return Ok(watch);
+            }
+        }
     }
 
     /// Makes [`run_sync_loop`] reload the catalog once after the node has joined its cluster, because the
@@ -226,9 +234,27 @@ impl CatalogView {
         });
     }
 
-    /// Updates the directory's list of nodes, and whether each of them is up.
-    async fn refresh_node_liveness(&self) -> Result<(), tidings::Error> {
-        let membership = self.node.membership().await?;
+    /// Updates the directory's list of nodes, and whether each of them is up. Changes nothing if `watch` has
+    /// missed events, in which case it is no longer [synced](Watch::is_synced).
+    ///
+    /// The membership is newer than the events that wait in `watch`, so both are applied together. A node that has
+    /// just returned would otherwise be up with the health that its instances had before.
+    async fn refresh_node_liveness(&self, watch: &mut Watch) -> Result<(), tidings::Error> {
+        let mut events = Vec::new();
+        let mut read_count = 0;
+        let membership = loop {
+            let membership = self.node.membership().await?;
+            read_count += 1;
+            let mut may_be_outdated = false;
+            while let Some(notice) = unconstrained(watch.next()).now_or_never().flatten() {
+                let Notice::Event(event) = notice else { return Ok(()) };
+                may_be_outdated |= changes_membership(&event);
+                events.push(event);
+            }
+            if !may_be_outdated || read_count == MAX_MEMBERSHIP_READS {
+                break membership;
+            }
+        };
         let mut hosts = BTreeMap::new();
         let mut lost_hosts = BTreeSet::new();
         for (name, status) in membership.nodes().iter().filter(|(_, status)| !status.has_left) {
@@ -239,11 +265,18 @@ impl CatalogView {
             }
         }
         self.update_directory(|directory, now_ms| {
+            for event in &events {
+                apply_event(directory, event, now_ms);
+            }
             directory.set_hosts(hosts, now_ms);
             directory.set_hosts_lost_in_isolation(lost_hosts);
         });
         Ok(())
     }
+}
+
+fn changes_membership(event: &Event) -> bool {
+    !matches!(event.kind, EventKind::Set { .. } | EventKind::Deleted { .. } | EventKind::StreamFailed { .. })
 }
 
 fn apply_event(directory: &mut Directory, event: &Event, now_ms: u64) {
@@ -279,7 +312,7 @@ pub(super) async fn run_sync_loop(consul: Arc<ConsulApi>, ready: oneshot::Sender
         if let Some(ready) = ready.take() {
             let _ = ready.send(());
         }
-        loop {
+        while events.is_synced() {
             let should_refresh_hosts = tokio::select! {
                 notice = events.next() => match notice {
                     None => return,
@@ -287,15 +320,45 @@ pub(super) async fn run_sync_loop(consul: Arc<ConsulApi>, ready: oneshot::Sender
                     Some(Notice::Gap { .. }) => break,
                     Some(Notice::Event(event)) => {
                         view.update_directory(|directory, now_ms| apply_event(directory, &event, now_ms));
-                        !matches!(event.kind, EventKind::Set { .. } | EventKind::Deleted { .. } | EventKind::StreamFailed { .. })
+                        changes_membership(&event)
                     }
                 },
                 _ = host_refresh_timer.tick() => true,
                 Ok(()) = resync_requests.changed() => break,
             };
-            if should_refresh_hosts && view.refresh_node_liveness().await.is_err() {
+            if should_refresh_hosts && view.refresh_node_liveness(&mut events).await.is_err() {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings::testing::Network;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn returning_node_is_not_up_before_its_withdrawals_are_applied() {
+        let network = Network::new();
+        let ann = Node::builder("ann").network(&network).start().await.unwrap();
+        let bob = Node::builder("bob").network(&network).seeds(["ann"]);
+        let bob = bob.register("web", "1", Registration::new(80)).start().await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        network.cut(["ann"], ["bob"]);
+        sleep(Duration::from_secs(30)).await;
+        let view = CatalogView::new(ann, "dc1");
+        let mut watch = view.resync().await.unwrap();
+        let is_listed =
+            || view.read_directory(|directory| directory.key_version("bob", "service/web/1").is_some());
+        assert!(is_listed());
+
+        bob.deregister("web", "1").await.unwrap();
+        network.heal();
+        sleep(Duration::from_secs(10)).await;
+        view.refresh_node_liveness(&mut watch).await.unwrap();
+        assert!(!is_listed());
     }
 }

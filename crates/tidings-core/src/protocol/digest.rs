@@ -303,8 +303,11 @@ pub(crate) fn build_ack(
         local_lacks.push(known_sender_entry);
     }
     let missing_len = size::missing_fingerprints_len(&missing_fingerprints);
-    let reserved_bytes =
-        (local_lacks.iter().map(size::digest_entry_len).sum::<usize>() + missing_len).min(capacity / 3);
+    let requests_len = local_lacks.iter().map(size::digest_entry_len).sum::<usize>() + missing_len;
+    // A peer that is far behind has probably missed verdicts too, and must not have to catch up first.
+    let evidence_len = piggyback.evidence.iter().map(size::evidence_len).reduce(usize::saturating_add);
+    let evidence_section_len = evidence_len.map_or(0, |len| size::LIST_OVERHEAD + len);
+    let reserved_bytes = (requests_len + evidence_section_len).min(capacity / 3);
     let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, capacity - reserved_bytes, datagram_size);
     let max_batches = if is_peer_certainly_behind { max_datagrams_before_ack } else { 0 };
     let batches_before_ack =

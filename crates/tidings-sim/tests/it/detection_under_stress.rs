@@ -195,3 +195,28 @@ fn rapid_turnover_does_not_keep_dead_nodes_live() {
     delays.sort_unstable();
     assert!(delays[delays.len() / 2] <= 4 * SECOND, "{delays:?}");
 }
+
+/// Deltas could fill every response to this node, and leave no room for the verdicts that it has missed.
+#[test]
+fn resumed_node_with_a_backlog_omits_lost_nodes_within_six_intervals() {
+    for seed in 0..20 {
+        let (mut sim, nodes) = lan_cluster(seed, 13);
+        let (&paused, peers) = nodes.split_first().unwrap();
+        let (lost, writers) = peers.split_at(3);
+        sim.pause(paused, PausedDelivery::Wait);
+        for &node in lost {
+            sim.lose_machine(node);
+        }
+        for number in 0..300 {
+            for &writer in writers {
+                sim.set(writer, &format!("key-{number}"), &ballast(number, 40));
+            }
+        }
+        sim.run(30 * SECOND);
+        sim.network.limit_bandwidth(Links::ToAny([paused].into()), NonZeroU32::new(18_000).unwrap());
+        sim.resume(paused);
+        sim.run(6 * SECOND);
+        assert!(lost.iter().all(|&node| is_omitted(&sim, paused, node)), "seed {seed}");
+        assert_eq!(verdict_count(&sim, &[paused], writers), 0, "seed {seed}");
+    }
+}

@@ -38,8 +38,8 @@ fn truncated_id(id: NodeId) -> u32 {
 }
 
 /// Returns the entries of `ids` that may be missing from the peer's set of unreachable nodes, whose XOR sums
-/// are `peer_sums`. If any buckets differ by exactly one id, only those ids are returned. Otherwise all ids
-/// in the differing buckets are returned.
+/// are `peer_sums`. An id is certainly missing if its bucket differs by exactly that id, or if the peer's bucket
+/// is empty. If no id is certain, all ids in the differing buckets are returned.
 pub(crate) fn ids_missing_from_sums(ids: &[NodeId], peer_sums: &[u32]) -> Vec<NodeId> {
     let mut differences = match peer_sums.len() {
         0 => xor_sums(ids),
@@ -50,8 +50,12 @@ pub(crate) fn ids_missing_from_sums(ids: &[NodeId], peer_sums: &[u32]) -> Vec<No
     }
     let difference = |id: NodeId| differences[bucket_index(id, differences.len())];
     let mut missing: Vec<_> = ids.iter().copied().filter(|id| difference(*id) != 0).collect();
-    if missing.iter().any(|id| difference(*id) == truncated_id(*id)) {
-        missing.retain(|id| difference(*id) == truncated_id(*id));
+    let is_certain = |&id: &NodeId| {
+        let peer_sum = peer_sums.get(bucket_index(id, differences.len()));
+        difference(id) == truncated_id(id) || peer_sum.is_none_or(|&sum| sum == 0)
+    };
+    if missing.iter().any(is_certain) {
+        missing.retain(is_certain);
     }
     missing
 }
@@ -93,7 +97,9 @@ mod tests {
     #[test]
     fn all_ids_count_as_missing_if_the_peer_sends_no_xor_sums() {
         let all_ids = random_ids(700);
-        assert_eq!(ids_missing_from_sums(&all_ids, &[]).len(), 700);
+        for count in [2, 3, 5, 8, 700] {
+            assert_eq!(ids_missing_from_sums(&all_ids[..count], &[]), all_ids[..count]);
+        }
         assert_eq!(ids_missing_from_sums(&[], &xor_sums(&all_ids)), []);
     }
 }

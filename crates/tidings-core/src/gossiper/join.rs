@@ -117,12 +117,15 @@ pub(super) struct JoinTracker<'a> {
 impl JoinTracker<'_> {
     /// Returns the join status to put in an ACK, or `None` once this node has joined. A node that starts a
     /// new cluster (a founder) counts as joined from its first ACK.
+    ///
+    /// A node that rejects an owner lacks part of the state, so it responds like a new node (rule R3).
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
         if is_lone_founder(self.join_progress, self.address_book) {
             self.mark_joined();
             self.join_progress.is_unsynced_founder = true;
         }
-        self.join_progress.join_status(now.moment, self.config)
+        let is_incomplete = self.needs.active_rejections(self.cluster, now.moment).next().is_some();
+        self.join_progress.join_status(now.moment, self.config).or(is_incomplete.then(JoinStatus::default))
     }
 
     /// Updates the join progress from an ACK. Call it after `reconcile_summaries` and before the ACK's deltas

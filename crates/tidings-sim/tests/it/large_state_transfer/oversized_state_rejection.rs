@@ -197,3 +197,41 @@ fn rejected_owner_does_not_delay_others_on_a_slow_link() {
         Some(worst)
     });
 }
+
+/// Returns an owner, its peer, and a node that rejects the owner. That node has an old replica if it `starts_early`.
+fn cluster_with_strict_node(seed: u64, starts_early: bool) -> (Simulation, [NodeIndex; 3]) {
+    let mut sim = Simulation::new(seed);
+    sim.enable_checker();
+    let nodes = start_cluster(&mut sim, 2, &config());
+    let start_strict_node = |sim: &mut Simulation| sim.start("strict", low_size_limits_config(), &nodes);
+    let early_node = starts_early.then(|| start_strict_node(&mut sim));
+    sim.run(5 * SECOND);
+    write_keys(&mut sim, nodes[0], 5, 50_000);
+    sim.run(5 * SECOND);
+    let strict_node = early_node.unwrap_or_else(|| start_strict_node(&mut sim));
+    sim.run(10 * SECOND);
+    assert_eq!(rejection_cause(&sim, strict_node, nodes[0]), Some(RejectionCause::Bytes));
+    (sim, [nodes[0], nodes[1], strict_node])
+}
+
+#[test]
+fn joining_node_fetches_the_state_that_its_seed_has_rejected() {
+    for seed in 0..20 {
+        let (mut sim, [owner, _, strict_node]) = cluster_with_strict_node(seed, seed % 2 == 0);
+        let joiner = sim.start("joiner", config(), &[strict_node]);
+        sim.run_until(4 * SECOND, |sim| sim.core(joiner).has_joined()).expect("the node joins");
+        assert!(sim.value(joiner, owner, "key-4").is_some(), "seed {seed}");
+        assert_eq!(sim.first_violation(), None);
+    }
+}
+
+#[test]
+fn node_joins_through_a_rejecting_seed_if_it_finds_no_other_source() {
+    for seed in 0..4 {
+        let (mut sim, [owner, peer, strict_node]) = cluster_with_strict_node(seed, seed % 2 == 0);
+        let joiner = sim.start("joiner", config(), &[strict_node]);
+        sim.network.partition(&[joiner], &[owner, peer]);
+        assert_eq!(sim.run_until(3 * SECOND, |sim| sim.core(joiner).has_joined()), None, "seed {seed}");
+        sim.run_until(5 * SECOND, |sim| sim.core(joiner).has_joined()).expect("the node joins");
+    }
+}

@@ -198,6 +198,7 @@ impl Gossiper {
         let id = delta.owner;
         let previous_digest_entry = self.cluster.digest_entry(id);
         let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
+        let was_live = self.cluster.member_state(id) == Some(MemberState::Live);
         let result = if self.introduces_expired_node(delta) {
             MergeResult::Rejected("forgotten")
         } else {
@@ -251,6 +252,9 @@ impl Gossiper {
                 return;
             }
         };
+        if !was_live {
+            self.verify_introduction(now, id);
+        }
         self.streams.on_owner_updated(id);
         self.rejection_tracker().on_progress(now, id);
         if delta.through < delta.max && !self.has_joined() {

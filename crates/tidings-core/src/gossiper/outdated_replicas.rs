@@ -29,6 +29,8 @@ use crate::wire::size;
 /// The number of gossip intervals for which this node waits for gossip to deliver an owner's updates, or to
 /// reveal that some are missing.
 const UPDATE_WAIT_INTERVALS: u32 = 3;
+/// The number of gossip intervals in which this node tries to fetch an update that a peer cannot fetch.
+const REPORTED_UPDATE_WAIT_INTERVALS: u32 = 2;
 /// The maximum number of owners that are asked for missing updates in one round.
 const MAX_PROBES_PER_ROUND: usize = 4;
 /// The phi from missing heartbeats at which a rejected owner is probed.
@@ -161,7 +163,24 @@ impl Gossiper {
         self.mark_reconnected_replicas_stale(now);
         for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
             if is_replica_behind(&self.cluster, now, digest_entry) && !self.has_health_up_to(digest_entry) {
-                self.needs.on_peer_cannot_fetch(&self.cluster, *digest_entry);
+                // A new node has only the peer's word for its replica, and a new generation may have moved.
+                let can_wait = self.has_joined()
+                    && self.cluster.digest_entry(digest_entry.id).generation == digest_entry.generation;
+                let wait_intervals = if can_wait { REPORTED_UPDATE_WAIT_INTERVALS } else { 0 };
+                let wait = wait_intervals * self.config.interval;
+                self.needs.on_peer_cannot_fetch(&self.cluster, *digest_entry, now.moment, wait);
+            }
+        }
+    }
+
+    /// Doubts and probes the node `id`, which has just been introduced as live, if its heartbeat is old (rule O1).
+    /// The peer that introduced it may have been paused while the node died.
+    pub(super) fn verify_introduction(&mut self, now: Time, id: NodeId) {
+        // A joining node cannot judge the age, because it does not know the size of the cluster yet.
+        if self.has_joined() && self.detection_rules(now.moment).is_heartbeat_stale(id) {
+            self.detection_handler(now).owe_probe(id, now.moment);
+            if !self.needs.is_doubted(id) {
+                self.outbox.reconnected_nodes.push(id);
             }
         }
     }
@@ -210,15 +229,19 @@ impl MissingUpdates<'_> {
     }
 
     fn outdated_replica_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
-        self.needs.doubted_owners(self.cluster, now).filter(move |&(id, lag)| match lag {
-            ReplicaLag::PossiblyBehind { .. }
-            | ReplicaLag::CatchingUp { .. }
-            | ReplicaLag::ReportedByPeer { .. } => true,
-            ReplicaLag::Superseded { overdue_at, .. } => now >= overdue_at,
+        self.needs.doubted_owners(self.cluster, now).filter(move |&(id, lag)| self.is_outdated(id, lag, now))
+    }
+
+    fn is_outdated(&self, id: NodeId, lag: ReplicaLag, now: Moment) -> bool {
+        match lag {
+            ReplicaLag::PossiblyBehind { .. } | ReplicaLag::CatchingUp { .. } => true,
+            ReplicaLag::ReportedByPeer { overdue_at, .. } | ReplicaLag::Superseded { overdue_at, .. } => {
+                now >= overdue_at
+            }
             ReplicaLag::NotYetRequested { since, .. } => {
                 self.is_link_one_way(id) && now.since(since) >= UPDATE_WAIT_INTERVALS * self.config.interval
             }
-        })
+        }
     }
 
     /// Returns digest entries for updates that this node knows of but cannot fetch, to list in an ACK of at
@@ -232,15 +255,17 @@ impl MissingUpdates<'_> {
         now: Moment,
         max_bytes: usize,
     ) -> (Vec<DigestEntry>, usize) {
-        let missing_entries = self.outdated_replica_lags(now).filter_map(|(id, lag)| match lag {
-            ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing } => {
-                Some(missing)
-            }
-            ReplicaLag::CatchingUp { missing } | ReplicaLag::Superseded { missing, .. } => {
-                (self.address_book.wrong_address_hints(id).missed_answers > 0).then_some(missing)
-            }
-            ReplicaLag::PossiblyBehind { .. } => None,
-        });
+        let missing_entries =
+            self.needs.doubted_owners(self.cluster, now).filter_map(|(id, lag)| match lag {
+                // A report is passed on at once, or the waits of all nodes on its way would add up.
+                ReplicaLag::ReportedByPeer { missing, .. } => Some(missing),
+                _ if !self.is_outdated(id, lag, now) => None,
+                ReplicaLag::NotYetRequested { missing, .. } => Some(missing),
+                ReplicaLag::CatchingUp { missing } | ReplicaLag::Superseded { missing, .. } => {
+                    (self.address_book.wrong_address_hints(id).missed_answers > 0).then_some(missing)
+                }
+                ReplicaLag::PossiblyBehind { .. } => None,
+            });
         self.select_entries_to_report(missing_entries.collect(), max_bytes)
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings_core::{EventKind, MemberState};
 use tidings_services::{Health, Label, Registration, collect_instances};
-use tidings_sim::{NodeIndex, Simulation, StreamFault, ballast};
+use tidings_sim::{NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, live_member_count, member_state, start_cluster};
 
@@ -183,5 +183,50 @@ fn new_node_omits_instances_of_suspected_nodes() {
             None,
             "seed {seed}"
         );
+    }
+}
+
+/// The returning node reports the updates that it could not fetch, some of which another node has just lost too.
+#[test]
+fn another_nodes_partition_casts_no_doubt_on_a_healthy_instance() {
+    for seed in 0..40 {
+        let (mut sim, nodes) = settled_cluster(seed);
+        sim.network.loss = PerMille(200);
+        sim.network.partition(&nodes[..1], &nodes[1..]);
+        let any_doubts =
+            |sim: &Simulation| nodes[1..].iter().any(|&viewer| !reports_live_instance(sim, viewer));
+        for turn in 0..100 {
+            if turn == 60 {
+                sim.network.heal();
+            }
+            sim.set(nodes[5], "turn", &turn.to_string());
+            assert_eq!(sim.run_until(SECOND / 10, any_doubts), None, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn instance_that_a_resumed_node_introduces_is_live_only_if_its_node_still_runs() {
+    for (seed, is_running) in (0..20).zip([false, true].into_iter().cycle()) {
+        let mut sim = Simulation::new(seed);
+        let nodes = start_cluster(&mut sim, 4, &config());
+        let (&paused, viewers) = nodes.split_first().unwrap();
+        sim.run(20 * SECOND);
+        let owner = sim.start("owner", config(), &[paused]);
+        sim.network.partition(&[paused, owner], viewers);
+        set_health(&mut sim, owner, Health::Passing);
+        sim.run_until(5 * SECOND, |sim| reports_live_instance(sim, paused)).unwrap();
+        sim.pause(paused, PausedDelivery::Wait);
+        if !is_running {
+            sim.lose_machine(owner);
+        }
+        sim.run(15 * SECOND);
+        sim.network.heal();
+        sim.resume(paused);
+        let knows_owner = |sim: &Simulation| member_state(sim, viewers[0], owner).is_some();
+        sim.run_until(10 * SECOND, knows_owner).unwrap();
+        let limit = if is_running { SECOND } else { 20 * SECOND };
+        let became_live = sim.run_until(limit, |sim| reports_live_instance(sim, viewers[0])).is_some();
+        assert_eq!(became_live, is_running, "seed {seed}");
     }
 }

@@ -115,6 +115,17 @@ impl<'a> DetectionRules<'a> {
         self.min_heartbeat_interval() <= SILENCE_THRESHOLD_INTERVALS * self.config.interval
     }
 
+    /// Returns whether the node `id` is live, although a failure right after its last contact would have been
+    /// detected by now. In a large cluster, running nodes are often silent for that long.
+    pub(crate) fn is_heartbeat_stale(&self, id: NodeId) -> bool {
+        let max_age = self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval;
+        let last_contact_at =
+            self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
+        self.cluster.member_state(id) == Some(MemberState::Live)
+            && last_contact_at.is_some_and(|contact_at| self.now.since(contact_at) > max_age)
+            && self.has_frequent_heartbeats()
+    }
+
     /// Returns whether each round brings the latest heartbeats that its partner has of all live nodes.
     pub(super) fn do_responses_carry_all_heartbeats(&self) -> bool {
         self.config.mode != Mode::Push && self.cluster.live_members().len() <= self.config.heads

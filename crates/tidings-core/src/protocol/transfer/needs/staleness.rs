@@ -4,6 +4,8 @@
 //! running and still have an outdated replica of its keys. For example, the replica may list a service
 //! instance that was taken out of service during a partition.
 
+use std::time::Duration;
+
 use super::{Needs, raise_target};
 use crate::state::cluster::Cluster;
 use crate::types::digest_entry::DigestEntry;
@@ -28,8 +30,9 @@ pub(crate) enum ReplicaLag {
     /// This node has known since `since` that it lacks the version in `missing`. It learned this from a peer
     /// that does not respond to it, so it may be unable to request the update.
     NotYetRequested { missing: DigestEntry, since: Moment },
-    /// A peer has reported that it cannot fetch the version in `missing`, which this node lacks too.
-    ReportedByPeer { missing: DigestEntry },
+    /// A peer has reported that it cannot fetch the version in `missing`, which this node lacks too. The fault
+    /// may be that peer's own, so the replica counts as outdated only from `overdue_at` on.
+    ReportedByPeer { missing: DigestEntry, overdue_at: Moment },
     /// The owner has restarted, and its new generation, up to `missing`, has not arrived. The replica counts
     /// as outdated from `overdue_at` on, so that a prompt transfer goes unnoticed.
     Superseded { missing: DigestEntry, overdue_at: Moment },
@@ -79,18 +82,35 @@ impl Needs {
     /// Records that a peer has `missing_entry`, a later generation of an owner than the local replica. Call
     /// [`on_missing_version`](Self::on_missing_version) first if the replica is already doubted.
     pub(crate) fn on_missing_generation(&mut self, missing_entry: DigestEntry, overdue_at: Moment) {
-        if let None | Some(ReplicaLag::NotYetRequested { .. }) = self.doubt(missing_entry.id) {
+        let is_sooner = match self.doubt(missing_entry.id) {
+            None | Some(ReplicaLag::NotYetRequested { .. }) => true,
+            Some(ReplicaLag::ReportedByPeer { overdue_at: known_at, .. }) => overdue_at < known_at,
+            Some(_) => false,
+        };
+        if is_sooner {
             self.set_doubt(missing_entry.id, ReplicaLag::Superseded { missing: missing_entry, overdue_at });
         }
     }
 
-    /// Records a peer's report that it cannot fetch `missing_entry`. The owner may still be unknown here if
-    /// this node is joining.
-    pub(crate) fn on_peer_cannot_fetch(&mut self, cluster: &Cluster, missing_entry: DigestEntry) {
-        if self.can_doubt(cluster, missing_entry.id)
-            && !matches!(self.doubt(missing_entry.id), Some(ReplicaLag::CatchingUp { .. }))
-        {
-            self.set_doubt(missing_entry.id, ReplicaLag::ReportedByPeer { missing: missing_entry });
+    /// Records a peer's report that it cannot fetch `missing`, and gives this node the time `wait` to fetch it. The
+    /// owner may still be unknown here if this node is joining.
+    pub(crate) fn on_peer_cannot_fetch(
+        &mut self,
+        cluster: &Cluster,
+        missing: DigestEntry,
+        now: Moment,
+        wait: Duration,
+    ) {
+        let overdue_at = match self.doubt(missing.id).filter(|lag| !lag.is_resolved(cluster, now)) {
+            None => now + wait,
+            Some(ReplicaLag::PossiblyBehind { .. }) => now,
+            Some(ReplicaLag::NotYetRequested { since, .. }) => since + wait,
+            Some(ReplicaLag::ReportedByPeer { overdue_at, .. }) => overdue_at.min(now + wait),
+            Some(ReplicaLag::Superseded { overdue_at, .. }) if overdue_at <= now => overdue_at,
+            Some(ReplicaLag::CatchingUp { .. } | ReplicaLag::Superseded { .. }) => return,
+        };
+        if self.can_doubt(cluster, missing.id) {
+            self.set_doubt(missing.id, ReplicaLag::ReportedByPeer { missing, overdue_at });
         }
     }
 
@@ -148,8 +168,9 @@ impl Needs {
     /// Records that the owner `id` has responded, so its updates can be requested. If the owner already
     /// counts as outdated, it remains so until those updates have arrived.
     pub(crate) fn on_owner_response(&mut self, id: NodeId, is_outdated: bool) {
-        if let Some(ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing }) =
-            self.doubt(id)
+        if let Some(
+            ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing, .. },
+        ) = self.doubt(id)
         {
             self.update(id, |need| need.doubt = is_outdated.then_some(ReplicaLag::CatchingUp { missing }));
         }
@@ -175,7 +196,7 @@ impl ReplicaLag {
             Self::PossiblyBehind { .. } => None,
             Self::CatchingUp { missing }
             | Self::NotYetRequested { missing, .. }
-            | Self::ReportedByPeer { missing }
+            | Self::ReportedByPeer { missing, .. }
             | Self::Superseded { missing, .. } => Some(missing),
         }
     }
@@ -185,7 +206,7 @@ impl ReplicaLag {
             Self::PossiblyBehind { until } => *until <= now,
             Self::CatchingUp { missing }
             | Self::NotYetRequested { missing, .. }
-            | Self::ReportedByPeer { missing }
+            | Self::ReportedByPeer { missing, .. }
             | Self::Superseded { missing, .. } => cluster.compare_digest_entry(missing).is_ge(),
         }
     }

@@ -157,7 +157,7 @@ fn claims_about_unknown_owners_fill_a_bounded_table() {
         needs.request_fetch(source(id, entry), Bulk::Oversized);
         needs.request_full_fetch(source(id, entry));
         needs.add_source(source(id, entry));
-        needs.on_peer_cannot_fetch(&cluster, entry);
+        needs.on_peer_cannot_fetch(&cluster, entry, Moment::default(), Duration::ZERO);
     }
     assert_eq!(needs.by_owner.len(), MAX_TRACKED_OWNERS);
     assert_eq!(needs.sources(Subject::Everything).len(), 8);

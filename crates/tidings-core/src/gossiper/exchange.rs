@@ -447,7 +447,7 @@ impl Gossiper {
                 self.config.datagram,
             );
         } else if self.needs_deep_digest
-            && !self.has_joined()
+            && self.join_progress.sync_peer(sender.id).is_some()
             && ack.newcomer.is_none()
             && self.scheduler.is_idle()
         {

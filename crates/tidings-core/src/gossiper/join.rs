@@ -117,15 +117,12 @@ pub(super) struct JoinTracker<'a> {
 impl JoinTracker<'_> {
     /// Returns the join status to put in an ACK, or `None` once this node has joined. A node that starts a
     /// new cluster (a founder) counts as joined from its first ACK.
-    ///
-    /// A node that rejects an owner lacks part of the state, so it responds like a new node (rule R3).
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
         if is_lone_founder(self.join_progress, self.address_book) {
             self.mark_joined();
             self.join_progress.is_unsynced_founder = true;
         }
-        let is_incomplete = self.needs.active_rejections(self.cluster, now.moment).next().is_some();
-        self.join_progress.join_status(now.moment, self.config).or(is_incomplete.then(JoinStatus::default))
+        self.join_progress.join_status(now.moment, self.config)
     }
 
     /// Updates the join progress from an ACK. Call it after `reconcile_summaries` and before the ACK's deltas
@@ -150,6 +147,9 @@ impl JoinTracker<'_> {
                 now.moment,
                 self.config,
             )
+        } else if self.lacks_acceptable_owner(ack) && self.may_find_complete_source(now) {
+            self.join_progress.on_incomplete_peer_answer(source, now.moment);
+            false
         } else {
             self.join_progress.on_joined_peer_answer(source, now.moment);
             true
@@ -177,6 +177,20 @@ impl JoinTracker<'_> {
         }
         self.scheduler.is_fetching(Subject::Everything)
             || self.scheduler.is_idle() && self.join_progress.is_sync_overdue(now.moment, self.config)
+    }
+
+    /// Returns whether the sender of `ack` rejects an owner whose state this node could hold (rule R3).
+    fn lacks_acceptable_owner(&self, ack: &Ack) -> bool {
+        ack.outdated.iter().any(|entry| {
+            entry.known_revision().is_none()
+                && entry.id != self.cluster.local_id()
+                && !self.needs.is_rejected_locally(entry.id)
+        })
+    }
+
+    fn may_find_complete_source(&mut self, now: Time) -> bool {
+        let is_fetching_from = |peer| self.scheduler.is_fetching_from(peer);
+        self.join_progress.keep_waiting_for_complete_peer(now.moment, self.config, is_fetching_from)
     }
 
     /// Marks this node as joined once it has caught up with one of the peers that it is syncing from. Owners

@@ -266,7 +266,10 @@ impl MissingUpdates<'_> {
                 }
                 ReplicaLag::PossiblyBehind { .. } => None,
             });
-        self.select_entries_to_report(missing_entries.collect(), max_bytes)
+        // These entries are for joining nodes (rule R3). With a version, they would make others doubt the owner.
+        let rejections = self.needs.active_rejections(self.cluster, now);
+        let rejected_entries = rejections.map(|(_, missing)| DigestEntry::unknown(missing.id));
+        self.select_entries_to_report(missing_entries.chain(rejected_entries).collect(), max_bytes)
     }
 
     fn is_link_one_way(&self, id: NodeId) -> bool {

@@ -178,11 +178,11 @@ pub struct Ack {
     pub cookie: Option<Cookie>,
     /// The sender's write quota for flow control. `None` if its writes are not limited.
     pub share: Option<WriteQuota>,
-    /// The responder's progress in joining the cluster. Present until the responder has joined, and while it
-    /// rejects an owner, as a warning that its state may be incomplete.
+    /// The responder's progress in joining the cluster. Present only until the responder has joined, as a
+    /// warning that its state may be incomplete.
     pub newcomer: Option<JoinStatus>,
     /// Digest entries for updates that the sender knows to exist but cannot fetch, because the nodes that
-    /// wrote them are live but do not respond.
+    /// wrote them are live but do not respond. An entry without a generation names an owner that the sender rejects.
     pub outdated: Vec<DigestEntry>,
     /// Whether the responder accepts [`Body::Watch`] streams.
     pub accepts_watch: bool,

@@ -189,7 +189,7 @@ fn new_node_omits_instances_of_suspected_nodes() {
 /// The returning node reports the updates that it could not fetch, some of which another node has just lost too.
 #[test]
 fn another_nodes_partition_casts_no_doubt_on_a_healthy_instance() {
-    for seed in 0..40 {
+    for seed in 0..20 {
         let (mut sim, nodes) = settled_cluster(seed);
         sim.network.loss = PerMille(200);
         sim.network.partition(&nodes[..1], &nodes[1..]);

@@ -32,6 +32,9 @@ const SEED_RETRY_INTERVALS: u32 = 5;
 /// The number of gossip intervals after which a joining node stops relying on datagrams, and fetches the
 /// whole state on a stream.
 const STREAM_FALLBACK_INTERVALS: u32 = 3;
+/// The number of gossip intervals without a response from a peer that has the whole state after which a peer
+/// that rejects an owner is enough to join.
+const COMPLETE_PEER_WAIT_INTERVALS: u32 = 5;
 /// The maximum number of peers that are remembered as having the whole state.
 const MAX_SYNC_PEERS: usize = 32;
 
@@ -55,6 +58,8 @@ pub(crate) struct JoinProgress {
     /// When the last joined node that had responded to this node turned out to have restarted. Earlier
     /// contacts with joined nodes no longer show that a cluster exists.
     last_source_restarted_at: Option<Moment>,
+    /// Whether this node has given up waiting for a peer that rejects no owner.
+    accepts_incomplete_peers: bool,
     search: SearchForJoinedPeer,
     initial_sync: Option<InitialSync>,
 }
@@ -77,8 +82,20 @@ struct InitialSync {
     started_at: Moment,
     /// Whether the state comes from other new nodes, because the search found no joined node.
     is_starting_new_cluster: bool,
-    /// The peers whose state is enough to join, most recent first.
-    peers: Vec<InitialSyncPeer>,
+    /// The peers that this node catches up with, most recent first.
+    peers: Vec<SyncCandidate>,
+}
+
+#[derive(Debug)]
+struct SyncCandidate {
+    peer: InitialSyncPeer,
+    is_enough_to_join: bool,
+}
+
+impl InitialSync {
+    fn sufficient_peers(&self) -> impl Iterator<Item = InitialSyncPeer> {
+        self.peers.iter().filter(|candidate| candidate.is_enough_to_join).map(|candidate| candidate.peer)
+    }
 }
 
 /// Returns how many of `seed_count` seeds a new node contacts in each round of its search for a joined node.
@@ -129,7 +146,30 @@ impl JoinProgress {
     pub(crate) fn on_joined_peer_answer(&mut self, source: InitialSyncPeer, now: Moment) {
         self.joined_peer_answered_at = Some(now);
         self.record_joined_peer_contact(now);
-        self.set_sync_source(source, now, false);
+        self.set_sync_source(SyncCandidate { peer: source, is_enough_to_join: true }, now, false);
+    }
+
+    /// Records a response from a joined node that lacks part of the state. It proves that a cluster exists, but
+    /// does not end the search among the seeds.
+    pub(crate) fn on_incomplete_peer_answer(&mut self, source: InitialSyncPeer, now: Moment) {
+        self.record_joined_peer_contact(now);
+        self.set_sync_source(SyncCandidate { peer: source, is_enough_to_join: false }, now, false);
+    }
+
+    /// Decides whether to keep waiting for a peer with the whole state. The wait ends for good once no such peer
+    /// responds or serves a fetch.
+    pub(crate) fn keep_waiting_for_complete_peer(
+        &mut self,
+        now: Moment,
+        config: &Config,
+        is_fetching_from: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        if let Some(sync) = self.initial_sync.as_ref().filter(|sync| !sync.is_starting_new_cluster) {
+            let silence = now.since(self.joined_peer_answered_at.unwrap_or(sync.started_at));
+            self.accepts_incomplete_peers |= silence >= COMPLETE_PEER_WAIT_INTERVALS * config.interval
+                && !sync.sufficient_peers().any(|(id, _)| is_fetching_from(id));
+        }
+        !self.accepts_incomplete_peers
     }
 
     /// Records a response from a peer that has not joined either. Returns whether this node has finished
@@ -161,7 +201,7 @@ impl JoinProgress {
             && now.since(search_started_at) >= MIN_SEARCH_DURATION
             && self.time_since_joined_peer(now, config).is_none();
         if is_search_over {
-            self.set_sync_source(source, now, true);
+            self.set_sync_source(SyncCandidate { peer: source, is_enough_to_join: true }, now, true);
         }
         is_search_over
     }
@@ -174,7 +214,9 @@ impl JoinProgress {
         let Some(sync) = self.initial_sync.as_mut().filter(|sync| !sync.is_starting_new_cluster) else {
             return;
         };
-        sync.peers.retain(|&(peer, joined_generation)| peer != id || joined_generation >= generation);
+        sync.peers.retain(|&SyncCandidate { peer: (peer, joined_generation), .. }| {
+            peer != id || joined_generation >= generation
+        });
         if sync.peers.is_empty() {
             let starts_new_cluster = self.starts_new_cluster;
             *self = Self { starts_new_cluster, last_source_restarted_at: Some(now), ..Self::default() };
@@ -186,11 +228,11 @@ impl JoinProgress {
         self.initial_sync.take_if(|sync| sync.is_starting_new_cluster);
     }
 
-    fn set_sync_source(&mut self, source: InitialSyncPeer, now: Moment, is_founding: bool) {
+    fn set_sync_source(&mut self, source: SyncCandidate, now: Moment, is_founding: bool) {
         let new_sync =
             InitialSync { started_at: now, is_starting_new_cluster: is_founding, peers: Vec::new() };
         let sync = self.initial_sync.get_or_insert(new_sync);
-        sync.peers.retain(|(id, _)| *id != source.0);
+        sync.peers.retain(|known| known.peer.0 != source.peer.0);
         sync.peers.insert(0, source);
         sync.peers.truncate(MAX_SYNC_PEERS);
         sync.is_starting_new_cluster = is_founding;
@@ -234,6 +276,6 @@ impl JoinProgress {
 
     /// Returns the incarnation of the node `id` if fetching its whole state is enough to join.
     pub(crate) fn sync_peer(&self, id: NodeId) -> Option<InitialSyncPeer> {
-        self.initial_sync.as_ref()?.peers.iter().copied().find(|(peer, _)| *peer == id)
+        self.initial_sync.as_ref()?.sufficient_peers().find(|(peer, _)| *peer == id)
     }
 }

@@ -235,3 +235,28 @@ fn node_joins_through_a_rejecting_seed_if_it_finds_no_other_source() {
         sim.run_until(5 * SECOND, |sim| sim.core(joiner).has_joined()).expect("the node joins");
     }
 }
+
+#[test]
+fn new_nodes_do_not_found_a_cluster_beside_a_slow_rejecting_seed() {
+    let (mut sim, [owner, peer, strict_node]) = cluster_with_strict_node(0, true);
+    write_keys(&mut sim, strict_node, 3, 30_000);
+    sim.run(5 * SECOND);
+    let joiners = ["one", "two"].map(|name| sim.start(name, config(), &[strict_node]));
+    sim.network.partition(&joiners, &[owner, peer]);
+    sim.network.limit_bandwidth(Links::FromAny([strict_node].into()), kbit_per_second(128));
+    let first_joined = |sim: &Simulation| joiners.into_iter().find(|&node| sim.core(node).has_joined());
+    sim.run_until(2 * MINUTE, |sim| first_joined(sim).is_some()).expect("a node joins");
+    assert!(sim.value(first_joined(&sim).unwrap(), strict_node, "key-2").is_some());
+    assert_eq!(sim.first_violation(), None);
+}
+
+#[test]
+fn joining_node_waits_for_a_slow_complete_source_until_that_is_lost() {
+    let (mut sim, [owner, peer, strict_node]) = cluster_with_strict_node(0, false);
+    sim.crash(peer);
+    sim.network.limit_bandwidth(Links::FromAny([owner].into()), kbit_per_second(64));
+    let joiner = sim.start("joiner", config(), &[strict_node, owner]);
+    assert_eq!(sim.run_until(15 * SECOND, |sim| sim.core(joiner).has_joined()), None);
+    sim.network.partition(&[joiner], &[owner]);
+    sim.run_until(30 * SECOND, |sim| sim.core(joiner).has_joined()).expect("the node joins");
+}

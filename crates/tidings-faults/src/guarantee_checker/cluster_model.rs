@@ -253,16 +253,18 @@ fn deferred_cold_starts(history: &History, nodes: &BTreeMap<Node, NodeTimeline>,
         .map(|life| Span { start: joined.first_stretch_end(life.start, PUSH_SECS), ..life })
         .chain(joined.spans())
         .collect();
-    let joining: TimeSet = nodes.values().map(|timeline| timeline.running.minus(&timeline.serving)).collect();
-    let serving_within_reach = |peer: &NodeTimeline| {
-        peer.serving.minus(&peer.isolated.symmetric_difference(&nodes[&observer].isolated))
-    };
-    let within_reach = established.intersection(&nodes.values().map(serving_within_reach).collect());
+    let separated = |peer: &NodeTimeline| peer.isolated.symmetric_difference(&nodes[&observer].isolated);
+    let joining = |peer: &NodeTimeline| peer.running.minus(&peer.serving);
+    let any_joining: TimeSet = nodes.values().map(joining).collect();
+    let joining_within_reach: TimeSet =
+        nodes.values().map(|peer| joining(peer).minus(&separated(peer))).collect();
+    let serving_within_reach = nodes.values().map(|peer| peer.serving.minus(&separated(peer))).collect();
+    let out_of_reach = established.intersection(&serving_within_reach).complement();
     established
         .complement()
         .spans()
-        .chain(within_reach.complement().spans())
-        .filter(|gap| joining.contains(gap.start))
+        .filter(|gap| any_joining.contains(gap.start))
+        .chain(out_of_reach.spans().filter(|gap| joining_within_reach.contains(gap.start)))
         .map(|gap| Span { end: gap.end.min(gap.start + LOST_MEMBER_WAIT_SECS), ..gap })
         .collect()
 }

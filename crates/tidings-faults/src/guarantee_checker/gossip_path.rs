@@ -167,6 +167,8 @@ struct LinkConditions {
     lossy: TimeSet,
     /// The route is lossy or slow.
     bad: TimeSet,
+    /// The route has a limited bandwidth, so a backlog delays other packets too.
+    slow: TimeSet,
     /// The route may be busy with bulk data.
     backlog: TimeSet,
     /// Only nodes on the previous release, which send no health notices, are sure to have the owner's changes.
@@ -183,6 +185,11 @@ impl LinkConditions {
             model.capacity.limited_at(Bottleneck::Link(owner)),
             model.capacity.limited_at(Bottleneck::Path { from: owner, to: observer }).minus(&relayed),
         ];
+        let slow = [
+            model.capacity.queueing_at(Bottleneck::Link(observer)),
+            model.capacity.queueing_at(Bottleneck::Link(owner)),
+            model.capacity.queueing_at(Bottleneck::Path { from: owner, to: observer }).minus(&relayed),
+        ];
         let upload = model.upload_backlogs.get(&owner).cloned().unwrap_or_default();
         let backlog = if owner.is_pod() {
             model.state_backlogs[&observer].clone()
@@ -192,13 +199,19 @@ impl LinkConditions {
         // Packet loss slows the relays down as much as the observer.
         let relays_behind = upload.union(&backlog.intersection(&model.history.times(PacketLoss)));
         let without_notices = model.nodes[&owner].on_previous_release.minus(&relayed.minus(&relays_behind));
-        Self { lossy, bad: bad.into_iter().collect(), backlog, without_notices }
+        Self {
+            lossy,
+            bad: bad.into_iter().collect(),
+            slow: slow.into_iter().collect(),
+            backlog,
+            without_notices,
+        }
     }
 
     /// Returns when the observer stops trusting the old health after each of the `restarts` that found the route
     /// already full. A restart's own state does not count, because the health could be sent ahead of it.
     fn overdue_restarts(&self, restarts: &TimeSet) -> TimeSet {
-        let full = self.backlog.intersection(&self.bad);
+        let full = self.backlog.intersection(&self.slow);
         let is_behind_backlog = |restart: &Span| {
             full.covers(Span { start: restart.start - STEP_SECS, end: restart.end + RESTART_TRUST_SECS })
         };

@@ -43,6 +43,20 @@ fn joiners_also_wait_if_the_remaining_established_member_is_out_of_reach() {
     };
     assert_eq!(judge_joiners(&joining), Breaks(AgentAnswers));
     assert_eq!(judge_joiners(&joining.cut_off(BYSTANDER, since(50.0))), Accepted);
+
+    // A joiner on the other side cannot tell the observer that a cluster exists.
+    let (last_member, far_joiner) = (HOSTS[3], HOSTS[4]);
+    let late_joiners = Scenario::new()
+        .down(last_member, since(45.0))
+        .down(far_joiner, ago(100.0, 46.0))
+        .down(OWNER, ago(100.0, 41.0))
+        .down(OBSERVER, ago(100.0, 41.0))
+        .never_ready(OBSERVER)
+        .cut_off(BYSTANDER, since(50.0))
+        .cut_off(far_joiner, since(50.0));
+    let mut history = late_joiners.history_with_lookup(HttpLive, Err("503"));
+    history.lookups.retain(|lookup| ![OWNER, far_joiner].contains(&lookup.observer));
+    assert_eq!(judge(&history), Breaks(AgentAnswers));
 }
 
 #[test]

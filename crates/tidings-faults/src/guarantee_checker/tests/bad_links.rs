@@ -164,6 +164,9 @@ fn a_planned_restart_may_cause_doubt_only_behind_a_link_that_was_already_full() 
     let idle = Scenario::new().with(SlowLink { node: OBSERVER, kbit_per_sec: 128 }, since(150.0));
     assert_eq!(restarted(&idle, 2.0).catalog_lists(DOUBTFUL), Breaks(rule));
 
+    let lossy = Scenario::new().with(Degraded(OBSERVER), since(150.0)).with(Ballast(BYSTANDER), since(5.0));
+    assert_eq!(restarted(&lossy, 2.0).catalog_lists(DOUBTFUL), Breaks(rule));
+
     let full = idle.with(Ballast(BYSTANDER), since(30.0));
     assert_eq!(restarted(&full, 0.8).catalog_lists(DOUBTFUL), Breaks(rule));
     assert_eq!(restarted(&full, 2.0).catalog_lists(DOUBTFUL), Accepted);

@@ -19,8 +19,8 @@ use crate::child_processes::{AgentProcess, data_dir};
 use crate::fault_plan::{Fault, PlannedFault};
 use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
 use crate::run_history::ClusterCondition::{
-    Ballast, CutOff, Degraded, IncomingBlocked, Isolated, LossPercent, LostRegistrations, MessageBurst,
-    OutgoingBlocked, PacketLoss, Paused, Replaced, ReportedLoss, SlowLink, SlowPath, Throttled,
+    Ballast, BallastWrite, CutOff, Degraded, IncomingBlocked, Isolated, LossPercent, LostRegistrations,
+    MessageBurst, OutgoingBlocked, PacketLoss, Paused, Replaced, ReportedLoss, SlowLink, SlowPath, Throttled,
 };
 use crate::run_history::{HOSTS, Node};
 use crate::service_layout::Service;
@@ -398,12 +398,10 @@ fn inflate_state_with_filler_keys(
     Machine::from_host(host).enter_namespace()?;
     let client = AgentClient::new();
     for index in 0..FILLER_KEY_COUNT {
-        client.send_request(
-            "PUT",
-            HTTP_ADDRESS,
-            &format!("/v1/kv/@self/ballast/{index}"),
-            &incompressible_text(FILLER_VALUE_BYTES, rng),
-        );
+        let path = format!("/v1/kv/@self/ballast/{index}");
+        let value = incompressible_text(FILLER_VALUE_BYTES, rng);
+        run.recorder
+            .record_during(&[BallastWrite(host)], || client.send_request("PUT", HTTP_ADDRESS, &path, &value));
     }
     sleep_secs(duration_secs);
     expire_filler_keys(run, host);

@@ -89,6 +89,8 @@ pub(crate) enum ClusterCondition {
     LowLimits(Node),
     /// The node owns megabytes of extra keys (ballast), which exist only to create load.
     Ballast(Node),
+    /// The node is writing one key of its ballast. Under a CPU quota, all of them together take many seconds.
+    BallastWrite(Node),
     /// The node is publishing a burst of large messages.
     MessageBurst(Node),
     /// The `observer` node reports in its status that it rejects the updates of the `owner` node, because

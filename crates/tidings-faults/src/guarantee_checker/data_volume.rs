@@ -2,7 +2,7 @@
 
 use crate::ballast::{BURST_MESSAGE_BYTES, BURST_MESSAGE_COUNT, FILLER_KEY_COUNT, FILLER_VALUE_BYTES};
 use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_RETENTION_SECS};
-use crate::run_history::ClusterCondition::{Ballast, MessageBurst, ShortRetention};
+use crate::run_history::ClusterCondition::{Ballast, BallastWrite, MessageBurst, ShortRetention};
 use crate::run_history::{History, Node, RequestOutcome};
 use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span};
 
@@ -18,7 +18,7 @@ pub(super) struct Transfer {
     pub(super) bytes: f64,
 }
 
-/// The lifetime and the size of each large value, set of filler keys and burst of messages.
+/// The lifetime and the size of each large value, filler key and burst of messages.
 pub(super) struct DataVolume(Vec<(Span, usize)>);
 
 impl DataVolume {
@@ -36,7 +36,13 @@ impl DataVolume {
             }
         }
         for &ballast in history.spans_for(Ballast(owner)) {
-            items.push((ballast, FILLER_KEY_COUNT * FILLER_VALUE_BYTES));
+            let writes = history.spans_for(BallastWrite(owner)).iter();
+            let mut write_times =
+                writes.map(|write| write.start).filter(|at| (ballast.start..ballast.end).contains(at));
+            for _ in 0..FILLER_KEY_COUNT {
+                let start = write_times.next().unwrap_or(ballast.start);
+                items.push((Span { start, ..ballast }, FILLER_VALUE_BYTES));
+            }
         }
         let has_short_retention = !history.spans_for(ShortRetention).is_empty();
         let retention_secs = if has_short_retention { SHORT_RETENTION_SECS } else { DEFAULT_RETENTION_SECS };

@@ -104,7 +104,7 @@ impl GossipPath {
         let both_active = observer_times.active.intersection(&owner_times.active);
         let links = LinkConditions::new(model, observer, owner);
         let undisturbed = both_active.minus(&separated).minus(&links.bad);
-        let maybe_rejected = possible_rejections(model, observer, owner, &undisturbed);
+        let maybe_rejected = possible_rejections(model, observer, owner, &separated, &undisturbed);
         // The answers of the previous release are not judged, but a new agent may inherit its state.
         let maybe_stuck = observer_times
             .on_previous_release
@@ -261,6 +261,7 @@ fn possible_rejections(
     model: &ClusterModel<'_>,
     observer: Node,
     owner: Node,
+    separated: &TimeSet,
     undisturbed: &TimeSet,
 ) -> TimeSet {
     let history = model.history;
@@ -269,7 +270,11 @@ fn possible_rejections(
         reports.overlaps(*ballast)
             || undisturbed.first_stretch_end(ballast.start, LOSSY_REPAIR_SECS) > ballast.end
     };
-    let excused: TimeSet = history.times(Ballast(owner)).spans().filter(is_excused).collect();
+    // If the owner shrinks behind a partition, every copy on the observer's side stays too large.
+    let until_contact =
+        |ballast: Span| Span { end: separated.span_at(ballast.end).unwrap_or(ballast).end, ..ballast };
+    let excused: TimeSet =
+        history.times(Ballast(owner)).spans().filter(is_excused).map(until_contact).collect();
     excused.move_ends(REJECTION_END_SECS).intersection(&history.times(LowLimits(observer)))
 }
 

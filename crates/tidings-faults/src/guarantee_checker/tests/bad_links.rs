@@ -173,3 +173,28 @@ fn a_planned_restart_may_cause_doubt_only_behind_a_link_that_was_already_full() 
     assert_eq!(restarted(&full, 2.0).catalog_lists(FAILING), Breaks(HealthyInstanceNotFailing));
     assert_eq!(restarted(&full, 12.0).catalog_lists(DOUBTFUL), Breaks(RecoveredInstanceIsLive));
 }
+
+#[test]
+fn ballast_that_is_written_slowly_meets_a_link_that_has_become_slow_since() {
+    let slow_link = SlowLink { node: OBSERVER, kbit_per_sec: 128 };
+    let scenario = Scenario::new().with(Ballast(OWNER), since(60.0)).with(slow_link, since(20.0));
+    let judge_last_write = |secs_ago: f64| {
+        let scenario = scenario.clone().with(BallastWrite(OWNER), ago(secs_ago, secs_ago - 0.1));
+        judge_read(&scenario, (18.0, Acknowledged), OBSERVER, Some(1))
+    };
+    assert_eq!(judge_last_write(59.0), Breaks(UpdatesPropagate));
+    assert_eq!(judge_last_write(19.0), Accepted);
+}
+
+#[test]
+fn an_owner_that_shrinks_behind_a_partition_is_still_oversized_on_the_other_side() {
+    let rejection = ago(100.0, 45.0);
+    let restarted = Scenario::new()
+        .with(LowLimits(OBSERVER), since(NOW))
+        .with(Ballast(OWNER), rejection)
+        .with(Rejecting { observer: OBSERVER, owner: OWNER }, rejection)
+        .down(OBSERVER, ago(5.0, 4.0));
+    let judge_partition = |span| restarted.clone().cut_off(OWNER, span).catalog_lists(ABSENT);
+    assert_eq!(judge_partition(since(50.0)), Accepted);
+    assert_eq!(judge_partition(ago(50.0, 40.0)), Breaks(ReadyAgentHasFullState));
+}

@@ -22,7 +22,7 @@ use crate::network_namespaces::Machine;
 use crate::run_history::ClusterCondition::{
     Departed, LowLimits, MaybeOut, Out, PlannedRestart, PreviousRelease, Process, Running, Seedless,
 };
-use crate::run_history::{HOSTS, Node, Outage, Port, ResourceSample};
+use crate::run_history::{HOSTS, Node, Outage, Port, ResourceSample, UNEXPECTED_EXIT};
 use crate::service_definitions;
 use crate::service_layout::SLOW_RESPONSE_SECS;
 use crate::test_run::{TestRun, sleep_secs};
@@ -153,7 +153,7 @@ fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
     if Path::new(&format!("/proc/{pid}")).exists()
         && run.recorder.lock_history().times(Running(node)).covers(lifetime)
     {
-        run.recorder.record_process_failure(node, "exited unexpectedly");
+        run.recorder.record_process_failure(node, UNEXPECTED_EXIT);
         run.recorder.end_conditions(&[Process(node), Running(node)]);
     }
 }

@@ -374,6 +374,16 @@ pub(crate) struct PlannedFault {
     pub(crate) seed: u64,
 }
 
+impl PlannedFault {
+    /// The fault that precedes every plan. Random faults rarely leave the cluster calm enough to judge the crash watch.
+    pub(crate) const OPENING_CRASH: Self = Self {
+        start_at: 0.0,
+        duration_secs: 3.0,
+        fault: Fault::CrashAgent { host: HOSTS[4], under_load: false, kills_during_startup: 0 },
+        seed: 0,
+    };
+}
+
 /// The cluster configuration and the faults of one run.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FaultPlan {

@@ -5,18 +5,25 @@
 //! changes. The answer must match what the owner could have published at some moment since then, which
 //! `instance_truth` works out. A fault stops the horizon from advancing but never moves it back, so an answer
 //! that was right before a fault and is right after it must also be right during it.
+//!
+//! `staleness` decides whether a delay explains a violation, and `findings` classifies it as wrong, stuck or late.
 
 use std::collections::BTreeMap;
+use std::mem;
 
+use crate::finding_class::FindingClass;
 use crate::run_history::ClusterCondition::Stall;
 use crate::run_history::{History, LookupInterface, Node};
 use crate::time_set::{ElapsedSecs, Span};
 use bounds::{REPAIR_SECS, SETTLING_SECS};
 use cluster_model::ClusterModel;
+use findings::{Explanation, FindingTracker, Question};
 
 pub(crate) mod bounds;
 mod cluster_model;
 mod data_volume;
+mod deadlines;
+mod findings;
 mod gossip_path;
 mod instance_truth;
 mod key_reads;
@@ -26,11 +33,13 @@ mod observer_knowledge;
 mod resource_usage;
 mod rules;
 mod service_lookups;
+mod staleness;
 #[cfg(test)]
 mod tests;
 mod topic_messages;
 mod transfer_backlog;
 
+pub(crate) use findings::Finding;
 pub(crate) use resource_usage::resource_trends;
 pub(crate) use rules::Rule;
 
@@ -46,15 +55,7 @@ pub(crate) struct Violation {
     /// The node that the wrong answer was about.
     pub(crate) subject: Node,
     pub(crate) description: String,
-}
-
-/// The result for one rule: how often it was checked, and the violations found.
-#[derive(Debug, Default)]
-pub(crate) struct RuleResult {
-    /// The number of times that the rule was checked. If this count is low, a run without violations proves
-    /// little.
-    pub(crate) check_count: usize,
-    pub(crate) violations: Vec<Violation>,
+    explanation: Explanation,
 }
 
 /// The interface that gave an answer.
@@ -84,9 +85,14 @@ pub(crate) struct AnswerCount {
 /// The results of checking a history.
 #[derive(Debug, Default)]
 pub(crate) struct CheckResults {
-    pub(crate) rules: BTreeMap<Rule, RuleResult>,
+    /// How often each rule was checked. If a count is low, a run without findings proves little.
+    pub(crate) check_counts: BTreeMap<Rule, usize>,
+    pub(crate) findings: Vec<Finding>,
     pub(crate) answers: BTreeMap<AnswerSource, AnswerCount>,
     total_check_count: usize,
+    /// The violations that are not part of a finding yet.
+    violations: Vec<(Rule, Violation)>,
+    tracker: FindingTracker,
 }
 
 impl CheckResults {
@@ -94,11 +100,18 @@ impl CheckResults {
     /// returns.
     fn record_check(&mut self, rule: Rule, holds: bool, make_violation: impl FnOnce() -> Violation) {
         self.total_check_count += 1;
-        let result = self.rules.entry(rule).or_default();
-        result.check_count += 1;
+        *self.check_counts.entry(rule).or_default() += 1;
         if !holds {
-            result.violations.push(make_violation());
+            self.violations.push((rule, make_violation()));
         }
+    }
+
+    /// Runs the checks of one answer to `question`. Violations continue the question's finding, and their absence
+    /// ends it.
+    fn track(&mut self, question: Question, time: ElapsedSecs, check: impl FnOnce(&mut Self)) {
+        let earlier_count = self.violations.len();
+        check(self);
+        self.tracker.record_answer(question, time, self.violations.split_off(earlier_count));
     }
 
     /// Counts one answer, which is judged if `check` applies any rule to it.
@@ -110,8 +123,12 @@ impl CheckResults {
         count.judged += usize::from(self.total_check_count > checks_before);
     }
 
-    pub(crate) fn violations(&self) -> impl Iterator<Item = &Violation> {
-        self.rules.values().flat_map(|result| &result.violations)
+    pub(crate) fn worst_class(&self) -> Option<FindingClass> {
+        self.findings.iter().map(|finding| finding.class).max()
+    }
+
+    pub(crate) fn has_open_finding(&self, history: &History) -> bool {
+        self.findings.iter().any(|finding| finding.is_open(history))
     }
 }
 
@@ -124,10 +141,11 @@ pub(crate) fn check_history(history: &History) -> CheckResults {
     key_reads::check_key_reads(model, &mut results);
     topic_messages::check_subscriptions(model, &mut results);
     resource_usage::check_resource_usage(model.history, &mut results);
+    results.findings = mem::take(&mut results.tracker).finish(mem::take(&mut results.violations));
     results
 }
 
-/// Returns the reason why a run without violations proves too little to be called clean, if there is one.
+/// Returns the reason why a run with nothing wrong or stuck proves too little to pass, if there is one.
 pub(crate) fn why_inconclusive(history: &History, results: &CheckResults) -> Option<String> {
     let stalls = history.times(Stall);
     let stalled_secs: f64 = stalls.move_ends(REPAIR_SECS).spans().map(Span::secs).sum();
@@ -135,6 +153,9 @@ pub(crate) fn why_inconclusive(history: &History, results: &CheckResults) -> Opt
         || stalled_secs > MAX_STALLED_SHARE * history.ended_at
     {
         return Some("the test machine kept stalling".to_owned());
+    }
+    if results.has_open_finding(history) {
+        return Some("a late result was still missing at the end, and may be stuck".to_owned());
     }
     let is_neglected = |source: &AnswerSource| {
         let AnswerCount { recorded, judged } = results.answers.get(source).copied().unwrap_or_default();

@@ -20,6 +20,8 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
 use crate::fault_plan::FaultPlan;
+use crate::finding_class::{FindingClass, describe_outcome};
+use crate::guarantee_checker::{CheckResults, check_history};
 use crate::report::TestRunReport;
 use crate::run_history::History;
 use crate::test_run::TestRun;
@@ -28,13 +30,16 @@ use crate::trials::{detection, measurement, restarts, storm, transfers};
 mod agent;
 mod agent_client;
 mod ballast;
+mod batch;
 mod child_processes;
 mod event_mirror;
 mod fault_injection;
 mod fault_plan;
+mod finding_class;
 mod guarantee_checker;
 mod history_file;
 mod isolation;
+mod late_shares;
 mod name_resolver;
 mod network_namespaces;
 mod poll_pace;
@@ -52,14 +57,14 @@ mod time_set;
 mod trials;
 mod workload;
 
-/// The exit code of a run that could neither confirm nor refute the guarantees. A run that finds a violation
-/// exits with 1.
+/// The exit code of a run that could neither confirm nor refute the guarantees. A run with a wrong or stuck
+/// result exits with 1.
 const EXIT_INCONCLUSIVE: u8 = 2;
 
 /// Runs real agents under random faults, and checks their responses against the guarantees in the manual.
 ///
-/// Requires Linux, root, iproute2, nftables and faketime. Exits with 0 if all guarantees held, 1 if a guarantee was violated, and 2
-/// if the test could not run or was inconclusive.
+/// Requires Linux, root, iproute2, nftables and faketime. Exits with 1 if a result was wrong or stuck, and with 2
+/// if the test could not run or was inconclusive. Late results are reported, and `batch` judges how often they occur.
 #[derive(Parser)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 struct Args {
@@ -71,7 +76,7 @@ struct Args {
     /// Random seed that determines the cluster's configuration and the schedule of faults
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How long to inject faults, such as `90s` or `1h`. Cluster startup and recovery add about 40 seconds
+    /// How long to inject faults, such as `90s` or `1h`. Cluster startup and recovery add about a minute
     #[arg(long, default_value = "3m", value_parser = humantime::parse_duration)]
     duration: Duration,
     /// A `tidings` executable of the previous release, for testing upgrades. For half of the random seeds, one host starts
@@ -107,6 +112,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Compare finished runs with the recorded shares of late results, and exit with 1 if one has risen significantly
+    Batch(batch::BatchArgs),
     /// Time fixed situations with bad links, and exit with 1 if one misses its goal
     Measure(measurement::MeasureArgs),
     /// Restart agents while clients keep reading, and exit with 1 if a client notices
@@ -121,7 +128,9 @@ enum Command {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let result = if let Some(Command::Measure(args)) = &args.command {
+    let result = if let Some(Command::Batch(args)) = &args.command {
+        batch::run(args)
+    } else if let Some(Command::Measure(args)) = &args.command {
         measurement::run(args)
     } else if let Some(Command::Restarts(args)) = &args.command {
         restarts::run(args)
@@ -134,7 +143,8 @@ fn main() -> ExitCode {
     } else if let Some(port) = args.serve {
         child_processes::run_service(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {
-        history_file::load(path).map(|history| judge_history(&history, &path.display().to_string()))
+        history_file::load(path)
+            .map(|history| judge_history(&history, &check_history(&history), &path.display().to_string()))
     } else if args.isolated {
         run_test(&args)
     } else {
@@ -186,17 +196,18 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     if args.only_changes || args.only_shared {
         let run = if args.only_changes { trials::changes::run } else { trials::shared_keys::run };
         let previous = args.previous.as_deref().filter(|_| has_mixed_releases);
-        return run(args.binary.as_ref().expect("it is required"), previous, seed, &output_dir);
+        return run(args.binary.as_ref().expect("it is required"), previous, seed, &output_dir)
+            .or_else(|error| trials::fail_if_stuck(error, seed));
     }
     let fault_count = plan.planned_faults.len();
     println!(
         "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}, a host without seeds: {has_seedless_host}, encryption: {has_encryption}"
     );
     let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
-    let history = run.execute(seed, args.previous.as_deref())?;
+    let (history, results) = run.execute(seed, args.previous.as_deref())?;
 
     fs::write(output_dir.join("timeline.txt"), report::format_timeline(&history))?;
-    let exit_code = judge_history(&history, &format!("seed {seed}"));
+    let exit_code = judge_history(&history, &results, &format!("seed {seed}"));
     history_file::save(history, &output_dir.join("history.jsonl"))?;
     println!("The logs are in {}", output_dir.display());
     let are_shared_keys_clean =
@@ -204,16 +215,16 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     Ok(if are_shared_keys_clean { exit_code } else { ExitCode::FAILURE })
 }
 
-/// Checks a history, prints the report, and returns the exit code for its outcome.
-fn judge_history(history: &History, run_name: &str) -> ExitCode {
-    let results = guarantee_checker::check_history(history);
-    print!("{}", TestRunReport { history, results: &results }.format_summary());
-    let (outcome, exit_code) = if results.violations().next().is_some() {
-        ("FAILED".to_owned(), ExitCode::FAILURE)
-    } else if let Some(reason) = guarantee_checker::why_inconclusive(history, &results) {
+/// Prints the report of a history, and returns the exit code for its outcome.
+fn judge_history(history: &History, results: &CheckResults, run_name: &str) -> ExitCode {
+    print!("{}", TestRunReport { history, results }.format_summary());
+    let worst = results.worst_class();
+    let (outcome, exit_code) = if worst.is_some_and(FindingClass::fails_run) {
+        (describe_outcome(worst).to_owned(), ExitCode::FAILURE)
+    } else if let Some(reason) = guarantee_checker::why_inconclusive(history, results) {
         (format!("inconclusive, because {reason}"), EXIT_INCONCLUSIVE.into())
     } else {
-        ("clean".to_owned(), ExitCode::SUCCESS)
+        (describe_outcome(worst).to_owned(), ExitCode::SUCCESS)
     };
     let judged: usize = results.answers.values().map(|count| count.judged).sum();
     let recorded: usize = results.answers.values().map(|count| count.recorded).sum();

@@ -1,14 +1,15 @@
 //! Formats the results of a run as tables of answers and rules, followed by a timeline for
-//! each incident (a group of related violations).
+//! each incident (a group of related findings).
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::guarantee_checker::{self, AnswerCount, AnswerSource, CheckResults, Rule, Violation};
+use crate::finding_class::FindingClass::{Late, Stuck, Wrong};
+use crate::guarantee_checker::{self, AnswerCount, AnswerSource, CheckResults, Finding, Rule};
 use crate::run_history::{History, TimelineEvent};
 use crate::time_set::ElapsedSecs;
 
-/// The maximum number of incidents (groups of related violations) per rule for which the report prints a
+/// The maximum number of wrong or stuck incidents per rule for which the report prints a
 /// timeline.
 const MAX_EXPLAINED_INCIDENTS: usize = 3;
 const MAX_TIMELINE_EVENTS: usize = 25;
@@ -23,17 +24,23 @@ pub(crate) struct TestRunReport<'a> {
 impl TestRunReport<'_> {
     pub(crate) fn format_summary(&self) -> String {
         let mut summary = self.format_answer_counts();
-        let _ = writeln!(summary, "\n{:<48}{:>10}{:>12}", "RULE", "CHECKS", "VIOLATIONS");
+        let _ = writeln!(summary, "\n{:<48}{:>10}{Wrong:>7}{Stuck:>7}{Late:>7}", "RULE", "CHECKS");
         let mut explanations = String::new();
         for rule in Rule::ALL {
-            let (check_count, violations) = match self.results.rules.get(&rule) {
-                Some(result) => (result.check_count, result.violations.as_slice()),
-                None => (0, &[][..]),
-            };
-            let _ = writeln!(summary, "{rule:<48}{check_count:>10}{:>12}", violations.len());
-            for incident in group_into_incidents(violations).iter().take(MAX_EXPLAINED_INCIDENTS) {
-                let _ = write!(explanations, "\nVIOLATED: {rule}\n{}", self.format_incident(incident));
+            let check_count = self.results.check_counts.get(&rule).unwrap_or(&0);
+            let _ = write!(summary, "{rule:<48}{check_count:>10}");
+            for class in [Wrong, Stuck, Late] {
+                let findings = self.results.findings.iter();
+                let incidents = group_into_incidents(
+                    findings.filter(|finding| finding.rule == rule && finding.class == class),
+                );
+                let _ = write!(summary, "{:>7}", incidents.len());
+                let max_explained = if class.fails_run() { MAX_EXPLAINED_INCIDENTS } else { usize::MAX };
+                for incident in incidents.iter().take(max_explained) {
+                    let _ = write!(explanations, "\n{class}: {rule}\n{}", self.format_incident(incident));
+                }
             }
+            summary.push('\n');
         }
         for trend in guarantee_checker::resource_trends(self.history) {
             let _ = writeln!(
@@ -59,15 +66,18 @@ impl TestRunReport<'_> {
         table
     }
 
-    /// Formats one incident (a group of related violations): the recent events on the nodes involved,
-    /// followed by the first and the last violation.
-    fn format_incident(&self, incident: &[&Violation]) -> String {
-        let first_violation = incident[0];
+    /// Formats the longest finding of an incident. Unless it is merely late, the recent events on the nodes involved
+    /// come first.
+    fn format_incident(&self, incident: &[&Finding]) -> String {
+        let longest = incident.iter().max_by(|left, right| left.secs().total_cmp(&right.secs()));
+        let finding = longest.expect("an incident has a finding");
+        let first_violation = &finding.first;
         let is_relevant = |event: &&TimelineEvent| {
             let concerns_nodes = event
                 .node
                 .is_none_or(|node| node == first_violation.observer || node == first_violation.subject);
-            concerns_nodes
+            finding.class.fails_run()
+                && concerns_nodes
                 && event.time <= first_violation.time
                 && event.time > first_violation.time - MAX_TIMELINE_SECS
         };
@@ -75,19 +85,10 @@ impl TestRunReport<'_> {
         let recent_events = &events[events.len().saturating_sub(MAX_TIMELINE_EVENTS)..];
         let mut text: String =
             recent_events.iter().map(|event| format_line(self.history, event.time, &event.text)).collect();
-        text += &format_line(
-            self.history,
-            first_violation.time,
-            &format!("WRONG: {}", first_violation.description),
-        );
-        if let [_, .., last_violation] = incident {
-            text += &format_line(
-                self.history,
-                last_violation.time,
-                &format!("the last of {} wrong answers about {}", incident.len(), first_violation.subject),
-            );
-        }
-        text
+        text += &format_line(self.history, first_violation.time, &first_violation.description);
+        let since = if finding.class == Wrong { "the first" } else { "the deadline" };
+        let duration = format!("the last such answer, {:.1} s after {since}", finding.secs());
+        text + &format_line(self.history, finding.last_at, &duration)
     }
 }
 
@@ -104,15 +105,16 @@ fn format_line(history: &History, time: ElapsedSecs, text: &str) -> String {
     format!("  {time_of_day} {time:>7.1} s  {text}\n")
 }
 
-/// Groups violations that are about the same node and follow each other closely, since they usually have one
+/// Groups findings that are about the same node and follow each other closely, since they usually have one
 /// cause.
-fn group_into_incidents(violations: &[Violation]) -> Vec<Vec<&Violation>> {
-    let mut sorted_violations: Vec<_> = violations.iter().collect();
-    sorted_violations
-        .sort_by(|left, right| left.subject.cmp(&right.subject).then(left.time.total_cmp(&right.time)));
-    let groups = sorted_violations
-        .chunk_by(|earlier, later| earlier.subject == later.subject && later.time - earlier.time < 10.0);
+fn group_into_incidents<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<Vec<&'a Finding>> {
+    let by_time = |left: &Finding, right: &Finding| left.first.time.total_cmp(&right.first.time);
+    let mut sorted: Vec<_> = findings.collect();
+    sorted.sort_by(|left, right| left.first.subject.cmp(&right.first.subject).then(by_time(left, right)));
+    let groups = sorted.chunk_by(|earlier, later| {
+        earlier.first.subject == later.first.subject && later.first.time - earlier.last_at < 10.0
+    });
     let mut incidents: Vec<_> = groups.map(<[_]>::to_vec).collect();
-    incidents.sort_by(|left, right| left[0].time.total_cmp(&right[0].time));
+    incidents.sort_by(|left, right| by_time(left[0], right[0]));
     incidents
 }

@@ -117,6 +117,8 @@ pub(crate) enum ClusterCondition {
     Editing(Port),
     /// The machine that runs the test was too busy to schedule the test's threads on time.
     Stall,
+    /// The run goes on only to see whether its open findings become stuck.
+    Overtime,
 }
 
 /// A reason why an instance must not be live, although its node is running.
@@ -183,7 +185,7 @@ pub(crate) enum ListedHealth {
 }
 
 /// One service lookup at an agent, with its result.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Lookup {
     pub(crate) observer: Node,
     pub(crate) interface: LookupInterface,
@@ -195,7 +197,7 @@ pub(crate) struct Lookup {
 }
 
 /// One answer of `/v1/route` that lists every node to which the agent maps keys.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Route {
     pub(crate) observer: Node,
     pub(crate) time: Span,
@@ -228,7 +230,7 @@ pub(crate) struct Key {
 }
 
 /// One request to set or delete a test key, with its outcome.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Write {
     pub(crate) time: Span,
     /// The value that was written, or `None` for a deletion.
@@ -237,7 +239,7 @@ pub(crate) struct Write {
 }
 
 /// One read of test keys, as one agent returned them.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub(crate) observer: Node,
     pub(crate) time: Span,
@@ -250,7 +252,7 @@ pub(crate) struct Read {
 }
 
 /// One request to publish a message to the test topic, with its outcome.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Publication {
     pub(crate) time: Span,
     pub(crate) outcome: RequestOutcome,
@@ -275,16 +277,19 @@ pub(crate) struct ResourceSample {
 }
 
 /// One line of the run's timeline. An event whose `node` is `None` concerns all nodes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct TimelineEvent {
     pub(crate) time: ElapsedSecs,
     pub(crate) node: Option<Node>,
     pub(crate) text: String,
 }
 
+/// The text of the only process failure that is not a timeout.
+pub(crate) const UNEXPECTED_EXIT: &str = "exited unexpectedly";
+
 /// Everything that a fault test recorded: the active faults, the clients' requests and the agents' responses.
 /// The guarantees are checked against this record alone.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     pub(crate) condition_spans: BTreeMap<ClusterCondition, Vec<Span>>,
     pub(crate) instances: BTreeMap<Port, Instance>,

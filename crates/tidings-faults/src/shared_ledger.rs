@@ -12,6 +12,7 @@ use fastrand::Rng;
 use serde_json::Value;
 
 use crate::agent_client::{AgentClient, HTTP_ADDRESS};
+use crate::finding_class::FindingClass::{self, Stuck, Wrong};
 use crate::network_namespaces::Machine;
 use crate::test_run::sleep_secs;
 
@@ -75,7 +76,9 @@ impl SharedLedger {
         if let Ok(mistake) = self.find_mistake(&expected) {
             let mut state = self.lock();
             state.read_count += 1;
-            state.violations.extend(mistake.map(|mistake| format!("machine {} {mistake}", machine.0)));
+            state
+                .violations
+                .extend(mistake.map(|mistake| format!("{Wrong}: machine {} {mistake}", machine.0)));
         }
     }
 
@@ -90,7 +93,10 @@ impl SharedLedger {
                 }
                 if Instant::now() > deadline {
                     let mistake = mistake.unwrap_or_else(|error| format!("fails with {error}"));
-                    self.add_violation(format!("a minute after the faults, machine {} {mistake}", machine.0));
+                    self.add_violation(
+                        Stuck,
+                        &format!("a minute after the faults, machine {} {mistake}", machine.0),
+                    );
                     return;
                 }
                 sleep_secs(0.1);
@@ -101,15 +107,15 @@ impl SharedLedger {
         state.settled = expected;
     }
 
-    pub(crate) fn add_violation(&self, violation: String) {
-        self.lock().violations.insert(violation);
+    pub(crate) fn add_violation(&self, class: FindingClass, violation: &str) {
+        self.lock().violations.insert(format!("{class}: {violation}"));
     }
 
     /// Prints the outcome, and returns whether it is clean.
     pub(crate) fn report(&self, run_name: &str) -> bool {
         let State { settled, read_count, violations, .. } = &*self.lock();
         for violation in violations.iter().take(10) {
-            println!("  VIOLATION: {violation}");
+            println!("  {violation}");
         }
         let outcome = if violations.is_empty() { "clean" } else { "FAILED" };
         println!("{run_name}: {outcome}; {} keys and {read_count} listings were judged", settled.len());

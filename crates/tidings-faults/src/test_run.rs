@@ -18,10 +18,11 @@ use crate::agent_client::HTTP_ADDRESS;
 use crate::child_processes::{AgentProcess, ServiceProcess, generate_key_file};
 use crate::fault_injection::inject_fault;
 use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault};
-use crate::guarantee_checker::bounds::{SCHEDULING_SECS, SETTLING_SECS};
+use crate::guarantee_checker::bounds::{SCHEDULING_SECS, SETTLING_SECS, WATCH_SETUP_SECS};
+use crate::guarantee_checker::{CheckResults, check_history};
 use crate::network_namespaces::{self, Machine};
 use crate::poll_pace::PollPace;
-use crate::run_history::ClusterCondition::{Registered, ShortRetention, Stall};
+use crate::run_history::ClusterCondition::{Overtime, Registered, ShortRetention, Stall};
 use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port};
 use crate::service_layout::{CheckKind, Instance, Service};
 use crate::shared_ledger::{SharedLedger, has_shared_keys};
@@ -35,6 +36,8 @@ use crate::{event_mirror, name_resolver, service_definitions, service_polling, s
 const MAX_CPU_PRESSURE_PERCENT: f64 = 90.0;
 /// The time over which the kernel averages the CPU pressure, in seconds.
 const CPU_PRESSURE_WINDOW_SECS: f64 = 10.0;
+/// For how long open findings can prolong a run, in seconds. Only stalls can keep one open for that long.
+const MAX_OBSERVATION_SECS: f64 = 300.0;
 
 /// The state that all threads of a test run share. It is never dropped, because the client threads run until
 /// the process exits.
@@ -137,8 +140,12 @@ impl TestRun {
     }
 
     /// Starts the cluster, injects the planned faults, waits for the cluster to recover, and returns the
-    /// history. `previous_binary` is the executable of the previous release, or `None` if none was given.
-    pub(crate) fn execute(&'static self, seed: u64, previous_binary: Option<&Path>) -> Result<History> {
+    /// history with its results. `previous_binary` is the executable of the previous release, or `None` if none was given.
+    pub(crate) fn execute(
+        &'static self,
+        seed: u64,
+        previous_binary: Option<&Path>,
+    ) -> Result<(History, CheckResults)> {
         network_namespaces::create_namespaces(Machine::COUNT)?;
         name_resolver::replace_system_resolver(&self.output_dir)?;
         if self.plan.has_encryption {
@@ -156,14 +163,16 @@ impl TestRun {
             move || self.start_host(host, previous_binary, rng)
         }))?;
 
-        let faults_start_at = self.recorder.now() + 5.0;
         let machines = HOSTS.map(Machine::from_host);
         for machine in machines {
             self.shared_ledger.start_clients(machine, 5.0, rng.fork());
         }
-        sleep_secs(3.0);
+        sleep_secs(WATCH_SETUP_SECS + 1.0);
         self.shared_ledger.settle(machines.into_iter().filter(has_shared_keys));
         thread::scope(|scope| {
+            // A fault moves its thread into a host's namespace.
+            run_in_parallel([|| self.run_planned_fault(&PlannedFault::OPENING_CRASH)])?;
+            let faults_start_at = self.recorder.now() + 5.0;
             let mut fault_threads = Vec::new();
             for step in &self.plan.planned_faults {
                 sleep_secs(faults_start_at + step.start_at - self.recorder.now());
@@ -176,17 +185,31 @@ impl TestRun {
         })?;
 
         self.recorder.log_event(None, "all faults have ended");
-        self.wait_for_stall_free_period();
-        let ended_at = self.recorder.now();
-        // The clients need a moment to record the requests that were in progress.
-        sleep_secs(2.0);
-        let history = History { ended_at, ..std::mem::take(&mut *self.recorder.lock_history()) };
+        let judged_history = self.observe_until_findings_close();
         self.shared_ledger.settle(machines.into_iter().filter(has_shared_keys));
-        // The cluster would otherwise compete with the checker, and with parallel runs, for the processors.
+        // The cluster would otherwise compete with parallel runs for the processors.
         for host in HOSTS {
             self.lock_agent(host).stop(self, Signal::KILL)?;
         }
-        Ok(history)
+        Ok(judged_history)
+    }
+
+    /// Lets the clients go on until every late result has either arrived or become stuck.
+    fn observe_until_findings_close(&self) -> (History, CheckResults) {
+        let give_up_at = self.recorder.now() + MAX_OBSERVATION_SECS;
+        loop {
+            self.wait_for_stall_free_period();
+            let ended_at = self.recorder.now();
+            // The clients need a moment to record the requests that were in progress.
+            sleep_secs(2.0);
+            let history = History { ended_at, ..self.recorder.lock_history().clone() };
+            let results = check_history(&history);
+            if !results.has_open_finding(&history) || ended_at > give_up_at {
+                return (history, results);
+            }
+            self.recorder.begin_condition(Overtime);
+            self.recorder.log_event(None, "a late result is still missing, so the run goes on");
+        }
     }
 
     fn start_host(&'static self, host: Node, previous_binary: Option<&Path>, mut rng: Rng) -> Result<()> {

@@ -114,6 +114,12 @@ impl TimeSet {
         self.span_at(time).is_some()
     }
 
+    /// Returns the last time up to `time` at which one of this set's spans began or ended, or [`DISTANT_PAST`].
+    pub(crate) fn last_change(&self, time: ElapsedSecs) -> ElapsedSecs {
+        let last_span = self.spans_begun_by(time).last();
+        last_span.map_or(DISTANT_PAST, |span| if span.end < time { span.end } else { span.start })
+    }
+
     /// Returns whether some moment of `window` is in this set.
     pub(crate) fn overlaps(&self, window: Span) -> bool {
         self.first_span_ending_after(window.start).is_some_and(|span| span.start <= window.end)

@@ -6,6 +6,7 @@ use std::process::{ExitCode, Stdio};
 use anyhow::Result;
 use clap::ValueEnum;
 
+use crate::finding_class::FindingClass;
 use crate::isolation;
 
 mod agent;
@@ -39,6 +40,13 @@ fn run_each<'a, T: ValueEnum>(
         has_passed &= isolation::reexec(&["--isolated", &name_of(trial)], Stdio::inherit())?.status.success();
     }
     Ok(exit_code(has_passed))
+}
+
+/// Fails the run if `error` says that the test gave up waiting for the agents, and passes on any other error.
+pub(crate) fn fail_if_stuck(error: anyhow::Error, seed: u64) -> Result<ExitCode> {
+    let timeout: agent::WaitTimeout = error.downcast()?;
+    println!("  {}: {timeout}\nseed {seed}: FAILED", FindingClass::Stuck);
+    Ok(ExitCode::FAILURE)
 }
 
 /// Returns the name of `trial` on the command line.

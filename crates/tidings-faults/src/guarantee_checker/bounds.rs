@@ -30,6 +30,8 @@ pub(super) const ONE_WAY_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOIC
 
 /// For the crash watch to notice a dead process (guarantee 1).
 pub(super) const CRASH_WATCH_SECS: f64 = 1.0;
+/// For watch connections to open after any change.
+pub(crate) const WATCH_SETUP_SECS: f64 = 2.0 * REPAIR_SECS;
 /// For the failure detector to notice a node that hangs, is cut off, or dies unwatched (guarantee 1).
 pub(crate) const SILENCE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The same for an agent that loses most of its peers at once, and so has no helpers to confirm its failed
@@ -43,8 +45,6 @@ pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CH
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
 /// a scheduling delay.
 pub(super) const HARMLESS_PAUSE_SECS: f64 = 2.0 * GOSSIP_INTERVAL_SECS - SCHEDULING_SECS;
-/// For how long an agent trusts the health that a restarted node had before (guarantee 8).
-pub(super) const RESTART_TRUST_SECS: f64 = GOSSIP_INTERVAL_SECS;
 
 /// For a starting agent to become ready. Starting agents form a cluster after six intervals (guarantee 3).
 pub(super) const READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + REPAIR_SECS;

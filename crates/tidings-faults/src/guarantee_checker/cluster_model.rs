@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use super::AnswerSource;
 use super::bounds::{
     HARMLESS_PAUSE_SECS, LOST_MEMBER_WAIT_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS, SCHEDULING_SECS,
 };
 use super::data_volume::DataVolume;
+use super::findings::{Question, QuestionSubject};
 use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
 use super::link_capacity::LinkCapacity;
@@ -75,7 +77,7 @@ pub(super) struct NodeTimeline {
     pub(super) last_views_before_isolation: Vec<LastView>,
     pub(super) on_previous_release: TimeSet,
     /// The agent is active, and keeps up with all data that its links can carry. An agent with low limits may
-    /// reject filler keys, and the previous release may stay with a slow peer.
+    /// reject filler keys.
     pub(super) dependable_source: TimeSet,
 }
 
@@ -103,7 +105,7 @@ impl NodeTimeline {
             process,
             running,
             smooth_restarts: smooth_restarts(history, node, &serving, &active),
-            dependable_source: active.minus(&on_previous_release).minus(&maybe_rejecting),
+            dependable_source: active.minus(&maybe_rejecting),
             active,
             serving,
             long_pauses: paused.longer_than(HARMLESS_PAUSE_SECS),
@@ -231,6 +233,19 @@ impl<'a> ClusterModel<'a> {
         let mut paths = self.paths.borrow_mut();
         let path = paths.entry((observer, owner));
         Rc::clone(path.or_insert_with(|| Rc::new(GossipPath::new(self, observer, owner))))
+    }
+
+    pub(super) fn question(
+        &self,
+        observer: Node,
+        request: Span,
+        source: AnswerSource,
+        about: QuestionSubject,
+    ) -> Question {
+        let incarnations = &self.nodes[&observer].incarnations;
+        let incarnation =
+            incarnations.partition_point(|incarnation| incarnation.process.start <= request.start);
+        Question { observer, incarnation, source, about }
     }
 
     /// Returns whether one process of the binary under test answered a request to `observer`. A process

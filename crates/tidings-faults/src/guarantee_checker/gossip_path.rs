@@ -2,56 +2,19 @@
 
 use super::bounds::{
     CONGESTED_HEALTH_SECS, CRASH_WATCH_SECS, ISOLATION_SECS, LOSSY_REPAIR_SECS, MASS_FAILURE_SECS,
-    ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, RESTART_TRUST_SECS, SCHEDULING_SECS,
-    SILENCE_SECS,
+    ONE_WAY_SECS, PUSH_SECS, REJECTION_END_SECS, REPAIR_SECS, SCHEDULING_SECS, SILENCE_SECS,
+    WATCH_SETUP_SECS,
 };
 use super::cluster_model::ClusterModel;
+use super::deadlines::Deadlines;
 use super::link_capacity::Bottleneck;
-use super::transfer_backlog::STEP_SECS;
 use crate::fault_plan::SHORT_FORGET_AFTER_SECS;
 use crate::run_history::ClusterCondition::{
-    Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, PacketLoss, Rejecting, ShortRetention,
-    Throttled,
+    Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, Rejecting, ShortRetention, Throttled,
 };
-use crate::run_history::{HOSTS, Node};
-use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span, TimeSet};
+use crate::run_history::Node;
+use crate::time_set::{Span, TimeSet};
 use crate::workload::STATUS_POLL_SECS;
-
-/// For how long the previous release stays with a transfer that makes no progress.
-const STUCK_TRANSFER_SECS: f64 = 10.0;
-
-/// A promise that news arrives once the circumstances in `applies` have lasted for `secs`.
-#[derive(Clone)]
-struct Deadline {
-    applies: TimeSet,
-    secs: f64,
-    /// The times that do not count towards `secs`.
-    backlog: TimeSet,
-}
-
-/// The deadlines for one kind of news, of which the first to pass counts.
-#[derive(Default, Clone)]
-pub(super) struct Deadlines(Vec<Deadline>);
-
-impl Deadlines {
-    fn or(self, applies: TimeSet, secs: f64) -> Self {
-        self.or_behind(&TimeSet::default(), applies, secs)
-    }
-
-    fn or_behind(mut self, backlog: &TimeSet, applies: TimeSet, secs: f64) -> Self {
-        self.0.push(Deadline { applies, secs, backlog: backlog.clone() });
-        self
-    }
-
-    /// Returns the time before which all news must have arrived by `now`.
-    pub(super) fn horizon(&self, now: ElapsedSecs) -> ElapsedSecs {
-        let horizons = self
-            .0
-            .iter()
-            .map(|deadline| deadline.applies.last_stretch_start(now, deadline.secs, &deadline.backlog));
-        horizons.fold(DISTANT_PAST, f64::max)
-    }
-}
 
 /// The timelines of one observer's relation to one owner.
 #[derive(Default)]
@@ -64,12 +27,12 @@ pub(super) struct GossipPath {
     pub(super) withdrawals: Deadlines,
     /// For the observer to notice that the owner does not respond.
     pub(super) silence: Deadlines,
+    /// For the crash watch, or a rejection of the owner's size, to take effect in lookups.
+    pub(super) prompt_verdicts: Deadlines,
     /// The observer has a reason to doubt the owner's instances.
     pub(super) out_of_contact: TimeSet,
     /// The owner is away, other than for a planned restart.
     pub(super) owner_away: TimeSet,
-    /// The owner's health from before a planned restart has expired, and other data fills the route.
-    pub(super) restart_overdue: TimeSet,
     /// The observer may have dropped the owner's state, after `forget_after`.
     pub(super) forgettable: TimeSet,
     /// The owner's process is certainly dead or suspended.
@@ -95,6 +58,7 @@ impl GossipPath {
             let updates = Deadlines::default().or(owner_times.active.clone(), PUSH_SECS);
             return Self {
                 health: updates.clone(),
+                withdrawals: updates.clone(),
                 updates,
                 out_of_contact: owner_times.serving.complement(),
                 ..Self::default()
@@ -105,17 +69,17 @@ impl GossipPath {
         let links = LinkConditions::new(model, observer, owner);
         let undisturbed = both_active.minus(&separated).minus(&links.bad);
         let maybe_rejected = possible_rejections(model, observer, owner, &separated, &undisturbed);
-        // The answers of the previous release are not judged, but a new agent may inherit its state.
-        let maybe_stuck = observer_times
-            .on_previous_release
-            .intersection(&model.any_bad_link.move_ends(STUCK_TRANSFER_SECS));
-        let flowing_if_connected = both_active.minus(&maybe_rejected).minus(&maybe_stuck);
+        let flowing_if_connected = both_active.minus(&maybe_rejected);
         let flowing = flowing_if_connected.minus(&separated);
         let updates = Deadlines::default()
             .or(flowing.minus(&model.push_unreliable), PUSH_SECS)
             .or_behind(&links.backlog, flowing.minus(&links.bad), REPAIR_SECS)
             .or_behind(&links.backlog, flowing.clone(), LOSSY_REPAIR_SECS);
-        let overtaking = flowing.minus(&links.without_notices);
+        let health = updates
+            .clone()
+            .or(flowing.minus(&links.bad), REPAIR_SECS)
+            .or(flowing.minus(&links.lossy), CONGESTED_HEALTH_SECS)
+            .or(flowing, LOSSY_REPAIR_SECS);
         let owner_away = owner_times.serving.complement().minus(&owner_times.smooth_restarts);
         let unreachable: TimeSet = [
             owner_away.clone(),
@@ -128,20 +92,16 @@ impl GossipPath {
         let two_way = history.times(IncomingBlocked).intersection(&history.times(OutgoingBlocked));
         let cut = history.times(CutOff(observer)).symmetric_difference(&history.times(CutOff(owner)));
         Self {
-            health: updates
-                .clone()
-                .or(overtaking.minus(&links.bad), REPAIR_SECS)
-                .or(overtaking.minus(&links.lossy), CONGESTED_HEALTH_SECS)
-                .or(overtaking, LOSSY_REPAIR_SECS),
+            withdrawals: health.clone().or(flowing_if_connected.minus(&links.bad), ONE_WAY_SECS),
+            health,
             updates,
-            withdrawals: Deadlines::default().or(flowing_if_connected.minus(&links.bad), ONE_WAY_SECS),
             silence: silence_deadlines(model, observer),
+            prompt_verdicts: Deadlines::default()
+                .or(observer_times.active.minus(&observer_times.isolated), CRASH_WATCH_SECS),
             out_of_contact: unreachable.union(&model.stalls).union(&maybe_rejected),
             owner_away,
-            restart_overdue: links.overdue_restarts(&owner_times.smooth_restarts),
             // The time counts from the last contact, and a short contact may go unnoticed.
             forgettable: unreachable
-                .union(&maybe_stuck)
                 .close_gaps(REPAIR_SECS)
                 .delay_starts(SHORT_FORGET_AFTER_SECS - REPAIR_SECS)
                 .intersection(&history.times(ShortRetention)),
@@ -167,12 +127,8 @@ struct LinkConditions {
     lossy: TimeSet,
     /// The route is lossy or slow.
     bad: TimeSet,
-    /// The route has a limited bandwidth, so a backlog delays other packets too.
-    slow: TimeSet,
     /// The route may be busy with bulk data.
     backlog: TimeSet,
-    /// Only nodes on the previous release, which send no health notices, are sure to have the owner's changes.
-    without_notices: TimeSet,
 }
 
 impl LinkConditions {
@@ -185,38 +141,13 @@ impl LinkConditions {
             model.capacity.limited_at(Bottleneck::Link(owner)),
             model.capacity.limited_at(Bottleneck::Path { from: owner, to: observer }).minus(&relayed),
         ];
-        let slow = [
-            model.capacity.queueing_at(Bottleneck::Link(observer)),
-            model.capacity.queueing_at(Bottleneck::Link(owner)),
-            model.capacity.queueing_at(Bottleneck::Path { from: owner, to: observer }).minus(&relayed),
-        ];
         let upload = model.upload_backlogs.get(&owner).cloned().unwrap_or_default();
         let backlog = if owner.is_pod() {
             model.state_backlogs[&observer].clone()
         } else {
             upload.union(&model.download_backlog(observer, Some(owner)))
         };
-        // Packet loss slows the relays down as much as the observer.
-        let relays_behind = upload.union(&backlog.intersection(&model.history.times(PacketLoss)));
-        let without_notices = model.nodes[&owner].on_previous_release.minus(&relayed.minus(&relays_behind));
-        Self {
-            lossy,
-            bad: bad.into_iter().collect(),
-            slow: slow.into_iter().collect(),
-            backlog,
-            without_notices,
-        }
-    }
-
-    /// Returns when the observer stops trusting the old health after each of the `restarts` that found the route
-    /// already full. A restart's own state does not count, because the health could be sent ahead of it.
-    fn overdue_restarts(&self, restarts: &TimeSet) -> TimeSet {
-        let full = self.backlog.intersection(&self.slow);
-        let is_behind_backlog = |restart: &Span| {
-            full.covers(Span { start: restart.start - STEP_SECS, end: restart.end + RESTART_TRUST_SECS })
-        };
-        let delayed: TimeSet = restarts.spans().filter(is_behind_backlog).collect();
-        delayed.move_ends(RESTART_TRUST_SECS).delay_starts(RESTART_TRUST_SECS)
+        Self { lossy, bad: bad.into_iter().collect(), backlog }
     }
 }
 
@@ -224,25 +155,11 @@ fn silence_deadlines(model: &ClusterModel<'_>, observer: Node) -> Deadlines {
     let observer_times = &model.nodes[&observer];
     let few_failures =
         observer_times.active.minus(&model.mass_failures).minus(&model.history.times(Throttled(observer)));
-    let with_helpers =
-        few_failures.minus(&observer_times.isolated).intersection(&two_helpers(model, observer));
+    let with_helpers = few_failures.minus(&observer_times.isolated);
     Deadlines::default()
         .or(with_helpers, SILENCE_SECS)
         .or(few_failures, ISOLATION_SECS)
         .or(observer_times.active.clone(), MASS_FAILURE_SECS)
-}
-
-/// Returns the times at which at least two other hosts can promptly confirm the failed probes of `observer`.
-fn two_helpers(model: &ClusterModel<'_>, observer: Node) -> TimeSet {
-    let mut at_least_one = TimeSet::default();
-    let mut at_least_two = TimeSet::default();
-    for host in HOSTS.into_iter().filter(|&host| host != observer) {
-        let timeline = &model.nodes[&host];
-        let can_help = timeline.active.minus(&timeline.isolated).minus(&model.history.times(Throttled(host)));
-        at_least_two = at_least_two.union(&at_least_one.intersection(&can_help));
-        at_least_one = at_least_one.union(&can_help);
-    }
-    at_least_two
 }
 
 /// Returns the times from each of the status requests in `reports` to the start of the next, unless a request
@@ -300,8 +217,7 @@ fn watched_crashes(model: &ClusterModel<'_>, observer: Node, owner: Node) -> Tim
     let known_from_deadline = |down: Span| {
         let known_at = down.start + CRASH_WATCH_SECS;
         let verdict = Span { start: down.start, end: known_at };
-        // Watch connections take a few intervals to open after any change.
-        let watching = verdict.extend_into_past(2.0 * REPAIR_SECS);
+        let watching = verdict.extend_into_past(WATCH_SETUP_SECS);
         let observer_process = observer_times.process.span_at(down.start)?;
         let is_watched = owner_times.process.covers(Span { end: down.start, ..watching })
             && observer_times.active.covers(watching)

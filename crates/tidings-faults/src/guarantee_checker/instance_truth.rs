@@ -15,10 +15,17 @@ use crate::service_layout::{CHECK_INTERVAL_SECS, CheckKind, HostNames, Instance}
 use crate::service_registration::RESTORE_INTERVAL_SECS;
 use crate::time_set::{Span, TimeSet};
 
+/// The times at which one rule forbids an instance to be passing.
+pub(super) struct KnownOutage {
+    pub(super) rule: Rule,
+    pub(super) times: TimeSet,
+    /// How long the instance's agent had to notice the outage, before each of the `times`.
+    pub(super) detection_secs: f64,
+}
+
 pub(super) struct InstanceTruth {
     pub(super) instance: Instance,
-    /// The times at which the instance must not be passing, with the rule that says so.
-    pub(super) certainly_out: Vec<(Rule, TimeSet)>,
+    pub(super) certainly_out: Vec<KnownOutage>,
     /// The instance may be unregistered.
     pub(super) maybe_absent: TimeSet,
     /// The agent may call the instance failing.
@@ -38,9 +45,7 @@ impl InstanceTruth {
             timelines.maybe_unhealthy().union(&timelines.until_new_instance_passes(&unregistered));
         let unchecked_after_restart = timelines.until_first_result(&timelines.restarts_that_lose_health());
         let maybe_removed = timelines.maybe_removed(&maybe_unhealthy.union(&unchecked_after_restart));
-        let maybe_failing = maybe_unhealthy
-            .union(&timelines.until_new_instance_passes(&maybe_removed))
-            .union(&timelines.until_first_result(&timelines.restarts_of_previous_release()));
+        let maybe_failing = maybe_unhealthy.union(&timelines.until_new_instance_passes(&maybe_removed));
         let maybe_unusable = maybe_failing.union(&timelines.maybe_withdrawn());
         let maybe_doubtful = timelines.until_recovered(&timelines.maybe_out(Outage::NoCheckResult), 0.0);
         Self {
@@ -102,28 +107,22 @@ impl InstanceTimelines<'_> {
         self.owner.restarts().spans().filter(|&restart| !is_carried_over(restart)).collect()
     }
 
-    /// Returns the restarts of the previous release, which does not record the health of instances with a probe.
-    fn restarts_of_previous_release(&self) -> TimeSet {
-        let without_record =
-            extend_by_stretch(&self.owner.on_previous_release, &self.owner.active, SCHEDULING_SECS);
-        let has_probe = self.instance.check == CheckKind::Http;
-        self.owner
-            .restarts()
-            .spans()
-            .filter(|&restart| has_probe && without_record.overlaps(restart))
-            .collect()
-    }
-
-    fn certainly_out(&self) -> Vec<(Rule, TimeSet)> {
+    fn certainly_out(&self) -> Vec<KnownOutage> {
+        let immediate = |rule, times| KnownOutage { rule, times, detection_secs: 0.0 };
+        let detected = |rule, outage, able_to_notice| KnownOutage {
+            rule,
+            times: self.detected(outage, &able_to_notice),
+            detection_secs: detection_secs(self.instance, outage),
+        };
         let withdrawn = self.out(Outage::Drain).union(&self.out(Outage::Maintenance));
-        let mut certainly_out = vec![(Rule::WithdrawnInstanceNotLive, withdrawn)];
+        let mut certainly_out = vec![immediate(Rule::WithdrawnInstanceNotLive, withdrawn)];
         match self.instance.check {
             CheckKind::None => {}
-            CheckKind::Ttl => certainly_out.push((Rule::ExpiredTtlNotLive, self.ttl_expired())),
+            CheckKind::Ttl => certainly_out.push(immediate(Rule::ExpiredTtlNotLive, self.ttl_expired())),
             CheckKind::Http => certainly_out.extend([
-                (Rule::ExitedServiceNotLive, self.detected(Outage::Exit, &self.getting_results())),
-                (Rule::HungServiceNotLive, self.detected(Outage::Hang, &self.getting_results())),
-                (Rule::UncheckedServiceNotLive, self.detected(Outage::NoCheckResult, &self.checking())),
+                detected(Rule::ExitedServiceNotLive, Outage::Exit, self.getting_results()),
+                detected(Rule::HungServiceNotLive, Outage::Hang, self.getting_results()),
+                detected(Rule::UncheckedServiceNotLive, Outage::NoCheckResult, self.checking()),
             ]),
         }
         certainly_out

@@ -15,8 +15,6 @@ pub(super) enum Bottleneck {
 struct Limit {
     bottleneck: Bottleneck,
     bytes_per_sec: f64,
-    /// Whether excess data waits in a queue. Other faults slow a transfer down by losing its packets.
-    has_queue: bool,
     times: TimeSet,
 }
 
@@ -38,8 +36,7 @@ impl LinkCapacity {
             } else {
                 continue;
             };
-            let has_queue = matches!(condition, SlowLink { .. } | SlowPath { .. });
-            limits.push(Limit { bottleneck, bytes_per_sec, has_queue, times: history.times(condition) });
+            limits.push(Limit { bottleneck, bytes_per_sec, times: history.times(condition) });
         }
         Self(limits)
     }
@@ -54,11 +51,6 @@ impl LinkCapacity {
             .filter(|limit| limit.bottleneck == bottleneck)
             .map(|limit| limit.times.clone())
             .collect()
-    }
-
-    pub(super) fn queueing_at(&self, bottleneck: Bottleneck) -> TimeSet {
-        let queues = self.0.iter().filter(|limit| limit.bottleneck == bottleneck && limit.has_queue);
-        queues.map(|limit| limit.times.clone()).collect()
     }
 
     pub(super) fn rate_at(&self, bottleneck: Bottleneck, time: ElapsedSecs) -> f64 {

@@ -3,32 +3,49 @@
 
 use std::collections::BTreeMap;
 
-use super::bounds::{LOSSY_READY_SECS, ONE_WAY_SECS, PUSH_SECS, READY_SECS, REGROUPING_SECS, SILENCE_SECS};
+use super::bounds::{
+    LOSSY_READY_SECS, ONE_WAY_SECS, PUSH_SECS, READY_SECS, REGROUPING_SECS, SILENCE_SECS, recovery_secs,
+};
 use super::cluster_model::{ClusterModel, Incarnation};
+use super::deadlines::{Deadlines, DueTimes};
+use super::findings::{Explanation, QuestionSubject};
 use super::link_capacity::Bottleneck;
 use super::{AnswerSource, CheckResults, Rule, Violation};
 use crate::run_history::ClusterCondition::IncomingBlocked;
 use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
-use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
+use crate::time_set::{Span, TimeSet};
 
 /// Checks one lookup. `expected` has the registered instances that match it.
 pub(super) fn check_lookup(
     model: &ClusterModel<'_>,
     lookup: &Lookup,
     expected: &[Port],
+    is_unusable_in_catalog: impl Fn(Port) -> bool,
     results: &mut CheckResults,
 ) {
     let Lookup { observer, interface, time, .. } = *lookup;
-    let violation = |description| Violation { time: time.end, observer, subject: observer, description };
+    let violation = |explanation, description| Violation {
+        time: time.end,
+        observer,
+        subject: observer,
+        description,
+        explanation,
+    };
     if must_answer(model, lookup, expected) {
         results.record_check(Rule::AgentAnswers, lookup.answer.is_ok(), || {
-            violation(format!("a lookup on {observer} over {interface:?} failed: {:?}", lookup.answer))
+            violation(
+                Explanation::Delay(answer_due_times(model, lookup)),
+                format!("a lookup on {observer} over {interface:?} failed: {:?}", lookup.answer),
+            )
         });
     } else if let Err(error) = &lookup.answer
         && let Some(is_documented) = is_documented_refusal(model, lookup, error)
     {
         results.record_check(Rule::DocumentedRefusal, is_documented, || {
-            violation(format!("{observer} refuses a lookup over {interface:?} with {error}"))
+            violation(
+                Explanation::Impossible,
+                format!("{observer} refuses a lookup over {interface:?} with {error}"),
+            )
         });
     }
     if let Some(port) = instance_that_forbids_empty_answer(model, lookup, expected) {
@@ -38,11 +55,38 @@ pub(super) fn check_lookup(
         let holds = !lookup.answer.as_ref().is_ok_and(is_emptied);
         results.record_check(Rule::LookupNotEmptied, holds, || {
             let instance = model.instances[&port].instance;
-            violation(format!(
+            // An agent that has yet to hear of a recovery has nothing to fall back on.
+            let has_fallback = matches!(interface, LookupInterface::HttpLive | LookupInterface::Dns);
+            let explanation = if has_fallback && is_unusable_in_catalog(port) {
+                let path = model.path(observer, instance.node);
+                Explanation::Delay(path.health.missed_at(time.start, recovery_secs(instance)))
+            } else {
+                Explanation::Impossible
+            };
+            violation(explanation, format!(
                 "{observer} returns no usable instance over {interface:?}, although {} {port} of {} is healthy",
                 instance.service, instance.node
             ))
         });
+    }
+}
+
+/// Returns the due times of the answer that `lookup` did not get.
+fn answer_due_times(model: &ClusterModel<'_>, lookup: &Lookup) -> DueTimes {
+    let now = lookup.time.start;
+    match model.nodes[&lookup.observer].incarnation_at(now) {
+        Some(incarnation) if now < incarnation.ready_at => {
+            readiness_deadline(model, lookup.observer, incarnation)
+        }
+        // Only the Consul API refuses to answer while it waits for lost peers.
+        _ if matches!(
+            lookup.interface,
+            LookupInterface::ConsulHealth | LookupInterface::ConsulPassing | LookupInterface::ConsulDns
+        ) =>
+        {
+            DueTimes::missed_at(now, REGROUPING_SECS)
+        }
+        _ => DueTimes::missed_at(now, 0.0),
     }
 }
 
@@ -77,7 +121,7 @@ fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> 
     }
     if time.start < incarnation.ready_at + PUSH_SECS {
         return time.start < incarnation.ready_at
-            && readiness_deadline(model, observer, incarnation) < time.start;
+            && readiness_deadline(model, observer, incarnation).late_at < time.start;
     }
     // The Consul API fails rather than give an answer that isolation has emptied.
     let has_contact = || {
@@ -126,20 +170,23 @@ fn times_after_losing_last_peer(model: &ClusterModel<'_>, observer: Node) -> Tim
 }
 
 /// Returns the time by which a starting agent has been able to reach some host for long enough to be ready.
-fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> ElapsedSecs {
+fn readiness_deadline(model: &ClusterModel<'_>, observer: Node, incarnation: Incarnation) -> DueTimes {
     let timeline = &model.nodes[&observer];
     let obstacles = timeline.paused.union(&model.stalls).union(&model.cold_start_deferred[&observer]);
     let backlog = &model.state_backlogs[&observer];
-    let deadline_with = |peer: Node| {
+    let mut deadlines = Deadlines::default();
+    for peer in HOSTS.into_iter().filter(|&peer| peer != observer) {
         let lossy = model.lossy_times(observer, peer);
         let peer = &model.nodes[&peer];
         let separated = timeline.isolated.symmetric_difference(&peer.isolated);
         let reachable: TimeSet = peer.running.minus(&peer.paused).minus(&separated).minus(&obstacles);
-        let started_at = incarnation.process.start;
-        let deadline = reachable.minus(&lossy).first_stretch_end_excluding(started_at, READY_SECS, backlog);
-        deadline.min(reachable.first_stretch_end_excluding(started_at, LOSSY_READY_SECS, backlog))
-    };
-    HOSTS.into_iter().filter(|&peer| peer != observer).map(deadline_with).fold(DISTANT_FUTURE, f64::min)
+        deadlines = deadlines.or_behind(backlog, reachable.minus(&lossy), READY_SECS).or_behind(
+            backlog,
+            reachable,
+            LOSSY_READY_SECS,
+        );
+    }
+    deadlines.due_times(incarnation.process.start, 0.0)
 }
 
 /// Returns an instance that the observer last knew to be healthy, if that rules out an empty answer.
@@ -188,12 +235,19 @@ fn has_noticed_isolation(model: &ClusterModel<'_>, observer: Node, isolation: Sp
     model.nodes[&observer].active.first_stretch_end(isolation.start, SILENCE_SECS) <= request.start
 }
 
-/// Returns whether `observer` must know that it is cut off. While messages still arrive, it first has to rule
+/// Returns when `observer` must know that it is cut off. While messages still arrive, it first has to rule
 /// out that its own were merely lost.
-fn must_warn_of_isolation(model: &ClusterModel<'_>, observer: Node, isolation: Span, request: Span) -> bool {
+fn isolation_warning_deadline(
+    model: &ClusterModel<'_>,
+    observer: Node,
+    isolation: Span,
+    request: Span,
+) -> DueTimes {
     let is_deaf = model.history.times(IncomingBlocked).span_at(request.start).is_some();
     let deadline_secs = if is_deaf { SILENCE_SECS } else { ONE_WAY_SECS };
-    model.nodes[&observer].active.first_stretch_end(isolation.start, deadline_secs) <= request.start
+    Deadlines::default()
+        .or(model.nodes[&observer].active.clone(), deadline_secs)
+        .due_times(isolation.start, 0.0)
 }
 
 /// Returns whether every state of the instance that `observer` may have is passing.
@@ -251,28 +305,49 @@ pub(super) fn check_routes(model: &ClusterModel<'_>, results: &mut CheckResults)
 /// that it last had, because it would otherwise claim every key for itself, and must warn of that.
 fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResults) {
     let Route { observer, time, .. } = *route;
-    let violation = |description| Violation { time: time.end, observer, subject: observer, description };
+    let violation = |explanation, description| Violation {
+        time: time.end,
+        observer,
+        subject: observer,
+        description,
+        explanation,
+    };
     let knowledge_of = |host| model.knowledge(observer, host, time);
-    let mut required: Vec<_> = HOSTS.into_iter().filter(|&host| knowledge_of(host).is_in_contact).collect();
-    if let Some(isolation) = model.nodes[&observer].alone.span_at(time.end) {
-        let was_lost = |&host: &Node| {
+    let question = |about| model.question(observer, time, AnswerSource::Route, about);
+    let isolation = model.nodes[&observer].alone.span_at(time.end);
+    let was_lost = |&host: &Node| {
+        isolation.is_some_and(|isolation| {
             knowledge_of(host).is_owner_remembered()
                 && ran_until_isolation(model, observer, host, isolation, time)
-        };
-        let lost: Vec<_> = HOSTS.into_iter().filter(was_lost).collect();
-        // An agent that loses its only peer takes over that peer's keys.
-        if lost.len() >= 2 {
-            if must_warn_of_isolation(model, observer, isolation, time) {
-                results.record_check(Rule::RouteKeepsNodes, route.has_warning, || {
-                    violation(format!("{observer} routes keys without a warning, although it is cut off"))
+        })
+    };
+    let lost: Vec<_> = HOSTS.into_iter().filter(was_lost).collect();
+    // An agent that loses its only peer takes over that peer's keys.
+    let isolation = isolation.filter(|_| lost.len() >= 2);
+    results.track(question(QuestionSubject::RouteWarning), time.end, |results| {
+        let due = isolation.map(|isolation| isolation_warning_deadline(model, observer, isolation, time));
+        if let Some(due) = due.filter(|due| due.late_at <= time.start) {
+            results.record_check(Rule::RouteKeepsNodes, route.has_warning, || {
+                violation(
+                    Explanation::Delay(due),
+                    format!("{observer} routes keys without a warning, although it is cut off"),
+                )
+            });
+        }
+    });
+    for host in HOSTS {
+        results.track(question(QuestionSubject::RouteTo(host)), time.end, |results| {
+            let knowledge = knowledge_of(host);
+            if knowledge.is_in_contact || (isolation.is_some() && lost.contains(&host)) {
+                results.record_check(Rule::RouteKeepsNodes, route.hosts.contains(&host), || {
+                    let explanation = if knowledge.is_in_contact {
+                        Explanation::Delay(knowledge.deadlines().missed_at(time.start, 0.0))
+                    } else {
+                        Explanation::Impossible
+                    };
+                    violation(explanation, format!("{observer} routes no keys to {host}, which is running"))
                 });
             }
-            required.extend(lost);
-        }
-    }
-    for host in required {
-        results.record_check(Rule::RouteKeepsNodes, route.hosts.contains(&host), || {
-            violation(format!("{observer} routes no keys to {host}, which is running"))
         });
     }
 }

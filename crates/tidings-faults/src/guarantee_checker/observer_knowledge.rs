@@ -6,9 +6,11 @@
 use std::rc::Rc;
 
 use super::Rule;
-use super::bounds::SCHEDULING_SECS;
+use super::bounds::{CRASH_WATCH_SECS, PUSH_SECS, SCHEDULING_SECS};
 use super::cluster_model::{ClusterModel, Incarnation};
+use super::deadlines::Deadlines;
 use super::gossip_path::GossipPath;
+use super::staleness::MissedChange;
 use crate::run_history::Node;
 use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span};
 
@@ -47,9 +49,10 @@ pub(super) struct Knowledge {
     pub(super) is_inherited: bool,
     /// If the owner has been silent since this time, the observer must have noticed.
     silence_horizon: ElapsedSecs,
-    observer_started_at: ElapsedSecs,
+    pub(super) observer_started_at: ElapsedSecs,
     request: Span,
-    path: Rc<GossipPath>,
+    store: Store,
+    pub(super) path: Rc<GossipPath>,
 }
 
 impl Knowledge {
@@ -58,23 +61,38 @@ impl Knowledge {
         self.window.start > DISTANT_PAST
     }
 
-    /// Returns whether the observer must have confirmed the health that it has of the owner's instances.
-    pub(super) fn is_health_confirmed(&self) -> bool {
-        self.is_in_contact && !self.path.restart_overdue.overlaps(self.window)
+    /// Returns the deadlines that the `window` results from.
+    pub(super) fn deadlines(&self) -> &Deadlines {
+        if self.store == Store::Lookups { &self.path.health } else { &self.path.updates }
     }
 
-    /// Returns the rule by which none of the owner's instances may be live, if there is one.
-    pub(super) fn node_failure(&self) -> Option<Rule> {
+    /// Describes an update of the owner. An observer that has forgotten the owner since has to receive it again.
+    pub(super) fn missed_update(&self, published_at: ElapsedSecs, detection_secs: f64) -> MissedChange<'_> {
+        let at = published_at.max(self.path.forgettable.last_change(self.request.start));
+        MissedChange { at, detection_secs, deadlines: self.deadlines() }
+    }
+
+    /// Returns the rule by which none of the owner's instances may be live, if there is one, and its cause.
+    pub(super) fn node_failure(&self) -> Option<(Rule, MissedChange<'_>)> {
+        let path = &self.path;
+        let now = self.request.start;
         let silence = Span { start: self.silence_horizon, end: self.request.end };
-        if self.path.owner_silent.covers(silence) {
-            Some(Rule::SilentNodeNotLive)
-        } else if self.path.crash_known.covers(self.request) {
-            Some(Rule::CrashedNodeNotLive)
+        let (rule, at, deadlines) = if path.owner_silent.covers(silence) {
+            (Rule::SilentNodeNotLive, path.owner_silent.last_change(now), &path.silence)
+        } else if path.crash_known.covers(self.request) {
+            (
+                Rule::CrashedNodeNotLive,
+                path.crash_known.last_change(now) - CRASH_WATCH_SECS,
+                &path.prompt_verdicts,
+            )
         } else if self.has_noticed_cut(self.request) {
-            Some(Rule::CutOffNodeNotLive)
+            (Rule::CutOffNodeNotLive, path.cut.last_change(now), &path.silence)
+        } else if path.rejected.covers(self.request) {
+            (Rule::RejectedNodeNotLive, path.rejected.last_change(now) - PUSH_SECS, &path.prompt_verdicts)
         } else {
-            self.path.rejected.covers(self.request).then_some(Rule::RejectedNodeNotLive)
-        }
+            return None;
+        };
+        Some((rule, MissedChange { at, detection_secs: 0.0, deadlines }))
     }
 
     /// Returns a window such that an instance that was out of service throughout it must not be live. This
@@ -136,7 +154,16 @@ impl ClusterModel<'_> {
             window.start = DISTANT_PAST;
         }
         is_in_contact &= !path.out_of_contact.overlaps(window);
-        Knowledge { window, is_in_contact, is_inherited, silence_horizon, observer_started_at, request, path }
+        Knowledge {
+            window,
+            is_in_contact,
+            is_inherited,
+            silence_horizon,
+            observer_started_at,
+            request,
+            store,
+            path,
+        }
     }
 
     fn inherited_knowledge(
@@ -176,10 +203,7 @@ impl ClusterModel<'_> {
             return InheritedKnowledge::NOTHING;
         }
         for source in sources.into_iter().filter(|&source| source != owner) {
-            // Earlier releases neither pass on nor take over more than replicas.
-            let is_mixed =
-                [source, observer].iter().any(|node| self.nodes[node].on_previous_release.overlaps(startup));
-            let knowledge = if store == Store::Replica || is_mixed {
+            let knowledge = if store == Store::Replica {
                 self.replica_knowledge(source, owner, Span::at(startup.start))
             } else {
                 self.knowledge(source, owner, Span::at(startup.start))

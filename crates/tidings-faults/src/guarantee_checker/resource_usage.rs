@@ -4,9 +4,10 @@
 //! This module also reports agents that exited unexpectedly, or did not start or stop on request.
 
 use super::Rule::{AgentKeepsRunning, BoundedResources};
+use super::findings::Explanation;
 use super::{CheckResults, Violation};
 use crate::run_history::ClusterCondition::PreviousRelease;
-use crate::run_history::{History, Node, ResourceSample};
+use crate::run_history::{History, Node, ResourceSample, UNEXPECTED_EXIT};
 
 /// The limit on an agent's private memory, in KiB. The manual allows 32 MiB for responses and 16 MiB for
 /// recent changes. The rest is for the cluster state and allocator overhead.
@@ -64,10 +65,15 @@ pub(crate) fn resource_trends(history: &History) -> Vec<ResourceTrend> {
 }
 
 pub(super) fn check_resource_usage(history: &History, results: &mut CheckResults) {
-    let make_violation =
-        |node, time, description| Violation { time, observer: node, subject: node, description };
+    let make_violation = |node, time, description| Violation {
+        time,
+        observer: node,
+        subject: node,
+        description,
+        explanation: Explanation::Impossible,
+    };
     for (&(node, _), samples) in &history.resource_samples {
-        results.rules.entry(AgentKeepsRunning).or_default().check_count += 1;
+        *results.check_counts.entry(AgentKeepsRunning).or_default() += 1;
         let on_previous_release = history.times(PreviousRelease(node));
         for &ResourceSample { time, memory_kib, .. } in samples {
             if on_previous_release.span_at(time).is_none() {
@@ -96,7 +102,12 @@ pub(super) fn check_resource_usage(history: &History, results: &mut CheckResults
     for failure in &history.process_failures {
         let node = failure.node.expect("a process belongs to a node");
         results.record_check(AgentKeepsRunning, false, || {
-            make_violation(node, failure.time, format!("{node} {}", failure.text))
+            let explanation =
+                if failure.text == UNEXPECTED_EXIT { Explanation::Impossible } else { Explanation::Timeout };
+            Violation {
+                explanation,
+                ..make_violation(node, failure.time, format!("{node} {}", failure.text))
+            }
         });
     }
 }

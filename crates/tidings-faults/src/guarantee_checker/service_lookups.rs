@@ -2,20 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bounds::MASS_FAILURE_SECS;
+use super::bounds::{MASS_FAILURE_SECS, recovery_secs};
 use super::cluster_model::ClusterModel;
-use super::instance_truth::InstanceTruth;
+use super::deadlines::DueTimes;
+use super::findings::{Explanation, Question, QuestionSubject};
+use super::instance_truth::{InstanceTruth, KnownOutage};
 use super::observer_knowledge::Knowledge;
+use super::staleness::{LatestAnswers, MissedChange, RecentAnswers};
 use super::{AnswerSource, CheckResults, Rule, Violation, lookup_availability};
 use crate::run_history::ClusterCondition::{MaybeRenewed, Registered, Replaced};
 use crate::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::service_layout::CheckKind;
-use crate::time_set::{ElapsedSecs, Span};
+use crate::time_set::{ElapsedSecs, Span, TimeSet};
 
 pub(super) fn check_lookups(model: &ClusterModel<'_>, results: &mut CheckResults) {
     let was_registered = |port: &Port| !model.history.spans_for(Registered(*port)).is_empty();
     let registered: Vec<_> = model.instances.iter().filter(|(port, _)| was_registered(port)).collect();
-    let mut checker = LookupChecker { model, seen_live: BTreeSet::new(), seen_expired_at: BTreeMap::new() };
+    let mut checker = LookupChecker {
+        model,
+        seen_live: BTreeSet::new(),
+        seen_expired_at: BTreeMap::new(),
+        latest: LatestAnswers::default(),
+    };
     for lookup in
         model.history.lookups.iter().filter(|lookup| model.is_under_test(lookup.observer, lookup.time))
     {
@@ -28,10 +36,16 @@ pub(super) fn check_lookups(model: &ClusterModel<'_>, results: &mut CheckResults
         };
         let expected: Vec<_> =
             registered.iter().filter(|(_, truth)| is_expected(truth)).map(|(port, _)| **port).collect();
-        results.record_answer(AnswerSource::Lookup(lookup.interface), |results| {
-            lookup_availability::check_lookup(model, lookup, &expected, results);
+        let source = AnswerSource::Lookup(lookup.interface);
+        let question =
+            model.question(lookup.observer, lookup.time, source, QuestionSubject::Service(lookup.service));
+        results.record_answer(source, |results| {
+            results.track(question, lookup.time.end, |results| {
+                let is_unusable = |port| checker.is_unusable_in_catalog(question, port);
+                lookup_availability::check_lookup(model, lookup, &expected, is_unusable, results);
+            });
             if let Ok(answer) = &lookup.answer {
-                checker.check_answer(lookup, answer, &expected, results);
+                checker.check_answer(lookup, question, answer, &expected, results);
             }
         });
     }
@@ -43,6 +57,7 @@ struct LookupChecker<'a> {
     seen_live: BTreeSet<(Node, Port)>,
     /// When the event stream of each observer last showed an instance as failing after its final heartbeat.
     seen_expired_at: BTreeMap<(Node, Port), ElapsedSecs>,
+    latest: LatestAnswers<Option<ListedHealth>>,
 }
 
 /// What one lookup says about one instance.
@@ -51,14 +66,24 @@ struct Listing<'a> {
     port: Port,
     /// `None` if the answer does not have the instance.
     health: Option<ListedHealth>,
+    previous: Option<RecentAnswers<Option<ListedHealth>>>,
     truth: &'a InstanceTruth,
     knowledge: Knowledge,
 }
 
 impl LookupChecker<'_> {
+    /// Returns whether the last catalogue of the process that answers `question` had no usable instance on `port`.
+    fn is_unusable_in_catalog(&self, question: Question, port: Port) -> bool {
+        let source = AnswerSource::Lookup(LookupInterface::HttpCatalog);
+        self.latest
+            .get(Question { source, about: QuestionSubject::Instance(port), ..question })
+            .is_some_and(is_unusable)
+    }
+
     fn check_answer(
         &mut self,
         lookup: &Lookup,
+        question: Question,
         answer: &BTreeMap<Port, ListedHealth>,
         expected: &[Port],
         results: &mut CheckResults,
@@ -69,7 +94,13 @@ impl LookupChecker<'_> {
             let Some(truth) = self.model.instances.get(&port) else {
                 let description =
                     format!("{observer} returns an instance on port {port}, which was never registered");
-                let violation = Violation { time: lookup.time.end, observer, subject: observer, description };
+                let violation = Violation {
+                    time: lookup.time.end,
+                    observer,
+                    subject: observer,
+                    description,
+                    explanation: Explanation::Impossible,
+                };
                 results.record_check(Rule::RegistrationsSurvive, false, || violation);
                 continue;
             };
@@ -78,20 +109,25 @@ impl LookupChecker<'_> {
             } else {
                 self.model.knowledge(observer, truth.instance.node, lookup.time)
             };
-            let listing = Listing { lookup, port, health: answer.get(&port).copied(), truth, knowledge };
+            let question = Question { about: QuestionSubject::Instance(port), ..question };
+            let health = answer.get(&port).copied();
+            let previous = self.latest.replace(question, health, lookup.time.end);
+            let listing = Listing { lookup, port, health, previous, truth, knowledge };
             let is_expected = expected.contains(&port);
-            if is_expected {
-                self.check_listed(&listing, results);
-            }
-            if lookup.interface == LookupInterface::Events {
-                self.check_stays_expired(&listing, results);
-            }
-            if lookup.interface != LookupInterface::ConsulAgent {
-                self.check_not_live(&listing, results);
+            results.track(question, lookup.time.end, |results| {
                 if is_expected {
-                    self.check_healthy(&listing, answer.len(), results);
+                    self.check_listed(&listing, results);
                 }
-            }
+                if lookup.interface == LookupInterface::Events {
+                    self.check_stays_expired(&listing, results);
+                }
+                if lookup.interface != LookupInterface::ConsulAgent {
+                    self.check_not_live(&listing, results);
+                    if is_expected {
+                        self.check_healthy(&listing, answer.len(), results);
+                    }
+                }
+            });
         }
     }
 
@@ -99,28 +135,32 @@ impl LookupChecker<'_> {
     /// a node's failure or a check without results leaves the instance as a fallback.
     fn check_not_live(&self, listing: &Listing<'_>, results: &mut CheckResults) {
         let Listing { lookup, truth, knowledge, .. } = listing;
-        let is_live = listing.health == Some(ListedHealth::Live);
-        let is_usable = is_live || listing.health == Some(ListedHealth::Doubtful);
         let knows_nodes = lookup.interface != LookupInterface::Events;
-        for (rule, out) in &truth.certainly_out {
-            if out.covers(knowledge.window) && *rule != Rule::UncheckedServiceNotLive {
-                listing.record(*rule, !is_usable, "it is out of service", results);
-            } else if out.covers(if knows_nodes { knowledge.withdrawal_window() } else { knowledge.window }) {
-                listing.record(*rule, !is_live, "it cannot be passing its check", results);
+        for &KnownOutage { rule, ref times, detection_secs } in &truth.certainly_out {
+            let change = listing.last_change(times, detection_secs);
+            if times.covers(knowledge.window) && rule != Rule::UncheckedServiceNotLive {
+                listing.require(rule, is_unusable, &change, "it is out of service", results);
+            } else if times.covers(if knows_nodes { knowledge.withdrawal_window() } else { knowledge.window })
+            {
+                let deadlines = if knows_nodes { &knowledge.path.withdrawals } else { change.deadlines };
+                let change = MissedChange { deadlines, ..change };
+                listing.require(rule, is_not_live, &change, "it cannot be passing its check", results);
             }
         }
         if !knows_nodes {
             return;
         }
+        if let Some((rule, change)) = knowledge.node_failure() {
+            listing.require(rule, is_not_live, &change, "its node cannot be answering", results);
+        }
         if self.has_noticed_address_reuse(lookup, truth.instance.node) {
             listing.record(
                 Rule::ReplacedNodeNotReturned,
-                !is_usable,
+                is_unusable(listing.health),
+                || Explanation::Delay(DueTimes::missed_at(lookup.time.start, MASS_FAILURE_SECS)),
                 "another node has its address",
                 results,
             );
-        } else if let Some(rule) = knowledge.node_failure() {
-            listing.record(rule, !is_live, "its node cannot be answering", results);
         }
     }
 
@@ -135,7 +175,13 @@ impl LookupChecker<'_> {
         let seen_at = self.seen_expired_at.get(&(lookup.observer, port));
         if seen_at.is_some_and(|&start| process.covers(Span { start, end: lookup.time.end })) {
             let holds = health != Some(ListedHealth::Live);
-            listing.record(Rule::ExpiredTtlStaysExpired, holds, "its TTL was shown to have expired", results);
+            listing.record(
+                Rule::ExpiredTtlStaysExpired,
+                holds,
+                || Explanation::Impossible,
+                "its TTL was shown to have expired",
+                results,
+            );
         }
         let renewals = self.model.history.spans_for(MaybeRenewed(port));
         if health == Some(ListedHealth::Failing)
@@ -177,7 +223,18 @@ impl LookupChecker<'_> {
         } else {
             Rule::RegistrationsSurvive
         };
-        listing.record(rule, listing.health.is_some(), "it is registered and may not be removed", results);
+        let mut change = listing.last_change(&truth.maybe_absent, 0.0);
+        if lookup.interface == LookupInterface::ConsulHealth {
+            change.at = change.at.max(self.model.nodes[&owner].departed.last_change(lookup.time.start));
+            change.deadlines = &knowledge.path.updates;
+        }
+        listing.require(
+            rule,
+            |health| health.is_some(),
+            &change,
+            "it is registered and may not be removed",
+            results,
+        );
     }
 
     /// Checks that a healthy instance is live, or at least not called failing if its node is out of contact.
@@ -187,13 +244,16 @@ impl LookupChecker<'_> {
             return; // `check_listed` judges an absence from these.
         }
         let seen_key = (lookup.observer, listing.port);
-        if !knowledge.is_health_confirmed() || truth.maybe_not_passing.overlaps(knowledge.window) {
+        if !knowledge.is_in_contact || truth.maybe_not_passing.overlaps(knowledge.window) {
             self.seen_live.remove(&seen_key);
-            let names_failures =
-                matches!(lookup.interface, LookupInterface::HttpCatalog | LookupInterface::Events);
-            if names_failures && !truth.maybe_failing.overlaps(knowledge.window) {
-                let holds = listing.health != Some(ListedHealth::Failing);
-                listing.record(Rule::HealthyInstanceNotFailing, holds, "it has failed no check", results);
+            if listing.names_failures() && !truth.maybe_failing.overlaps(knowledge.window) {
+                listing.require(
+                    Rule::HealthyInstanceNotFailing,
+                    |health| health != Some(ListedHealth::Failing),
+                    &listing.last_change(&truth.maybe_failing, recovery_secs(truth.instance)),
+                    "it has failed no check",
+                    results,
+                );
             }
             return;
         }
@@ -209,15 +269,72 @@ impl LookupChecker<'_> {
         } else {
             Rule::RecoveredInstanceIsLive
         };
-        listing.record(rule, is_live, "it is healthy and reachable", results);
+        let change = listing.last_change(&truth.maybe_not_passing, recovery_secs(truth.instance));
+        let explain = || listing.explain(&change, |health| !is_unusable(health));
+        listing.record(rule, is_live, explain, "it is healthy and reachable", results);
         if is_live {
             self.seen_live.insert(seen_key);
         }
     }
 }
 
+fn is_not_live(health: Option<ListedHealth>) -> bool {
+    health != Some(ListedHealth::Live)
+}
+
+fn is_unusable(health: Option<ListedHealth>) -> bool {
+    !matches!(health, Some(ListedHealth::Live | ListedHealth::Doubtful))
+}
+
 impl Listing<'_> {
-    fn record(&self, rule: Rule, holds: bool, reason: &str, results: &mut CheckResults) {
+    fn names_failures(&self) -> bool {
+        matches!(self.lookup.interface, LookupInterface::HttpCatalog | LookupInterface::Events)
+    }
+
+    /// Returns the last start or end of the `times` before this answer.
+    fn last_change(&self, times: &TimeSet, detection_secs: f64) -> MissedChange<'_> {
+        self.knowledge.missed_update(times.last_change(self.lookup.time.start), detection_secs)
+    }
+
+    fn explain(
+        &self,
+        change: &MissedChange<'_>,
+        shows_change: fn(Option<ListedHealth>) -> bool,
+    ) -> Explanation {
+        let may_be_doubt = match self.health {
+            Some(ListedHealth::Live | ListedHealth::Failing) => false,
+            // A failed instance that turns doubtful has become usable again.
+            Some(ListedHealth::Doubtful) => !self.names_failures() || shows_change(self.health),
+            Some(ListedHealth::NotLive) => !self.names_failures(),
+            None => !self.lookup.interface.lists_unusable_instances(),
+        };
+        if may_be_doubt {
+            Explanation::Delay(change.deadlines.missed_at(self.lookup.time.start, change.detection_secs))
+        } else {
+            change.explain(self.lookup.time, self.knowledge.observer_started_at, self.previous, shows_change)
+        }
+    }
+
+    /// Checks that this answer shows `change`.
+    fn require(
+        &self,
+        rule: Rule,
+        shows_change: fn(Option<ListedHealth>) -> bool,
+        change: &MissedChange<'_>,
+        reason: &str,
+        results: &mut CheckResults,
+    ) {
+        self.record(rule, shows_change(self.health), || self.explain(change, shows_change), reason, results);
+    }
+
+    fn record(
+        &self,
+        rule: Rule,
+        holds: bool,
+        explain: impl FnOnce() -> Explanation,
+        reason: &str,
+        results: &mut CheckResults,
+    ) {
         results.record_check(rule, holds, || {
             let Lookup { observer, interface, time, .. } = *self.lookup;
             let instance = self.truth.instance;
@@ -232,7 +349,13 @@ impl Listing<'_> {
                 "{observer} reports {} {} of {} as {health} over {interface:?}, although {reason}",
                 instance.service, self.port, instance.node
             );
-            Violation { time: time.end, observer, subject: instance.node, description }
+            Violation {
+                time: time.end,
+                observer,
+                subject: instance.node,
+                description,
+                explanation: explain(),
+            }
         });
     }
 }

@@ -9,6 +9,7 @@ use crate::time_set::{DISTANT_FUTURE, TimeSet};
 
 mod availability;
 mod bad_links;
+mod classes;
 mod failed_instances;
 mod healthy_instances;
 mod keys_and_messages;
@@ -157,7 +158,5 @@ impl Scenario {
 
 /// Returns the last rule that `history` breaks.
 fn judge(history: &History) -> Verdict {
-    let results = check_history(history);
-    let broken = results.rules.iter().rfind(|(_, result)| !result.violations.is_empty());
-    broken.map_or(Accepted, |(&rule, _)| Breaks(rule))
+    check_history(history).findings.iter().map(|finding| finding.rule).max().map_or(Accepted, Breaks)
 }

@@ -4,6 +4,7 @@
 use super::Rule::OrderedMessageDelivery;
 use super::bounds::PUSH_SECS;
 use super::cluster_model::ClusterModel;
+use super::findings::Explanation;
 use super::{CheckResults, Violation};
 use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_RETENTION_SECS};
 use crate::run_history::ClusterCondition::{PreviousRelease, ShortRetention};
@@ -19,6 +20,11 @@ pub(super) fn check_subscriptions(model: &ClusterModel<'_>, results: &mut CheckR
                 .check_deliveries(deliveries, results);
         }
     }
+}
+
+struct DeliveryError {
+    description: String,
+    explanation: Explanation,
 }
 
 /// A checker for the messages that one subscriber received from one publisher.
@@ -58,10 +64,29 @@ impl SubscriptionChecker<'_> {
             publication.outcome == RequestOutcome::Acknowledged && publication.time.end < horizon
         };
         let overdue_count = self.publications[next_expected..].iter().filter(is_overdue).count();
-        let error = (overdue_count > 0 && gaps.is_empty()).then(|| {
-            format!("never received {overdue_count} messages, starting with message {next_expected}")
+        let error = (overdue_count > 0 && gaps.is_empty()).then(|| DeliveryError {
+            description: format!(
+                "never received {overdue_count} messages, starting with message {next_expected}"
+            ),
+            explanation: self.delay_of(&self.publications[next_expected..]),
         });
         self.record_check(ended_at, error, results);
+    }
+
+    /// Explains the absence of the `missing` messages by a delay of the first that was certainly published.
+    fn delay_of(&self, missing: &[Publication]) -> Explanation {
+        let path = self.model.path(self.subscriber, self.publisher);
+        let first = missing.iter().find(|publication| publication.outcome == RequestOutcome::Acknowledged);
+        first.map_or(Explanation::Impossible, |first| {
+            Explanation::Delay(path.updates.due_times(first.time.end, 0.0))
+        })
+    }
+
+    /// Returns the time from which a message may have expired.
+    fn expiry_of(&self, publication: &Publication) -> ElapsedSecs {
+        let has_short_retention = !self.model.history.spans_for(ShortRetention).is_empty();
+        let retention_secs = if has_short_retention { SHORT_RETENTION_SECS } else { DEFAULT_RETENTION_SECS };
+        publication.time.start + retention_secs - PUSH_SECS
     }
 
     /// Returns whether a subscriber that expects the message `next_expected` may be told of a gap at `time`.
@@ -69,11 +94,9 @@ impl SubscriptionChecker<'_> {
     fn is_gap_justified(&self, next_expected: usize, message_number: usize, time: ElapsedSecs) -> bool {
         let since_previous_message =
             Span { start: self.publications[next_expected.saturating_sub(1)].time.start, end: time };
-        let has_short_retention = !self.model.history.spans_for(ShortRetention).is_empty();
-        let retention_secs = if has_short_retention { SHORT_RETENTION_SECS } else { DEFAULT_RETENTION_SECS };
         let path = self.model.path(self.subscriber, self.publisher);
         let may_have_expired = |publication: &Publication| {
-            path.updates.horizon(publication.time.start + retention_secs - PUSH_SECS) < publication.time.end
+            path.updates.horizon(self.expiry_of(publication)) < publication.time.end
         };
         !self.model.nodes[&self.publisher].running.covers(since_previous_message)
             || path.forgettable.overlaps(since_previous_message)
@@ -91,16 +114,17 @@ impl SubscriptionChecker<'_> {
         gaps: &[Option<usize>],
         message_number: usize,
         time: ElapsedSecs,
-    ) -> Option<String> {
+    ) -> Option<DeliveryError> {
+        let wrong = |description| Some(DeliveryError { description, explanation: Explanation::Impossible });
         if self
             .publications
             .get(message_number)
             .is_none_or(|publication| publication.outcome == RequestOutcome::Refused)
         {
-            return Some(format!("received message {message_number}, which was never published"));
+            return wrong(format!("received message {message_number}, which was never published"));
         }
         if message_number < next_expected {
-            return Some(format!("received message {message_number} after message {}", next_expected - 1));
+            return wrong(format!("received message {message_number} after message {}", next_expected - 1));
         }
         let skipped = &self.publications[next_expected..message_number];
         let min_missed =
@@ -115,22 +139,24 @@ impl SubscriptionChecker<'_> {
         if is_count_plausible && !has_unjustified_gap {
             return None;
         }
-        Some(format!(
+        let description = format!(
             "missed {min_missed} acknowledged messages before message {message_number}, and received the gap notices {gaps:?}"
-        ))
+        );
+        // A gap is truthful if the messages were so late that they expired.
+        if is_count_plausible && skipped.iter().all(|publication| self.expiry_of(publication) <= time) {
+            return Some(DeliveryError { description, explanation: self.delay_of(skipped) });
+        }
+        wrong(description)
     }
 
-    fn record_check(&self, time: ElapsedSecs, error: Option<String>, results: &mut CheckResults) {
+    fn record_check(&self, time: ElapsedSecs, error: Option<DeliveryError>, results: &mut CheckResults) {
         let Self { subscriber, publisher, .. } = *self;
         if self.model.history.times(PreviousRelease(subscriber)).span_at(time).is_none() {
-            results.record_check(OrderedMessageDelivery, error.is_none(), || Violation {
-                time,
-                observer: subscriber,
-                subject: publisher,
-                description: format!(
-                    "{subscriber}, which subscribes to {publisher}'s messages, {}",
-                    error.unwrap_or_default()
-                ),
+            results.record_check(OrderedMessageDelivery, error.is_none(), || {
+                let DeliveryError { description, explanation } = error.expect("the check has failed");
+                let description =
+                    format!("{subscriber}, which subscribes to {publisher}'s messages, {description}");
+                Violation { time, observer: subscriber, subject: publisher, description, explanation }
             });
         }
     }

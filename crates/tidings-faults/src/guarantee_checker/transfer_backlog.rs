@@ -14,7 +14,7 @@ use crate::run_history::{HOSTS, Node};
 use crate::time_set::{ElapsedSecs, Span, TimeSet};
 
 /// The resolution with which a queue is simulated, in seconds.
-pub(super) const STEP_SECS: f64 = 0.1;
+const STEP_SECS: f64 = 0.1;
 
 impl ClusterModel<'_> {
     /// Returns the times at which no other node can have all the data of the host `owner` yet.
@@ -27,8 +27,7 @@ impl ClusterModel<'_> {
         // Messages could expire, so nobody waits for a turn once they are part of the backlog.
         let bursts = self.history.times(MessageBurst(owner)).intersection(&limited);
         let rest_of_limit = |burst: Span| Some(Span { start: burst.start, ..limited.span_at(burst.start)? });
-        let without_turns =
-            timeline.on_previous_release.union(&bursts.spans().filter_map(rest_of_limit).collect());
+        let without_turns: TimeSet = bursts.spans().filter_map(rest_of_limit).collect();
         let rate_at = |time| {
             let peers =
                 self.nodes.iter().filter(|&(&node, peer)| node != owner && peer.process.contains(time));

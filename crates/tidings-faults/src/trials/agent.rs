@@ -19,6 +19,10 @@ use crate::test_run::sleep_secs;
 pub(super) const MEASUREMENT_TIMEOUT_SECS: f64 = 240.0;
 const SETUP_TIMEOUT_SECS: f64 = 60.0;
 
+#[derive(Debug, thiserror::Error)]
+#[error("timed out waiting for {0}")]
+pub(super) struct WaitTimeout(String);
+
 impl Agent {
     pub(super) fn get(&self, path: &str) -> Result<Value> {
         self.machine().run_inside(|| self.client.get_json(HTTP_ADDRESS, path))
@@ -75,7 +79,7 @@ pub(super) fn secs_until(
 /// Waits for a step of a trial's setup.
 pub(super) fn wait_for(description: &str, condition: impl FnMut() -> bool) -> Result<()> {
     let waited = secs_until(Instant::now(), SETUP_TIMEOUT_SECS, condition);
-    ensure!(waited.is_some(), "timed out waiting for {description}");
+    ensure!(waited.is_some(), WaitTimeout(description.to_owned()));
     Ok(())
 }
 

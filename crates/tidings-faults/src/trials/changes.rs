@@ -18,10 +18,14 @@ use serde_json::Value;
 use self::restart::{Restart, Subject};
 use super::agent::{secs_until, wait_for, while_cut_off};
 use crate::agent::Agent;
+use crate::finding_class::{FindingClass, describe_outcome};
+use crate::late_shares::LateShares;
 use crate::name_resolver::{host_name, replace_system_resolver};
 use crate::network_namespaces::{Machine, create_namespaces};
 use crate::run_history::HOSTS;
 
+/// The file in this part's output directory that says which of its rules had late results.
+pub(crate) const LATE_SHARES_FILE: &str = "late-shares.json";
 const STEP_COUNT: usize = 8;
 const SLOW_KBIT_PER_SEC: u32 = 256;
 
@@ -32,15 +36,16 @@ struct Cluster {
     subject: Subject,
     /// An agent without a data directory, which runs only during some steps.
     pod: Agent,
-    /// The violations of the current step.
+    /// The wrong answers of the current step.
     violations: BTreeSet<String>,
+    worst_class: Option<FindingClass>,
+    late_shares: LateShares,
 }
 
 /// Runs the steps of `seed`. The observer runs `previous`, if that is given.
 pub(crate) fn run(binary: &Path, previous: Option<&Path>, seed: u64, output_dir: &Path) -> Result<ExitCode> {
     let mut cluster = Cluster::start(binary, previous, output_dir)?;
     let mut rng = Rng::with_seed(seed);
-    let mut is_clean = true;
     for _ in 0..STEP_COUNT {
         cluster.settle()?;
         match rng.u32(..8) {
@@ -49,12 +54,12 @@ pub(crate) fn run(binary: &Path, previous: Option<&Path>, seed: u64, output_dir:
             _ => cluster.restart_subject(&Restart::random(&mut rng))?,
         }
         for violation in std::mem::take(&mut cluster.violations) {
-            println!("  VIOLATION: {violation}");
-            is_clean = false;
+            cluster.report(FindingClass::Wrong, &violation);
         }
     }
-    println!("seed {seed}, restarts with changes: {}", if is_clean { "clean" } else { "FAILED" });
-    Ok(super::exit_code(is_clean))
+    cluster.late_shares.save(&output_dir.join(LATE_SHARES_FILE))?;
+    println!("seed {seed}, restarts with changes: {}", describe_outcome(cluster.worst_class));
+    Ok(super::exit_code(!cluster.worst_class.is_some_and(FindingClass::fails_run)))
 }
 
 impl Cluster {
@@ -75,7 +80,29 @@ impl Cluster {
         observer.start()?;
         let subject = Subject::start(new_agent(binary, "subject", 2, &host_name(HOSTS[0])), output_dir)?;
         let pod = new_agent(binary, "pod", 3, &seed_address);
-        Ok(Self { seed, observer, subject, pod, violations: BTreeSet::new() })
+        Ok(Self {
+            seed,
+            observer,
+            subject,
+            pod,
+            violations: BTreeSet::new(),
+            worst_class: None,
+            late_shares: LateShares::default(),
+        })
+    }
+
+    fn report(&mut self, class: FindingClass, description: &str) {
+        println!("  {class}: {description}");
+        self.worst_class = self.worst_class.max(Some(class));
+    }
+
+    /// Judges a result that took `secs`.
+    fn check_deadline(&mut self, rule: &str, secs: f64, deadline_secs: f64) {
+        let class = FindingClass::of_duration(secs, deadline_secs);
+        self.late_shares.record_result(rule, class == Some(FindingClass::Late));
+        if let Some(class) = class {
+            self.report(class, &format!("{rule}: {secs:.1} s instead of {deadline_secs} s"));
+        }
     }
 
     /// Waits until the peers have all of the subject's state, and trust it.

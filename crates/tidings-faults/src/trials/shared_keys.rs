@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::agent::wait_for;
 use crate::agent::{Agent, signal_all};
+use crate::finding_class::FindingClass;
 use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
 use crate::shared_ledger::{SharedLedger, has_shared_keys};
 use crate::test_run::sleep_secs;
@@ -178,7 +179,10 @@ impl Cluster {
             writer.send("PUT", PATH, &writer.name)?;
             let has_write = |agent: &Agent| agent.get(PATH).is_ok_and(|entry| entry["value"] == *writer.name);
             if wait_for("the write", || self.agents.iter().all(has_write)).is_err() {
-                self.ledger.add_violation(format!("the write at {} lost to an earlier one", writer.name));
+                self.ledger.add_violation(
+                    FindingClass::Wrong,
+                    &format!("the write at {} lost to an earlier one", writer.name),
+                );
                 return Ok(());
             }
             times.push(writer.get(PATH)?["written_at"].take());

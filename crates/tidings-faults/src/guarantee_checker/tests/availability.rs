@@ -177,9 +177,8 @@ fn isolation_in_either_direction_may_not_empty_a_lookup() {
 #[test]
 fn a_backlog_does_not_excuse_emptying_a_list_that_was_live() {
     let scenario = Scenario::new()
-        .out(Outage::Maintenance, ago(50.0, 40.0))
+        .out(Outage::Maintenance, ago(50.0, 15.0))
         .with(SlowLink { node: OWNER, kbit_per_sec: 200 }, since(60.0))
-        .with(PreviousRelease(OWNER), since(NOW))
         .with(Ballast(OWNER), since(60.0))
         .cut_off(OBSERVER, since(10.0));
     let mut history = scenario.history_with_lookup(ConsulPassing, Ok(ABSENT));

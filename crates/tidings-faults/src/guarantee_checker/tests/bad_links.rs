@@ -52,8 +52,6 @@ fn a_write_waits_only_as_long_as_the_bytes_before_it_need() {
         stale_read(&slow_observer, MessageBurst(OWNER), secs_ago)
     });
     assert_write_deadline(15.0 + 20.0, &slow(&[OWNER]));
-    // The previous release serves all four peers at once.
-    assert_write_deadline(15.0 + 80.0, &slow(&[OWNER]).with(PreviousRelease(OWNER), since(150.0)));
     let lossy = Scenario::new().with(PacketLoss, since(150.0)).with(LossPercent(3), since(150.0));
     assert_write_deadline(15.0 + 20.0, &lossy);
 }
@@ -120,58 +118,16 @@ fn health_cannot_overtake_the_state_of_an_owner_that_was_rejected_at_the_start()
 }
 
 #[test]
-fn a_joiner_may_lack_an_owner_that_a_stuck_source_on_the_previous_release_forgot() {
-    let joined_behind_partition = Scenario::new()
-        .with(ShortRetention, since(NOW))
-        .with(SlowPath { from: OWNER, to: BYSTANDER, kbit_per_sec: KBIT_PER_SEC }, ago(90.0, 30.0))
-        .cut_off(BYSTANDER, since(35.0))
-        .cut_off(OBSERVER, since(35.0))
-        .down(OBSERVER, ago(5.0, 2.0));
-    assert_eq!(joined_behind_partition.catalog_lists(ABSENT), Breaks(ReadyAgentHasFullState));
-    let through_old_source = joined_behind_partition.with(PreviousRelease(BYSTANDER), since(NOW));
-    assert_eq!(through_old_source.catalog_lists(ABSENT), Accepted);
-}
-
-#[test]
-fn health_waits_only_if_every_node_that_knows_runs_the_previous_release() {
-    let downgrade = |scenario: Scenario, &node| scenario.with(PreviousRelease(node), since(NOW));
-    assert_withdrawal_deadline(10.0, &downgrade(slow(&[OBSERVER]), &OWNER));
-    assert_withdrawal_deadline(10.0, &HOSTS[2..].iter().fold(slow(&[OBSERVER]), downgrade));
-    assert_withdrawal_deadline(15.0 + 20.0, &HOSTS[1..].iter().fold(slow(&[OBSERVER]), downgrade));
-    assert_withdrawal_deadline(10.0 + 80.0, &downgrade(slow(&[OWNER]), &OWNER));
-}
-
-#[test]
 fn a_backlog_justifies_a_gap_only_if_it_outlasts_the_retention() {
     let accepts_gap = |node| {
-        // The previous release sends each peer its own copy, which makes a backlog at the owner long enough.
+        // After a burst, each peer gets its own copy, which makes a backlog at the owner long enough.
         let scenario =
-            slow(&[node]).with(PreviousRelease(OWNER), since(NOW)).with(Ballast(OWNER), since(104.0));
+            slow(&[node]).with(MessageBurst(OWNER), ago(140.0, 139.0)).with(Ballast(OWNER), since(104.0));
         accepts_deliveries(&scenario, &[Message(0), Gap(Some(2)), Message(3)])
     };
     assert!(accepts_gap(OWNER));
     assert!(!accepts_gap(OBSERVER));
     assert!(!accepts_gap(BYSTANDER));
-}
-
-#[test]
-fn a_planned_restart_may_cause_doubt_only_behind_a_link_that_was_already_full() {
-    let restarted = |scenario: &Scenario, secs_ago: f64| {
-        let gap = ago(secs_ago, secs_ago - 0.2);
-        scenario.clone().down(OWNER, gap).with(PlannedRestart(OWNER), gap)
-    };
-    let rule = PlannedRestartKeepsInstancesLive;
-    let idle = Scenario::new().with(SlowLink { node: OBSERVER, kbit_per_sec: 128 }, since(150.0));
-    assert_eq!(restarted(&idle, 2.0).catalog_lists(DOUBTFUL), Breaks(rule));
-
-    let lossy = Scenario::new().with(Degraded(OBSERVER), since(150.0)).with(Ballast(BYSTANDER), since(5.0));
-    assert_eq!(restarted(&lossy, 2.0).catalog_lists(DOUBTFUL), Breaks(rule));
-
-    let full = idle.with(Ballast(BYSTANDER), since(30.0));
-    assert_eq!(restarted(&full, 0.8).catalog_lists(DOUBTFUL), Breaks(rule));
-    assert_eq!(restarted(&full, 2.0).catalog_lists(DOUBTFUL), Accepted);
-    assert_eq!(restarted(&full, 2.0).catalog_lists(FAILING), Breaks(HealthyInstanceNotFailing));
-    assert_eq!(restarted(&full, 12.0).catalog_lists(DOUBTFUL), Breaks(RecoveredInstanceIsLive));
 }
 
 #[test]

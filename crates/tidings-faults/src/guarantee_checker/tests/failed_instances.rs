@@ -27,13 +27,13 @@ fn a_hung_node_stops_being_live() {
 }
 
 #[test]
-fn a_cpu_quota_delays_only_the_agent_itself_and_those_that_it_leaves_without_helpers() {
+fn a_cpu_quota_delays_only_the_agent_itself() {
     let hung = |secs_ago, throttled: &[Node]| {
         let scenario = Scenario::new().with(Paused(OWNER), since(secs_ago));
         let throttle = |scenario: Scenario, &host| scenario.with(Throttled(host), since(50.0));
         throttled.iter().fold(scenario, throttle).catalog_lists(LIVE)
     };
-    for (throttled, deadline) in [(&HOSTS[2..3], 6.0), (&HOSTS[2..4], 13.0), (&[OBSERVER][..], 20.0)] {
+    for (throttled, deadline) in [(&HOSTS[2..4], 6.0), (&[OBSERVER][..], 20.0)] {
         assert_eq!(hung(deadline - 0.1, throttled), Accepted);
         assert_eq!(hung(deadline + 0.1, throttled), Breaks(SilentNodeNotLive));
     }

@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use super::{Cluster, SLOW_KBIT_PER_SEC, instance, is_live};
 use crate::agent::Agent;
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::finding_class::stuck_after_secs;
 use crate::name_resolver::{self, Failure};
 use crate::network_namespaces::{Machine, run_shell};
 use crate::test_run::sleep_secs;
@@ -146,25 +147,40 @@ impl Cluster {
         let secs = stopped_at.elapsed().as_secs_f64();
         // A node that gets no answer has to wait before it may assume that its name is free.
         let is_answered = !restart.has(Change::Partition) && !restart.has(Change::Address);
-        if restart.signal == Signal::INT && is_answered && secs > PATIENCE_SECS {
-            self.violations.insert(format!("the planned restart took {secs:.1} s"));
+        if restart.signal == Signal::INT && is_answered {
+            self.check_deadline("PlannedRestartEnds", secs, PATIENCE_SECS);
         }
         // No instance had this port before the restart, so no peer may ever report it at an old address.
         self.subject.fresh_port += 1;
+        let agent = &self.subject.agent;
         agent.send("PUT", "/v1/services/fresh/1", &format!(r#"{{"port": {}}}"#, self.subject.fresh_port))?;
         let early_syncs = restart.has(Change::Partition).then(|| watch_for_early_sync(agent.machine()));
         let started_at = Instant::now();
-        while started_at.elapsed().as_secs_f64() < WATCH_SECS {
+        let mut outdated_secs = 0.0;
+        let mut is_outdated = true;
+        while started_at.elapsed().as_secs_f64() < WATCH_SECS
+            || (is_outdated && outdated_secs <= stuck_after_secs(NOTICE_SECS))
+        {
             self.check_own_instances(restart);
             let listing = self.subject.agent.get("/v1/kv?prefix=config/");
             if listing.is_ok_and(|keys| !keys.to_string().contains("config/rate")) {
                 self.violations.insert("the subject lists the cluster's keys without the seed's".to_owned());
             }
-            self.check_address("fresh", self.subject.fresh_port);
-            if started_at.elapsed().as_secs_f64() > NOTICE_SECS && !restart.has(Change::Partition) {
-                self.check_address("plain", 82);
+            if self.is_live_at_old_address("fresh", self.subject.fresh_port) {
+                self.violations.insert("a peer reports a new instance as live at an old address".to_owned());
+            }
+            let was_outdated = is_outdated;
+            is_outdated = !restart.has(Change::Partition) && self.is_live_at_old_address("plain", 82);
+            if is_outdated {
+                outdated_secs = started_at.elapsed().as_secs_f64();
+                if !was_outdated && outdated_secs > NOTICE_SECS {
+                    self.violations.insert("a peer revives an instance at its old address".to_owned());
+                }
             }
             sleep_secs(0.2);
+        }
+        if !restart.has(Change::Partition) {
+            self.check_deadline("OldAddressNotLive", outdated_secs, NOTICE_SECS);
         }
         if early_syncs.is_some_and(|syncs| syncs.try_recv().is_ok()) {
             self.violations.insert("the subject sends `synced` without the seed's keys".to_owned());
@@ -183,16 +199,13 @@ impl Cluster {
         }
     }
 
-    fn check_address(&mut self, service: &str, port: u16) {
+    fn is_live_at_old_address(&self, service: &str, port: u16) -> bool {
         let address = self.subject.addresses[0].to_string();
-        for peer in [&self.seed, &self.observer].into_iter().filter(|peer| peer.binary == self.seed.binary) {
-            if instance(peer, service).is_some_and(|seen| {
-                seen["live"] == true && seen["port"] == port && seen["address"] != address
-            }) {
-                self.violations
-                    .insert(format!("the {} reports {service} as live at its old address", peer.name));
-            }
-        }
+        [&self.seed, &self.observer]
+            .into_iter()
+            .filter(|peer| peer.binary == self.seed.binary)
+            .filter_map(|peer| instance(peer, service))
+            .any(|seen| seen["live"] == true && seen["port"] == port && seen["address"] != address)
     }
 }
 

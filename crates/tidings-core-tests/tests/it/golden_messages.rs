@@ -1,7 +1,7 @@
 //! Compares encoded messages with golden bytes: one file in `tests/golden` for each kind of message.
 //!
 //! This release and the previous one must read each other's messages, so a change to these bytes breaks
-//! rolling upgrades. If the change is intended, `UPDATE_EXPECT=1 cargo test -p tidings-core golden` rewrites
+//! rolling upgrades. If the change is intended, `UPDATE_EXPECT=1 cargo test -p tidings-core-tests golden` rewrites
 //! the files.
 
 use std::fmt::Write as _;
@@ -379,7 +379,7 @@ fn parse_hex_dump(hex_dump: &str) -> Vec<u8> {
 fn messages_encode_to_and_decode_from_the_golden_bytes() {
     let codec = MessageCodec::new("golden");
     for (name, message) in sample_messages() {
-        let golden_file = expect_file![format!("../golden/{name}.hex")];
+        let golden_file = expect_file![format!("../../../tidings-core/tests/golden/{name}.hex")];
         golden_file.assert_eq(&annotated_hex_dump(name, &codec.encode(&message)));
         assert_eq!(codec.decode(&parse_hex_dump(&golden_file.data())), Ok(message), "{name}");
     }

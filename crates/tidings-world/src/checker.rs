@@ -28,7 +28,7 @@
 //! | L3 | refutation | within the same time, all running nodes consider each other live |
 //! | L4 | no starvation | while one owner writes heavily, the writes of a light writer reach all nodes within R, or within 2 R in push-only or pull-only mode |
 //! | L5 | no garbage | evidence, the list of recent changes, requests and streams are gone at the end of the convergence phase |
-//! | L6 | overload ends | ten intervals after the cause of a host's overload is gone, its nodes use at most twice their idle CPU time, and consider each other live |
+//! | L6 | overload ends | ten intervals after the cause of a host's overload is gone, its nodes use at most twice their idle CPU time (once any shared keys have spread), and consider each other live |
 //! | F1 | completeness (D1) | if all nodes probe each other, a node with working links drops a dead or hung peer from lookups and marks it as unreachable within thirty intervals, even during its own short stalls; that takes fifteen intervals without such stalls if no more than two nodes are down or paused, whatever other nodes' faults, and sixty on a busy host; in other clusters, the deadline follows from their size and shape |
 //! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages; it is neither marked nor dropped from lookups by a node that has run as long, if the links of both have no worse faults; the crash watch convicts only an incarnation that has ended, whatever the faults; no node forgets a node that it considers live |
 //! | F3 | a local pause (D3) | a node that was paused for two intervals or more marks no node as unreachable during the next two |

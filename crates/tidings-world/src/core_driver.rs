@@ -385,9 +385,9 @@ impl Simulation {
         if copies == 0 {
             return;
         }
-        let arrival_at = self.sample_datagram_arrival_time(effects);
+        let arrival_at = self.sample_datagram_arrival_time(datagram, effects);
         for _ in 1..copies {
-            let duplicate_arrival_at = self.sample_datagram_arrival_time(effects);
+            let duplicate_arrival_at = self.sample_datagram_arrival_time(datagram, effects);
             self.schedule_event(
                 duplicate_arrival_at,
                 to,
@@ -398,8 +398,14 @@ impl Simulation {
     }
 
     /// Draws a random arrival time for a datagram that is sent now.
-    fn sample_datagram_arrival_time(&mut self, effects: DatagramFaultEffects) -> Moment {
-        self.now + effects.extra_delay + self.network.sample_latency(&mut self.rng)
+    fn sample_datagram_arrival_time(
+        &mut self,
+        datagram: DatagramMetadata,
+        effects: DatagramFaultEffects,
+    ) -> Moment {
+        self.now
+            + effects.extra_delay
+            + self.network.sample_latency(&mut self.rng, datagram.from, Some(datagram.to))
     }
 
     /// Corrupts a datagram at a random offset, by flipping one bit, truncating it there, or replacing the

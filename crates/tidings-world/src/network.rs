@@ -55,6 +55,8 @@ pub struct Network {
     /// The queue of each link, for the limit in `bandwidth`.
     link_queues: BTreeMap<(NodeIndex, NodeIndex), Queue>,
     bottlenecks: BTreeMap<RuleId, Bottleneck>,
+    /// The links with a latency of their own, which replaces `latency`.
+    link_latencies: BTreeMap<RuleId, (Links, (Duration, Duration))>,
     rules: BTreeMap<RuleId, ActiveRule>,
     next_rule_id: u64,
 }
@@ -89,6 +91,7 @@ impl Default for Network {
             bandwidth: None,
             link_queues: BTreeMap::new(),
             bottlenecks: BTreeMap::new(),
+            link_latencies: BTreeMap::new(),
             rules: BTreeMap::new(),
             next_rule_id: 0,
         }
@@ -123,6 +126,19 @@ impl Network {
         id
     }
 
+    /// Gives `links` their own minimum and maximum latency, until the returned rule is removed.
+    pub(crate) fn set_link_latency(&mut self, links: Links, latency: (Duration, Duration)) -> RuleId {
+        let id = self.allocate_rule_id();
+        self.link_latencies.insert(id, (links, latency));
+        id
+    }
+
+    /// Returns the minimum and maximum latency of a link. If several rules apply, the most recently added one wins.
+    fn link_latency(&self, from: NodeIndex, to: NodeIndex) -> (Duration, Duration) {
+        let own = self.link_latencies.values().rfind(|(links, _)| links.contains(from, to));
+        own.map_or(self.latency, |&(_, latency)| latency)
+    }
+
     fn allocate_rule_id(&mut self) -> RuleId {
         self.next_rule_id += 1;
         RuleId(self.next_rule_id - 1)
@@ -132,6 +148,7 @@ impl Network {
     pub fn remove_rule(&mut self, rule: RuleId) {
         self.rules.remove(&rule);
         self.bottlenecks.remove(&rule);
+        self.link_latencies.remove(&rule);
     }
 
     /// Cuts the link from `from` to `to`. The reverse direction keeps working.
@@ -149,6 +166,7 @@ impl Network {
     pub fn heal(&mut self) {
         self.rules.clear();
         self.bottlenecks.clear();
+        self.link_latencies.clear();
     }
 
     /// Randomly decides whether a datagram is lost, duplicated, delayed or corrupted.
@@ -196,9 +214,10 @@ impl Network {
         matching_rules.filter_map(ActiveRule::stream_fault).next_back().unwrap_or(self.streams)
     }
 
-    /// Draws a random one-way latency for a datagram or a stream message.
-    pub(crate) fn sample_latency(&self, rng: &mut Rng) -> Duration {
-        let (min_latency, max_latency) = self.latency;
+    /// Draws a random one-way latency for a datagram or a stream message. `to` is `None` if no node has the
+    /// destination address.
+    pub(crate) fn sample_latency(&self, rng: &mut Rng, from: NodeIndex, to: Option<NodeIndex>) -> Duration {
+        let (min_latency, max_latency) = to.map_or(self.latency, |to| self.link_latency(from, to));
         let latency = min_latency
             + sample_uniform_duration(rng, max_latency.saturating_sub(min_latency))
             + sample_exponential_duration(rng, self.tail);

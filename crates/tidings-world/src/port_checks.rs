@@ -32,7 +32,8 @@ impl Simulation {
         self.traffic_counts.port_checks += 1;
         let boot_count = self.nodes[node_index.0].boot_count;
         let check = RunningPortCheck { request, boot_count, failed_attempts: 0 };
-        let arrival_at = self.now + self.network.sample_latency(&mut self.rng);
+        let target = self.node_at_address(check.request.address);
+        let arrival_at = self.now + self.network.sample_latency(&mut self.rng, node_index, target);
         self.schedule_event(arrival_at, node_index, SimEvent::PortCheckAttempted(check));
     }
 
@@ -70,7 +71,10 @@ impl Simulation {
             delay += effects.extra_delay;
         }
         // The ICMP error, the TCP SYN and its reset have yet to cross the link.
-        Some(delay + (0..3).map(|_| self.network.sample_latency(&mut self.rng)).sum::<Duration>())
+        for (from, to) in [(target, requester), (requester, target), (target, requester)] {
+            delay += self.network.sample_latency(&mut self.rng, from, Some(to));
+        }
+        Some(delay)
     }
 
     pub(crate) fn on_ports_found_closed(&mut self, node_index: NodeIndex, check: RunningPortCheck) {

@@ -179,6 +179,35 @@ pub enum ScenarioError {
 }
 
 impl Scenario {
+    /// Creates a scenario without steps, with the settings that a file has by default.
+    #[must_use]
+    pub fn new(name: String, nodes: usize, chaos: Duration) -> Self {
+        Self {
+            name,
+            seed: defaults::random_seed(),
+            nodes,
+            seeds: defaults::seed_count(),
+            shape: Topology::default(),
+            mode: Mode::default(),
+            mongering: RumorSpread::default(),
+            interval: defaults::interval(),
+            fanout: defaults::fanout(),
+            datagram: defaults::max_datagram_bytes(),
+            max_bytes: defaults::max_bytes(),
+            max_nodes: defaults::max_nodes(),
+            grace: defaults::grace(),
+            forget_after: defaults::forget_after(),
+            retention: defaults::retention(),
+            disk: false,
+            drift: Vec::new(),
+            latency: defaults::latency(),
+            tail: Duration::ZERO,
+            chaos,
+            load: Duration::ZERO,
+            steps: Vec::new(),
+        }
+    }
+
     /// Parses and validates a scenario in TOML. Use [`ScenarioFile::parse`] for a file that may also contain
     /// the settings in [`Setup`].
     ///

@@ -105,8 +105,8 @@ impl Simulation {
         }
     }
 
-    fn sample_stream_arrival_time(&mut self) -> Moment {
-        self.now + self.network.sample_latency(&mut self.rng)
+    fn sample_stream_arrival_time(&mut self, from: NodeIndex, to: Option<NodeIndex>) -> Moment {
+        self.now + self.network.sample_latency(&mut self.rng, from, to)
     }
 
     /// Starts to open a stream from the node at `node_index` to the address `to`.
@@ -116,8 +116,8 @@ impl Simulation {
         self.streams
             .by_endpoint
             .insert(initiator, StreamState { is_initiator: true, ..StreamState::default() });
-        let arrival_at = self.sample_stream_arrival_time();
         let acceptor = self.node_at_address(to);
+        let arrival_at = self.sample_stream_arrival_time(node_index, acceptor);
         let is_refused = |to: &NodeIndex| self.network.stream_fault(node_index, *to) == StreamFault::Refused;
         let Some(to) = acceptor.filter(|to| !is_refused(to)) else {
             self.schedule_stream_event(arrival_at, initiator, StreamEvent::Closed(StreamEnd::Refused));
@@ -183,7 +183,9 @@ impl Simulation {
     /// Closes `endpoint` at once, and discards what it has not sent.
     fn abort_endpoint(&mut self, endpoint: StreamEndpoint) {
         if let Some(state) = self.streams.by_endpoint.remove(&endpoint) {
-            let arrival_at = self.sample_stream_arrival_time().max(state.send_buffer.last_arrival_at);
+            let arrival_at = self
+                .sample_stream_arrival_time(endpoint.node_index, state.peer.map(|peer| peer.node_index))
+                .max(state.send_buffer.last_arrival_at);
             if let Some(peer) = state.peer {
                 self.schedule_arrival(arrival_at, peer, Arrival::End);
             }
@@ -219,8 +221,8 @@ impl Simulation {
         self.trace.record_event_as_text(self.now, node_index, format_args!("reset connections"));
         for endpoint in self.open_endpoints(node_index) {
             let Some(peer) = self.streams.by_endpoint[&endpoint].peer else { continue };
-            for end in [endpoint, peer] {
-                let arrival_at = self.sample_stream_arrival_time();
+            for (end, other) in [(endpoint, peer), (peer, endpoint)] {
+                let arrival_at = self.sample_stream_arrival_time(other.node_index, Some(end.node_index));
                 self.schedule_stream_event(arrival_at, end, StreamEvent::Closed(StreamEnd::Broken));
             }
         }
@@ -252,13 +254,13 @@ impl Simulation {
                     self.transmit(endpoint);
                 } else {
                     // The node closed the stream during the handshake, so its kernel resets the connection.
-                    let arrival_at = self.sample_stream_arrival_time();
+                    let arrival_at = self.sample_stream_arrival_time(node_index, Some(peer.node_index));
                     self.schedule_arrival(arrival_at, peer, Arrival::End);
                 }
             }
             StreamEvent::Readable => self.read_stream(endpoint),
             StreamEvent::RetryConnect(to) if self.streams.by_endpoint.contains_key(&endpoint) => {
-                let arrival_at = self.sample_stream_arrival_time();
+                let arrival_at = self.sample_stream_arrival_time(node_index, Some(to));
                 self.request_connection(arrival_at, endpoint, to);
             }
             StreamEvent::FrameWritten if self.streams.is_open(endpoint) => {
@@ -304,7 +306,7 @@ impl Simulation {
     }
 
     fn accept_stream(&mut self, node_index: NodeIndex, initiator: StreamEndpoint) {
-        let reply_at = self.sample_stream_arrival_time();
+        let reply_at = self.sample_stream_arrival_time(node_index, Some(initiator.node_index));
         if self.nodes[node_index.0].is_machine_down {
             self.request_connection(reply_at, initiator, node_index);
             return;

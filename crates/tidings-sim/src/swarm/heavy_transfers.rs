@@ -26,8 +26,8 @@ pub(super) fn generate(seed: u64) -> Option<ScenarioFile> {
     if seed < FIRST_HEAVY_SEED || seed % 25 != 7 {
         return None;
     }
-    let settings = "name = \"heavy\"\nnodes = 3\nchaos = \"60s\"\ndisk = true\ngrace = \"5s\"";
-    let mut scenario = Scenario { seed, ..Scenario::parse(settings).expect("the settings are valid") };
+    let mut scenario =
+        Scenario { seed, disk: true, grace: 5 * SECOND, ..Scenario::new(String::new(), 3, 60 * SECOND) };
     let mut rng = Rng::new(seed);
     let mut generator = ScenarioGenerator { rng: &mut rng, scenario: &mut scenario };
     if generator.chance_one_in(2) {

@@ -19,9 +19,9 @@ pub(super) fn generate(seed: u64) -> Option<Scenario> {
     if seed % 25 != 11 {
         return None;
     }
-    let settings = "name = \"stress\"\nnodes = 3\nchaos = \"60s\"\nlatency = [\"100us\", \"2ms\"]";
-    let defaults = Scenario::parse(settings).expect("the settings are valid");
-    let mut scenario = Scenario { name: format!("stress, seed {seed}"), seed, ..defaults };
+    let latency = (Duration::from_micros(100), Duration::from_millis(2));
+    let mut scenario =
+        Scenario { seed, latency, ..Scenario::new(format!("stress, seed {seed}"), 3, 60 * SECOND) };
     let mut rng = Rng::new(seed);
     let mut generator = ScenarioGenerator { rng: &mut rng, scenario: &mut scenario };
     if generator.chance_one_in(2) {

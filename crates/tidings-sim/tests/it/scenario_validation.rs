@@ -141,7 +141,7 @@ fn invalid_budget_link_limit_or_legacy_node_is_rejected_with_a_reason() {
         ("[[link]]\nto = [4]\nlargest = 900", "`link.to` is 4"),
         ("[[link]]\nat = \"10s\"\nlargest = 900", "`link.at` is 10s"),
         ("[[link]]\nfor = \"2days\"\nlargest = 900", "at most one day"),
-        ("[[link]]\nto = [1]", "needs `bandwidth` or `largest`"),
+        ("[[link]]\nto = [1]", "needs `latency`, `bandwidth` or `largest`"),
         ("[[link]]\nbandwidth = 0", "nonzero"),
         ("[[link]]\nbytes = 1", "unknown field `bytes`"),
     ] {
@@ -160,4 +160,10 @@ fn saved_scenario_file_keeps_its_links_and_legacy_nodes() {
             file.with_scenario(Scenario { nodes: 1, seeds: 1, steps: Vec::new(), ..file.scenario.clone() });
         assert_eq!(ScenarioFile::parse(&smaller.to_toml()), Ok(smaller));
     }
+}
+
+#[test]
+fn a_new_scenario_has_the_defaults_of_a_file() {
+    let built = Scenario::new("x".to_owned(), 3, 10 * crate::SECOND);
+    assert_eq!(Scenario::parse(&scenario_with_extra_toml("")), Ok(built));
 }

@@ -265,21 +265,39 @@ impl Simulation {
     /// fault, and has just ended.
     ///
     /// After ten intervals, they must use at most twice `idle_cpu_cores`, and all nodes must consider each
-    /// other live.
-    pub(crate) fn check_overload_recovery(&mut self, host: HostId, interval: Duration, idle_cpu_cores: f64) {
+    /// other live. If shared keys are still spreading then, the CPU time is measured once they have arrived.
+    pub(crate) fn check_overload_recovery(
+        &mut self,
+        host: HostId,
+        interval: Duration,
+        idle_cpu_cores: f64,
+        slowdown_factor: u32,
+    ) {
         self.run(OVERLOAD_RECOVERY_INTERVALS * interval);
-        let cpu_time_before = self.cpu_time_used(host);
-        self.run(CPU_SAMPLE_INTERVALS * interval);
-        let used_cpu_cores = (self.cpu_time_used(host) - cpu_time_before).as_secs_f64()
-            / (CPU_SAMPLE_INTERVALS * interval).as_secs_f64();
+        let are_shared_keys_spreading = self.find_shared_problem(&self.running_nodes()).is_some();
+        let mut used_cpu_cores = self.measure_cpu_cores(host, interval);
+        self.check_all_live_after_overload();
+        if are_shared_keys_spreading {
+            self.run_until_shared_keys_converge(interval, slowdown_factor);
+            used_cpu_cores = self.measure_cpu_cores(host, interval);
+        }
         if used_cpu_cores > 2.0 * idle_cpu_cores {
             let description = format_args!(
                 "the nodes still use {used_cpu_cores:.3} CPU cores after an overload has ended, compared \
                  with {idle_cpu_cores:.3} when idle"
             );
             self.record_violation(Promise::L6, None, description);
-            return;
         }
+    }
+
+    fn measure_cpu_cores(&mut self, host: HostId, interval: Duration) -> f64 {
+        let cpu_time_before = self.cpu_time_used(host);
+        self.run(CPU_SAMPLE_INTERVALS * interval);
+        (self.cpu_time_used(host) - cpu_time_before).as_secs_f64()
+            / (CPU_SAMPLE_INTERVALS * interval).as_secs_f64()
+    }
+
+    fn check_all_live_after_overload(&mut self) {
         let running = self.running_nodes();
         let not_live_peer = running.iter().find_map(|&node_index| {
             let is_not_live = |peer: &&NodeIndex| {

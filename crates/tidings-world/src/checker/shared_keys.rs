@@ -161,7 +161,7 @@ impl Simulation {
         }
     }
 
-    fn find_shared_problem(&self, group: &[NodeIndex]) -> Option<(NodeIndex, String)> {
+    pub(super) fn find_shared_problem(&self, group: &[NodeIndex]) -> Option<(NodeIndex, String)> {
         let statuses: Vec<_> =
             group.iter().filter_map(|&node| Some((node, self.core(node).shared_status()?))).collect();
         let has_holder = statuses.iter().any(|(_, status)| status.is_holder);

@@ -43,7 +43,7 @@ impl Network {
             }
             path.is_lossy |= loss > 0;
             path.carries_streams &= self.stream_fault(from, to) == StreamFault::None;
-            path.round_trip += self.latency.1 + self.tail + self.hold;
+            path.round_trip += self.link_latency(from, to).1 + self.tail + self.hold;
             if self.fair_share(from, to, &[]).is_some() {
                 path.round_trip += STREAM_QUEUE_DELAY;
             }

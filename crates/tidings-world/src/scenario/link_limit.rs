@@ -1,4 +1,4 @@
-//! The `[[link]]` tables of a scenario file, which limit the bandwidth or the packet size of some links.
+//! The `[[link]]` tables of a scenario file, which set the latency, the bandwidth or the packet size of some links.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -30,6 +30,9 @@ pub struct LinkLimit {
     pub bandwidth: Option<NonZeroU32>,
     /// The size above which datagrams and stream segments are lost, in bytes.
     pub largest: Option<usize>,
+    /// The minimum and maximum one-way latency, in place of the scenario's.
+    #[serde(with = "serde_optional_range", skip_serializing_if = "Option::is_none")]
+    pub latency: Option<(Duration, Duration)>,
 }
 
 impl LinkLimit {
@@ -49,6 +52,10 @@ impl ScenarioRunner<'_> {
     pub(super) fn limit_links(&mut self, limit: &LinkLimit) {
         let config = self.node_config();
         let node_count = self.scenario.total_node_count();
+        if let Some(latency) = limit.latency {
+            let rule = self.sim.network.set_link_latency(limit.links(), latency);
+            self.schedule_after(limit.lasts, ScheduledTask::RemoveNetworkRule(rule));
+        }
         let network = &mut self.sim.network;
         let bottleneck = limit.bandwidth.map(|rate| {
             let effect = LinkEffect::of_bandwidth_limit(&limit.links(), rate, node_count, &config);
@@ -65,5 +72,29 @@ impl ScenarioRunner<'_> {
             }
             self.schedule_after(limit.lasts, ScheduledTask::RemoveNetworkRule(rule));
         }
+    }
+}
+
+mod serde_optional_range {
+    use std::time::Duration;
+
+    use serde::{Deserializer, Serializer};
+
+    use crate::scenario::serde_duration_range;
+
+    pub(super) fn serialize<S: Serializer>(
+        range: &Option<(Duration, Duration)>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        match range {
+            Some(range) => serde_duration_range::serialize(range, serializer),
+            None => serializer.serialize_none(),
+        }
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<(Duration, Duration)>, D::Error> {
+        serde_duration_range::deserialize(deserializer).map(Some)
     }
 }

@@ -43,18 +43,18 @@ pub struct Outcome {
 /// Runs `scenario` with the checker enabled, and returns the outcome.
 #[must_use]
 pub fn run(scenario: &Scenario) -> Outcome {
-    ScenarioRunner::new(scenario, Setup::default()).run()
+    ScenarioRunner::new(scenario, Setup::default(), &[]).run()
 }
 
 /// Runs `scenario`, and returns the outcome together with the text [trace](Simulation::trace).
 #[must_use]
 pub fn run_with_trace(scenario: &Scenario) -> (Outcome, String) {
-    ScenarioRunner::new(scenario, Setup::default()).run_with_trace()
+    ScenarioRunner::new(scenario, Setup::default(), &[]).run_with_trace()
 }
 
 impl ScenarioFile {
     fn runner(&self) -> ScenarioRunner<'_> {
-        let mut runner = ScenarioRunner::new(&self.scenario, self.setup);
+        let mut runner = ScenarioRunner::new(&self.scenario, self.setup, &self.links);
         runner.sim.legacy_nodes = self.legacy_nodes.iter().copied().map(NodeIndex).collect();
         for limit in &self.links {
             runner.schedule_after(Some(limit.at), ScheduledTask::LimitLinks(limit.clone()));
@@ -148,11 +148,11 @@ impl ScheduledTask {
 const STARTUP_WINDOW: Duration = Duration::from_millis(500);
 
 impl<'a> ScenarioRunner<'a> {
-    fn new(scenario: &'a Scenario, setup: Setup) -> Self {
+    fn new(scenario: &'a Scenario, setup: Setup, links: &[LinkLimit]) -> Self {
         let mut sim = Simulation::new(scenario.seed);
         sim.network.latency = scenario.latency;
         sim.network.tail = scenario.tail;
-        sim.checker = Some(Box::new(Checker::new(derive_fault_assumptions(scenario))));
+        sim.checker = Some(Box::new(Checker::new(derive_fault_assumptions(scenario, links))));
         // Only writes are allowed after the fault phase.
         let is_allowed = |step: &Step| step.at < scenario.chaos || step.action.is_write();
         let steps = scenario.steps.iter().enumerate().filter(|(_, step)| is_allowed(step));
@@ -225,6 +225,7 @@ impl<'a> ScenarioRunner<'a> {
                 host,
                 self.scenario.interval,
                 self.provisioned_cpu_share() / 4.0,
+                topology_slowdown_factor(self.scenario),
             );
         }
         if !self.scenario.load.is_zero() {
@@ -600,10 +601,11 @@ fn topology_slowdown_factor(scenario: &Scenario) -> u32 {
 
 /// Returns what the invariant checker may assume despite the faults in `scenario`, for example that no
 /// running node gets marked as unreachable.
-fn derive_fault_assumptions(scenario: &Scenario) -> FaultAssumptions {
+fn derive_fault_assumptions(scenario: &Scenario, links: &[LinkLimit]) -> FaultAssumptions {
     let max_harmless_delay = scenario.interval / 5;
     let is_network_benign = scenario.tail.is_zero()
         && scenario.latency.1 <= max_harmless_delay
+        && links.iter().filter_map(|link| link.latency).all(|(_, max)| max <= max_harmless_delay)
         && scenario.shape == Topology::Full;
     let mut actions = scenario.steps.iter().map(|step| &step.action);
     // Nodes whose clocks are too far apart reject each other's generations, and of two processes with one

@@ -65,14 +65,7 @@ impl Scenario {
         for (field, duration) in [("chaos", self.chaos), ("load", self.load), ("tail", self.tail)] {
             validate_duration(field, duration)?;
         }
-        if self.latency.0 > self.latency.1 || self.latency.1 > MAX_DURATION {
-            let given = humantime::format_duration(self.latency.1);
-            return invalid_value_error(
-                "latency",
-                &given,
-                "the maximum latency must be at least the minimum latency, and at most one day",
-            );
-        }
+        validate_latency("latency", self.latency)?;
         if let Some(drift) = self.drift.iter().find(|drift| drift.unsigned_abs() > 100_000) {
             return invalid_value_error(
                 "drift",
@@ -167,13 +160,14 @@ impl ScenarioFile {
                 let given = humantime::format_duration(limit.at);
                 return invalid_value_error("link.at", &given, "it must be within the fault phase (`chaos`)");
             }
-            if limit.bandwidth.is_none() && limit.largest.is_none() {
+            if limit.bandwidth.is_none() && limit.largest.is_none() && limit.latency.is_none() {
                 return invalid_value_error(
                     "link.bandwidth",
                     &"missing",
-                    "a link needs `bandwidth` or `largest`",
+                    "a link needs `latency`, `bandwidth` or `largest`",
                 );
             }
+            validate_latency("link.latency", limit.latency.unwrap_or_default())?;
             validate_duration("link.for", limit.lasts.unwrap_or_default())?;
             validate_nodes("link.from", limit.from.as_deref().unwrap_or_default(), node_count)?;
             validate_nodes("link.to", limit.to.as_deref().unwrap_or_default(), node_count)?;
@@ -206,6 +200,17 @@ fn validate_nodes(field: &'static str, nodes: &[usize], node_count: usize) -> Re
         node,
         format!("the scenario has only {node_count} nodes, which are numbered from 0"),
     )
+}
+
+fn validate_latency(field: &'static str, (min, max): (Duration, Duration)) -> Result<(), InvalidValue> {
+    if min > max || max > MAX_DURATION {
+        return invalid_value_error(
+            field,
+            &humantime::format_duration(max),
+            "the maximum latency must be at least the minimum latency, and at most one day",
+        );
+    }
+    Ok(())
 }
 
 fn validate_duration(field: &'static str, duration: Duration) -> Result<(), InvalidValue> {

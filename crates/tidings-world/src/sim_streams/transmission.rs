@@ -15,6 +15,9 @@ use crate::simulation::Simulation;
 const MIN_RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The number of later segments that reveal a loss without a timeout (RFC 5681, section 3.2).
 const FAST_RETRANSMIT_SEGMENTS: usize = 3;
+/// A stream has one frame in flight for each multiple of these bytes that it has sent. A transfer of one to
+/// eight megabytes then takes about as many round trips as under TCP's slow start (RFC 6928).
+const BYTES_PER_FRAME_IN_FLIGHT: usize = 256 << 10;
 
 /// The data that one end of a stream has yet to send.
 #[derive(Debug, Default)]
@@ -25,6 +28,8 @@ pub(super) struct SendBuffer {
     /// How often the next segment has been lost.
     losses: u32,
     frames_sent: u32,
+    /// The bytes that have been sent since the stream opened or last lost a segment.
+    bytes_without_loss: usize,
     /// When the most recently sent data arrives. Later data never arrives earlier.
     pub(super) last_arrival_at: Moment,
 }
@@ -36,9 +41,14 @@ impl SendBuffer {
         self.frames.pop_front().unwrap_or_default()
     }
 
+    fn frames_in_flight(&self) -> u32 {
+        u32::try_from(self.bytes_without_loss / BYTES_PER_FRAME_IN_FLIGHT).unwrap_or(u32::MAX).max(1)
+    }
+
     /// Records the loss of a segment, and returns the time until the sender retransmits it.
     fn on_loss(&mut self, round_trip: Duration, later_bytes: usize) -> Duration {
         self.losses += 1;
+        self.bytes_without_loss = 0;
         if self.losses == 1 && later_bytes >= FAST_RETRANSMIT_SEGMENTS * SEGMENT_BYTES {
             return round_trip;
         }
@@ -78,7 +88,7 @@ impl Simulation {
     ) -> Option<Duration> {
         let from = endpoint.node_index;
         let to = peer.node_index;
-        let latency = self.network.sample_latency(&mut self.rng);
+        let latency = self.network.sample_latency(&mut self.rng, from, Some(to));
         let fault = self.network.stream_fault(from, to);
         if fault == StreamFault::Stalled {
             self.streams.has_silent_failures = true;
@@ -102,6 +112,7 @@ impl Simulation {
             let queue_delay = self.network.enqueue_segment(segment);
             buffer.losses = 0;
             buffer.offset += len;
+            buffer.bytes_without_loss += len;
             buffer.last_arrival_at = buffer.last_arrival_at.max(self.now + queue_delay + latency);
             if later_bytes > 0 && !queue_delay.is_zero() {
                 wait = Some(queue_delay.saturating_sub(STREAM_QUEUE_DELAY));
@@ -125,7 +136,9 @@ impl Simulation {
             self.schedule_stream_event(arrival_at, endpoint, StreamEvent::Closed(StreamEnd::Broken));
         } else {
             self.schedule_arrival(arrival_at, peer, Arrival::Data { len, frame });
-            self.schedule_stream_event(arrival_at, endpoint, StreamEvent::FrameWritten);
+            let overlap = latency - latency / buffer.frames_in_flight();
+            let written_at = self.now + arrival_at.since(self.now).saturating_sub(overlap);
+            self.schedule_stream_event(written_at, endpoint, StreamEvent::FrameWritten);
         }
         None
     }

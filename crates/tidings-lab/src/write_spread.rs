@@ -391,7 +391,8 @@ mod tests {
     }
 
     #[test]
-    fn epidemic_models_and_tidings_match_theoretical_spread() {
+    #[ignore = "a mean needs its full sample"]
+    fn stress_epidemic_models_and_tidings_match_theoretical_spread() {
         let settings = SpreadSettings { nodes: vec![100, 1_000, 10_000], ..SpreadSettings::default() };
         let rejected = out_of_range_rows(&settings, 100);
         assert!(rejected.is_empty(), "{rejected:#?}");

@@ -329,7 +329,8 @@ mod tests {
     /// The scenarios of two hundred random seeds must trigger every required kind of event, violate no
     /// invariant, and count no kind of event that this test does not know.
     #[test]
-    fn two_hundred_seeds_reach_full_coverage_without_failures() {
+    #[ignore = "the gate runs these seeds with `sim fuzz`"]
+    fn stress_two_hundred_seeds_reach_full_coverage_without_failures() {
         let report = Campaign::new(0..200).run(&|_| ());
         assert_eq!(report.coverage_gaps(), [""; 0]);
         assert_eq!(report.failures, []);

@@ -12,7 +12,7 @@ use tidings_core::{
 use tidings_sim::{Simulation, StreamFault};
 
 use crate::forged_messages::empty_syn;
-use crate::{MINUTE, SECOND, config, start_cluster};
+use crate::{MINUTE, SECOND, config, offset_seed, start_cluster};
 
 /// Returns an encoded SYN from an unknown node. Its digest is empty, which asks the receiver for all of its
 /// state.
@@ -58,15 +58,16 @@ fn replies_to_unvalidated_addresses_respect_the_amplification_limit() {
 /// A source that floods a node gets a bounded number of replies, while gossip with other nodes continues.
 #[test]
 fn replies_to_a_flooding_source_are_rate_limited() {
-    let mut sim = Simulation::new(2);
+    let mut sim = Simulation::new(offset_seed(2));
     let nodes = start_cluster(&mut sim, 3, &config());
     let flooder = sim.start("flooder", Config::new("another"), &[]);
-    let counts_before = sim.counts();
+    sim.enable_capture();
     for _ in 0..1_000 {
         sim.inject(nodes[0], flooder.address(), &encode_unknown_node_syn());
     }
     sim.run(SECOND / 100);
-    assert!((sim.counts() - counts_before).acks <= 64);
+    let reply_count = sim.captured().iter().filter(|datagram| datagram.to == flooder).count();
+    assert!((1..=64).contains(&reply_count), "{reply_count}");
     assert!(sim.core(nodes[0]).drop_counts()["flood"] >= 900);
     sim.set(nodes[1], "color", "green");
     let has_arrived = |sim: &Simulation| sim.value(nodes[0], nodes[1], "color").is_some();

@@ -150,7 +150,8 @@ fn node_behind_a_full_link_is_omitted_within_six_intervals_of_silence() {
 }
 
 #[test]
-fn dead_nodes_stay_dead_when_a_third_of_150_are_lost_on_busy_hosts() {
+#[ignore = "a median needs its full sample"]
+fn stress_dead_nodes_stay_dead_when_a_third_of_150_are_lost_on_busy_hosts() {
     let mut detection_times = Vec::new();
     for seed in 0..5 {
         let (mut sim, nodes) = lan_cluster(seed, 150);

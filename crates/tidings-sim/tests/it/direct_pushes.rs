@@ -6,13 +6,13 @@ use std::time::Duration;
 use tidings_core::{EventKind, Key};
 use tidings_sim::{NodeIndex, PerMille, Simulation};
 
-use crate::{MINUTE, SECOND, config, start_cluster, value_text};
+use crate::{MINUTE, SECOND, config, offset_seed, start_cluster, value_text};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// Returns a converged cluster whose links have a latency of one millisecond.
 fn cluster(count: usize) -> (Simulation, Vec<NodeIndex>) {
-    let mut sim = Simulation::new(7);
+    let mut sim = Simulation::new(offset_seed(7));
     let nodes = sim.start_with_known_members(count, &config());
     sim.run(3 * SECOND);
     (sim, nodes)
@@ -77,8 +77,15 @@ fn pushes_stay_within_their_budget() {
 
 #[test]
 fn a_large_cluster_batches_steady_writes() {
-    let (mut sim, nodes) = cluster(18);
-    assert!(slowest_write(&mut sim, &nodes, 100, 1) > config().hold);
+    let datagrams_per_copy = |count| {
+        let (mut sim, nodes) = cluster(count);
+        let counts_before = sim.counts();
+        slowest_write(&mut sim, &nodes, 100, 1);
+        (sim.counts() - counts_before).ack2s as f64 / (100 * (count - 1)) as f64
+    };
+    let [pushed, batched] = [17, 18].map(datagrams_per_copy);
+    // Batches travel as rumors, so only the replies to requests remain as ACK2s.
+    assert!(pushed > 0.9 && batched < 0.5, "{pushed} and {batched} ACK2s for each write and peer");
 }
 
 /// The writes alone fit through the link, but not with a datagram for each.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment, RumorSpread, UnreachableCause};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, member_state, start_cluster};
 
 /// Returns how many times `viewer` has marked a node as unreachable since `start_time`.
@@ -162,21 +163,21 @@ fn hour_of_failed_probes_causes_no_overflow() {
     assert_eq!(member_state(&sim, nodes[0], nodes[2]), Some(MemberState::Unreachable));
 }
 
-#[test]
-fn no_false_positives_in_an_hour_of_25_percent_loss() {
+fn no_false_positives_under_lasting_25_percent_loss(sample: Sample) {
     for node_count in [2, 5, 32] {
         let mut sim = Simulation::new(250 + node_count as u64);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
         let nodes = start_cluster(&mut sim, node_count, &config());
         sim.network.loss = PerMille(250);
         let started_at = sim.now();
-        sim.run(60 * MINUTE);
+        sim.run(sample.pick(10, 60) * MINUTE);
         assert!(
             nodes.iter().all(|&node| count_unreachable_events(&sim, node, started_at) == 0),
             "{node_count} nodes"
         );
     }
 }
+sampled_test!(no_false_positives_under_lasting_25_percent_loss);
 
 /// A new node learns from its peers about a node that died long ago, and never reports that node as live.
 #[test]
@@ -222,10 +223,10 @@ fn new_node_sees_all_members_of_an_idle_cluster_as_live() {
 /// A hundred nodes tell each other about failed probes, so all of them detect a crash within a few gossip
 /// intervals (mean of twenty runs). Detection takes one interval until the first probe, two intervals of
 /// waiting for a reply (the `patience` setting), and the time to spread the failure reports.
-#[test]
-fn hundred_nodes_detect_a_crash_within_twelve_intervals() {
+fn hundred_nodes_detect_a_crash_within_twelve_intervals(sample: Sample) {
     let mut total_secs = 0.0;
-    for seed in 0..20 {
+    let runs = sample.pick(4, 20);
+    for seed in 0..runs {
         let mut sim = Simulation::new(seed);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
         let nodes = sim.start_warm(100, &config());
@@ -242,9 +243,10 @@ fn hundred_nodes_detect_a_crash_within_twelve_intervals() {
         assert_eq!(detection_times.len(), others.len());
         total_secs += detection_times.last().unwrap().as_secs_f64();
     }
-    println!("seen by all after {:.1} intervals", total_secs / 20.0);
-    assert!(total_secs / 20.0 <= 12.0, "{:.1}", total_secs / 20.0);
+    println!("seen by all after {:.1} intervals", total_secs / runs as f64);
+    assert!(total_secs / runs as f64 <= 12.0, "{:.1}", total_secs / runs as f64);
 }
+sampled_test!(hundred_nodes_detect_a_crash_within_twelve_intervals);
 
 /// No node marks a peer as unreachable if the peer stalls for less than the tolerated time (the `patience`
 /// setting).

@@ -5,7 +5,7 @@
 use tidings_core::{Config, MemberState, Mode, RumorSpread};
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
-use crate::{MINUTE, SECOND, are_mutually_live, config, member_state, value_text};
+use crate::{MINUTE, SECOND, are_mutually_live, config, member_state, offset_seed, value_text};
 
 const MODES: [Mode; 3] = [Mode::PushPull, Mode::Push, Mode::Pull];
 
@@ -79,10 +79,17 @@ fn reordered_reply_datagrams_trigger_an_immediate_repair() {
 #[test]
 fn idle_round_message_count_matches_the_gossip_mode() {
     for (mode, expected_messages) in [(Mode::PushPull, 2), (Mode::Push, 1), (Mode::Pull, 2)] {
-        let (mut sim, _) = converged_pair(2, mode);
-        let counts_before = sim.counts();
-        sim.run(10 * SECOND);
-        assert_eq!((sim.counts() - counts_before).messages(), 10 * expected_messages, "{mode}");
+        let (mut sim, nodes) = converged_pair(offset_seed(2), mode);
+        let round_count =
+            |sim: &Simulation| nodes.iter().map(|&node| sim.core(node).round_targets().rounds).sum::<u64>();
+        let finish_round =
+            |sim: &mut Simulation, number| measure_traffic_until(sim, |sim| round_count(sim) >= number);
+        // The measurement must neither begin nor end within an exchange.
+        let next_round = round_count(&sim) + 1;
+        finish_round(&mut sim, next_round);
+        let rounds_before = round_count(&sim);
+        let traffic = finish_round(&mut sim, rounds_before + 10);
+        assert_eq!(traffic.messages(), (round_count(&sim) - rounds_before) * expected_messages, "{mode}");
     }
 }
 

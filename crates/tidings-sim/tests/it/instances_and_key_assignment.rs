@@ -8,6 +8,7 @@ use tidings_core::{Config, NodeName, UnresponsiveNodes};
 use tidings_services::{Label, Registration, Ring, collect_instances};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, start_cluster};
 
 /// Returns the nodes whose service instances `viewer` lists as live.
@@ -102,8 +103,7 @@ fn has_failed_probes(sim: &Simulation, viewers: &[NodeIndex], subject: NodeIndex
 ///
 /// No pause begins right after a lost probe. The peers could not tell that loss from the start of the pause, so
 /// they would see a silence that exceeds the patience (guarantee 2 in `docs/guarantees.md`).
-#[test]
-fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
+fn healthy_instances_survive_loss_pauses_and_peer_crashes(sample: Sample) {
     for (count, patience, loss) in
         [(5, 2, 0), (5, 2, 250), (5, 10, 100), (16, 2, 250), (40, 2, 0), (40, 6, 100)]
     {
@@ -115,7 +115,7 @@ fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
         sim.network.loss = PerMille(loss);
         sim.run(2 * MINUTE);
         let (healthy, crash_candidates) = nodes.split_at(count - 2);
-        for turn in 0..20 {
+        for turn in 0..sample.pick(4, 20) {
             let paused = healthy[turn % healthy.len()];
             let viewers: Vec<_> = healthy.iter().copied().filter(|&node| node != paused).take(4).collect();
             let crashing = if turn % 2 == 0 { crash_candidates } else { &[] };
@@ -137,6 +137,7 @@ fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
         }
     }
 }
+sampled_test!(healthy_instances_survive_loss_pauses_and_peer_crashes);
 
 /// Nodes with the same member list assign each key to the same nodes. When a node crashes, only the keys that
 /// were assigned to that node move.

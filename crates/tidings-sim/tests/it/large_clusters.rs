@@ -9,7 +9,8 @@ use crate::{MINUTE, SECOND, config, live_member_count};
 /// With three thousand nodes, a full digest does not fit in a datagram. In other gossip systems, that has
 /// made nodes stop responding. Here, a join and a write must still reach every node.
 #[test]
-fn join_and_write_reach_three_thousand_nodes() {
+#[ignore = "needs a large cluster"]
+fn stress_join_and_write_reach_three_thousand_nodes() {
     let mut sim = Simulation::new(3_000);
     sim.network.latency = (SECOND / 100, SECOND / 10);
     let nodes = sim.start_with_known_members(3_000, &config());

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tidings_core::{Config, EventKind, Lifetime, MemberState, Mode, StreamEnd};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, StreamFault, TrafficCounts, ballast};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 const LARGE_VALUE_BYTES: usize = 64 << 10;
@@ -42,12 +43,20 @@ fn restart_with_marker(sim: &mut Simulation, owner: NodeIndex) {
 
 /// Asserts that `measure` stays within `limit` for five seeds.
 fn assert_runs_within(limit: Duration, measure: impl Fn(&mut Simulation) -> Option<Duration>) {
+    assert_sample_within(Sample::Full, limit, measure);
+}
+
+fn assert_sample_within(
+    sample: Sample,
+    limit: Duration,
+    measure: impl Fn(&mut Simulation) -> Option<Duration>,
+) {
     let measure_run = |seed| {
         let mut sim = Simulation::new(seed);
         sim.network.latency = (SECOND / 1_000, SECOND / 200);
         measure(&mut sim).expect("the transfer finishes")
     };
-    let times: Vec<_> = (0..5).map(measure_run).collect();
+    let times: Vec<_> = (0..sample.pick(1, 5)).map(measure_run).collect();
     println!("{times:.1?}");
     assert!(times.iter().all(|time| *time <= limit), "{times:.1?}");
 }
@@ -150,13 +159,12 @@ fn each_node_fetches_a_large_value_once() {
 
 /// In a converged cluster of three hundred nodes, ten write a 64 KiB value. All values spread, both with and
 /// without streams.
-#[test]
-fn three_hundred_nodes_replicate_large_values_with_or_without_streams() {
+fn many_nodes_replicate_large_values_with_or_without_streams(sample: Sample) {
     for (seed, fault) in [StreamFault::None, StreamFault::Refused].into_iter().enumerate() {
         let mut sim = Simulation::new(300 + seed as u64);
         sim.network.latency = (SECOND / 1_000, SECOND / 100);
         sim.network.streams = fault;
-        let nodes = sim.start_warm(300, &config());
+        let nodes = sim.start_warm(sample.pick(60, 300), &config());
         for &node in nodes.iter().step_by(30) {
             sim.set(node, "large", &large_value(0));
         }
@@ -172,6 +180,7 @@ fn three_hundred_nodes_replicate_large_values_with_or_without_streams() {
         assert!(sim.counts().largest <= 1_200);
     }
 }
+sampled_test!(many_nodes_replicate_large_values_with_or_without_streams);
 
 /// A new node fetches the whole state over one stream. If streams fail, it fetches the state in datagrams.
 #[test]

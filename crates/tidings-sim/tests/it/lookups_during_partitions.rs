@@ -6,6 +6,7 @@ use tidings_core::{EventKind, MemberState};
 use tidings_services::{Health, Label, Registration, collect_instances};
 use tidings_sim::{NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, live_member_count, member_state, start_cluster};
 
 /// Returns a cluster of six nodes that has run for a minute, in which the last node has a healthy service
@@ -108,9 +109,8 @@ fn failed_instance_is_not_live_despite_blocked_outbound_traffic() {
     }
 }
 
-#[test]
-fn new_nodes_omit_a_failed_instance_despite_blocked_inbound_traffic() {
-    for (seed, first_cut_off) in (0..20).zip([4, 5].into_iter().cycle()) {
+fn new_nodes_omit_a_failed_instance_despite_blocked_inbound_traffic(sample: Sample) {
+    for (seed, first_cut_off) in (0..sample.pick(2, 20)).zip([4, 5].into_iter().cycle()) {
         let (mut sim, nodes) = settled_cluster(seed);
         cut_one_way(&mut sim, &nodes[..first_cut_off], &nodes[first_cut_off..]);
         let join = |sim: &mut Simulation, name: &str| {
@@ -131,6 +131,7 @@ fn new_nodes_omit_a_failed_instance_despite_blocked_inbound_traffic() {
         assert_eq!(sim.run_until(MINUTE, any_reports_live), None, "seed {seed}");
     }
 }
+sampled_test!(new_nodes_omit_a_failed_instance_despite_blocked_inbound_traffic);
 
 #[test]
 fn failed_instance_is_not_live_during_replica_catch_up() {
@@ -187,9 +188,8 @@ fn new_node_omits_instances_of_suspected_nodes() {
 }
 
 /// The returning node reports the updates that it could not fetch, some of which another node has just lost too.
-#[test]
-fn another_nodes_partition_casts_no_doubt_on_a_healthy_instance() {
-    for seed in 0..20 {
+fn another_nodes_partition_casts_no_doubt_on_a_healthy_instance(sample: Sample) {
+    for seed in 0..sample.pick(3, 20) {
         let (mut sim, nodes) = settled_cluster(seed);
         sim.network.loss = PerMille(200);
         sim.network.partition(&nodes[..1], &nodes[1..]);
@@ -204,6 +204,7 @@ fn another_nodes_partition_casts_no_doubt_on_a_healthy_instance() {
         }
     }
 }
+sampled_test!(another_nodes_partition_casts_no_doubt_on_a_healthy_instance);
 
 #[test]
 fn instance_that_a_resumed_node_introduces_is_live_only_if_its_node_still_runs() {

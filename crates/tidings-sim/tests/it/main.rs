@@ -21,6 +21,7 @@ mod incarnations;
 mod instances_and_key_assignment;
 mod large_clusters;
 mod large_state_transfer;
+mod link_latency;
 mod lookups_during_partitions;
 mod membership_under_faults;
 mod membership_under_stress;
@@ -35,6 +36,7 @@ mod regressions;
 mod restarts;
 mod restricted_topologies;
 mod rumors;
+mod sample;
 mod scenario_validation;
 mod service_routing;
 mod shared_keys;
@@ -51,6 +53,11 @@ use tidings_sim::{NodeIndex, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// Adds the environment variable `SEED_OFFSET` to `seed`, to show that a test does not depend on its seeds.
+fn offset_seed(seed: u64) -> u64 {
+    seed + std::env::var("SEED_OFFSET").map_or(0, |text| text.parse().expect("SEED_OFFSET must be a number"))
+}
 
 fn config() -> Config {
     Config::new("test")

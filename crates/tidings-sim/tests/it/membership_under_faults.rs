@@ -8,6 +8,7 @@ use tidings_sim::{
     DiskAfterCrash, LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, RuleId, Simulation,
 };
 
+use crate::sample::{Sample, sampled_test};
 use crate::{SECOND, config, member_state};
 
 /// Returns a converged cluster with LAN latencies that has run for about thirty gossip intervals.
@@ -147,12 +148,11 @@ fn leave_completes_after_a_pause() {
     }
 }
 
-#[test]
-fn survivors_detect_a_mass_crash_quickly() {
+fn survivors_detect_a_mass_crash_quickly(sample: Sample) {
     for (node_count, crash_count, seed_count) in
         [(6, 3, 6), (3, 2, 6), (13, 10, 6), (43, 40, 4), (100, 50, 2)]
     {
-        for seed in 0..seed_count {
+        for seed in 0..sample.pick(1, seed_count) {
             let (mut sim, nodes) = lan_cluster(seed, node_count, &config());
             let started_at = sim.moment();
             for &node in &nodes[..crash_count] {
@@ -188,6 +188,7 @@ fn survivors_detect_a_mass_crash_quickly() {
         }
     }
 }
+sampled_test!(survivors_detect_a_mass_crash_quickly);
 
 #[test]
 fn partitioned_pairs_mark_each_other_unreachable_within_twelve_intervals() {
@@ -319,13 +320,12 @@ fn crashed_node_never_appears_responsive_again() {
 }
 
 /// No running node is listed as unresponsive during up to an hour of 25 % packet loss.
-#[test]
-fn running_nodes_stay_responsive_under_25_percent_loss() {
+fn running_nodes_stay_responsive_under_25_percent_loss(sample: Sample) {
     for (seed, node_count, minutes) in [(0, 2, 60), (1, 3, 60), (2, 12, 60), (3, 40, 20), (4, 300, 2)] {
         let (mut sim, nodes) = lan_cluster(seed, node_count, &config());
         sim.network.loss = PerMille(250);
         sim.run(30 * SECOND);
-        for _ in 0..60 * minutes {
+        for _ in 0..sample.pick(6, 60) * minutes {
             sim.run(SECOND);
             let silent_peers = |&node: &NodeIndex| sim.core(node).unresponsive_nodes(sim.moment()).nodes;
             let silent: Vec<_> = nodes.iter().flat_map(silent_peers).collect();
@@ -333,14 +333,14 @@ fn running_nodes_stay_responsive_under_25_percent_loss() {
         }
     }
 }
+sampled_test!(running_nodes_stay_responsive_under_25_percent_loss);
 
 /// Five of a hundred nodes cannot send, or cannot receive, for twenty seconds out of every forty. Those five
 /// may mark others as unreachable, and be marked themselves. The other nodes must keep seeing each other as
 /// live.
-#[test]
-fn flapping_one_way_links_do_not_affect_healthy_nodes() {
+fn flapping_one_way_links_do_not_affect_healthy_nodes(sample: Sample) {
     for is_inbound_cut in [true, false] {
-        let (mut sim, nodes) = lan_cluster(4, 100, &config());
+        let (mut sim, nodes) = lan_cluster(4, sample.pick(30, 100), &config());
         let (faulty, healthy) = nodes.split_at(5);
         let started_at = sim.moment();
         for _ in 0..3 {
@@ -362,13 +362,13 @@ fn flapping_one_way_links_do_not_affect_healthy_nodes() {
         assert!(flaps <= Some(2), "deaf: {is_inbound_cut}: {flaps:?} changes of a state");
     }
 }
+sampled_test!(flapping_one_way_links_do_not_affect_healthy_nodes);
 
 /// During a partition, each side marks the other as unreachable. That reflects only the cut links, so those
 /// verdicts must not spread to other nodes after healing. Soon all nodes see each other as live again.
-#[test]
-fn healing_a_partition_causes_no_false_positives() {
+fn healing_a_partition_causes_no_false_positives(sample: Sample) {
     for (seed, seconds) in [(0, 3), (1, 6), (2, 10), (3, 20), (4, 60), (54, 60)] {
-        let (mut sim, nodes) = lan_cluster(seed, 100, &config());
+        let (mut sim, nodes) = lan_cluster(seed, sample.pick(30, 100), &config());
         let (minority, majority) = nodes.split_at(5);
         let started_at = sim.moment();
         sim.network.partition(minority, majority);
@@ -392,6 +392,7 @@ fn healing_a_partition_causes_no_false_positives() {
         assert!(all_report_member_state(&sim, &nodes, &nodes, MemberState::Live), "{seconds} s");
     }
 }
+sampled_test!(healing_a_partition_causes_no_false_positives);
 
 /// Once a partition has healed, no node warns about one-way links between its two sides.
 #[test]
@@ -411,10 +412,9 @@ fn healed_partition_leaves_no_one_way_link_warnings() {
     }
 }
 
-#[test]
-fn sudden_packet_loss_causes_no_false_positives() {
+fn sudden_packet_loss_causes_no_false_positives(sample: Sample) {
     for loss in [250, 400, 500] {
-        let (mut sim, nodes) = lan_cluster(6, 100, &config());
+        let (mut sim, nodes) = lan_cluster(6, sample.pick(30, 100), &config());
         sim.run(600 * SECOND);
         let started_at = sim.moment();
         sim.network.loss = PerMille(loss);
@@ -426,6 +426,7 @@ fn sudden_packet_loss_causes_no_false_positives() {
         );
     }
 }
+sampled_test!(sudden_packet_loss_causes_no_false_positives);
 
 /// Even if the round trip takes longer than half a gossip interval, no node is suspected once the round-trip
 /// time is known. A crash is still detected.

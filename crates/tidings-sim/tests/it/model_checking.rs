@@ -11,6 +11,8 @@ use tidings_core::{
 };
 use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore, explore_with_chunks};
 
+use crate::sample::{Sample, sampled_test};
+
 /// The result of model checking one incarnation that writes up to five versions. It covers deletes, garbage
 /// collection, truncated deltas and resets (deltas that replace a whole replica).
 static ONE_INCARNATION_SEARCH: LazyLock<SearchResult> =
@@ -60,7 +62,23 @@ fn assert_invariants_hold(search: &SearchResult) {
 }
 
 #[test]
-fn delta_for_another_incarnation_loses_no_data() {
+fn invariants_hold_within_small_bounds() {
+    let bounds = Bounds::default();
+    for bounds in [
+        Bounds { versions: 4, ..bounds },
+        Bounds { versions: 3, lives: 2, ..bounds },
+        Bounds { versions: 2, lives: 2, delayed: 1, ..bounds },
+        Bounds { others: 3, versions: 3, ..bounds },
+    ] {
+        let search = explore(bounds);
+        assert_invariants_hold(&search);
+        assert!(search.tally.gone > 0 && search.tally.gaps > 0, "{search:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs the large searches"]
+fn stress_delta_for_another_incarnation_loses_no_data() {
     for search in [
         &TWO_INCARNATIONS_SEARCH,
         &THREE_INCARNATIONS_SEARCH,
@@ -76,7 +94,8 @@ fn delta_for_another_incarnation_loses_no_data() {
 }
 
 #[test]
-fn outdated_peer_resurrects_no_key_after_a_replica_reset() {
+#[ignore = "needs the large searches"]
+fn stress_outdated_peer_resurrects_no_key_after_a_replica_reset() {
     for search in [&ONE_INCARNATION_SEARCH, &PARTIAL_GC_SEARCH, &FOUR_NODES_SEARCH] {
         assert_invariants_hold(search);
         let stats = &search.tally;
@@ -85,7 +104,8 @@ fn outdated_peer_resurrects_no_key_after_a_replica_reset() {
 }
 
 #[test]
-fn replica_catches_up_after_missing_collected_tombstones() {
+#[ignore = "needs the large searches"]
+fn stress_replica_catches_up_after_missing_collected_tombstones() {
     for search in [&ONE_INCARNATION_SEARCH, &PARTIAL_GC_SEARCH, &ONE_DELAYED_DELTA_SEARCH, &FOUR_NODES_SEARCH]
     {
         assert_invariants_hold(search);
@@ -105,11 +125,10 @@ fn independent_expiry_on_each_node_violates_no_invariant() {
 }
 
 /// The owner writes, deletes, collects and restarts between two chunks, which can come from different nodes.
-#[test]
-fn chunked_transfers_violate_no_invariant() {
+fn chunked_transfers_violate_no_invariant(sample: Sample) {
     for bounds in [
-        Bounds { versions: 4, ..Bounds::default() },
-        Bounds { versions: 3, lives: 3, ..Bounds::default() },
+        Bounds { versions: sample.pick(3, 4), ..Bounds::default() },
+        Bounds { versions: 3, lives: sample.pick(2, 3), ..Bounds::default() },
         Bounds { versions: 2, lives: 2, expiry: true, ..Bounds::default() },
     ] {
         let search = explore_with_chunks(bounds);
@@ -118,9 +137,11 @@ fn chunked_transfers_violate_no_invariant() {
         assert!(search.states > explore(bounds).states, "no state has a shadow replica");
     }
 }
+sampled_test!(chunked_transfers_violate_no_invariant);
 
 #[test]
-fn only_the_owner_creates_tombstones() {
+#[ignore = "needs the large searches"]
+fn stress_only_the_owner_creates_tombstones() {
     // The search checks every state for tombstones that the owner did not write.
     for search in
         [&ONE_INCARNATION_SEARCH, &TWO_INCARNATIONS_SEARCH, &ONE_DELAYED_DELTA_SEARCH, &FOUR_NODES_SEARCH]
@@ -131,7 +152,8 @@ fn only_the_owner_creates_tombstones() {
 }
 
 #[test]
-fn keys_written_in_one_batch_become_visible_together() {
+#[ignore = "needs the large searches"]
+fn stress_keys_written_in_one_batch_become_visible_together() {
     for search in
         [&ONE_INCARNATION_SEARCH, &TWO_INCARNATIONS_SEARCH, &ONE_DELAYED_DELTA_SEARCH, &FOUR_NODES_SEARCH]
     {
@@ -179,7 +201,8 @@ fn no_combination_of_gc_and_max_versions_panics() {
 }
 
 #[test]
-fn model_searches_cover_version_gaps_delays_and_restarts() {
+#[ignore = "needs the large searches"]
+fn stress_model_searches_cover_version_gaps_delays_and_restarts() {
     let searches = [
         &*ONE_INCARNATION_SEARCH,
         &PARTIAL_GC_SEARCH,

@@ -4,6 +4,7 @@
 use tidings_core::{AddressFamily, Config, EventKind};
 use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, StreamFault, ballast};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, are_mutually_live, config, start_cluster, value_text};
 
 #[test]
@@ -46,9 +47,8 @@ fn many_nodes_join_over_low_mtu_paths() {
 
 /// SYNs are long while many nodes are being forgotten. If the repeated probes of a suspect did not shrink, they
 /// would all be lost, the link would seem to be one-way, and the peer's instances would become doubtful.
-#[test]
-fn lost_large_probes_do_not_make_a_peer_outdated() {
-    for seed in 0..10 {
+fn lost_large_probes_do_not_make_a_peer_outdated(sample: Sample) {
+    for seed in 0..sample.pick(2, 10) {
         let config = Config { grace: 5 * SECOND, forget_after: MINUTE, retention: 10 * SECOND, ..config() };
         let mut sim = Simulation::new(seed);
         let nodes = start_cluster(&mut sim, 3, &config);
@@ -80,6 +80,7 @@ fn lost_large_probes_do_not_make_a_peer_outdated() {
         }
     }
 }
+sampled_test!(lost_large_probes_do_not_make_a_peer_outdated);
 
 #[test]
 fn dual_stack_node_bridges_ipv4_and_ipv6_nodes() {

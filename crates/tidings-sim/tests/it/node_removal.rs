@@ -11,8 +11,10 @@ use tidings_core::{
 };
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{
-    MINUTE, SECOND, are_mutually_live, config, live_member_count, member_state, start_cluster, value_text,
+    MINUTE, SECOND, are_mutually_live, config, live_member_count, member_state, offset_seed, start_cluster,
+    value_text,
 };
 
 /// Returns a configuration that forgets unreachable and departed nodes after two minutes.
@@ -322,7 +324,17 @@ fn churn_keeps_only_live_and_recently_departed_nodes_in_memory() {
 /// joined.
 #[test]
 fn departed_nodes_are_purged() {
-    let mut sim = Simulation::new(28);
+    let runs: Vec<_> = (28..33).map(|seed| idle_traffic_after_departures(offset_seed(seed))).collect();
+    for (phase, max_ratio) in [1.35, 2.0, 1.1].into_iter().enumerate() {
+        let mean = runs.iter().map(|ratios| ratios[phase]).sum::<f64>() / runs.len() as f64;
+        assert!(mean < max_ratio, "phase {phase}: {runs:.2?}");
+    }
+}
+
+/// Returns the idle traffic while the certificates of forty departed nodes exist, while they expire, and afterwards,
+/// relative to the traffic before those nodes joined.
+fn idle_traffic_after_departures(seed: u64) -> [f64; 3] {
+    let mut sim = Simulation::new(seed);
     let nodes = start_cluster(&mut sim, 12, &short_forget_after_config());
     let idle_bytes_per_minute = |sim: &mut Simulation| {
         let counts_before = sim.counts();
@@ -345,14 +357,9 @@ fn departed_nodes_are_purged() {
     let bytes_while_expiring = idle_bytes_per_minute(&mut sim);
     sim.run(4 * short_forget_after_config().forget_after);
     let final_bytes = idle_bytes_per_minute(&mut sim);
-    println!(
-        "bytes in a minute: {baseline_bytes} before, {bytes_with_certificates}, {bytes_while_expiring}, {final_bytes} after"
-    );
-    assert!(
-        bytes_with_certificates < baseline_bytes * 5 / 4
-            && bytes_while_expiring < 3 * baseline_bytes
-            && final_bytes < baseline_bytes * 11 / 10
-    );
+    assert!(nodes.iter().all(|&node| sim.core(node).bookkeeping_stats(sim.moment()).certificates == 0));
+    [bytes_with_certificates, bytes_while_expiring, final_bytes]
+        .map(|bytes| bytes as f64 / baseline_bytes as f64)
 }
 
 /// Pauses a node until all death certificates have expired. Returns whether the resumed node then
@@ -411,12 +418,11 @@ fn node_paused_during_a_partition_forgets_no_running_node() {
 
 /// A restart starts a new incarnation of the same member and never adds a member, even under 20 % packet
 /// loss.
-#[test]
-fn restarts_do_not_inflate_the_member_count() {
+fn restarts_do_not_inflate_the_member_count(sample: Sample) {
     let mut sim = Simulation::new(29);
     let nodes = sim.start_with_known_members(100, &short_forget_after_config());
     sim.network.loss = PerMille(200);
-    for turn in 0..20 {
+    for turn in 0..sample.pick(2, 20) {
         for batch in nodes.chunks(10).skip(turn % 2).step_by(2) {
             for &node in batch {
                 sim.crash(node);
@@ -434,17 +440,17 @@ fn restarts_do_not_inflate_the_member_count() {
         .expect("all nodes see each other as live");
     assert!(nodes.iter().all(|&node| sim.core(node).bookkeeping_stats(sim.moment()).certificates == 0));
 }
+sampled_test!(restarts_do_not_inflate_the_member_count);
 
 /// A node restarts after all others have marked it as unreachable or have forgotten it. They all see it as
 /// live within twice the time that a write needs to spread, plus two intervals. Cassandra has had a similar
 /// problem (CASSANDRA-14001).
-#[test]
-fn unreachable_or_removed_node_rejoins_quickly_after_restart() {
+fn unreachable_or_removed_node_rejoins_quickly_after_restart(sample: Sample) {
     for is_removed in [false, true] {
         let mut sim = Simulation::new(14);
-        let nodes = sim.start_with_known_members(1_000, &config());
-        let dead = nodes[777];
-        let others = [&nodes[..777], &nodes[778..]].concat();
+        let nodes = sim.start_with_known_members(sample.pick(200, 1_000), &config());
+        let dead = nodes[sample.pick(77, 777)];
+        let others = [&nodes[..dead.0], &nodes[dead.0 + 1..]].concat();
         sim.run(10 * SECOND);
         // Measure how long a write takes to spread, by rounds and rumors together.
         sim.set(nodes[3], "key", "value");
@@ -470,6 +476,7 @@ fn unreachable_or_removed_node_rejoins_quickly_after_restart() {
         assert!(elapsed <= max_elapsed, "removed: {is_removed}: {elapsed:?}, and news takes {spread_time:?}");
     }
 }
+sampled_test!(unreachable_or_removed_node_rejoins_quickly_after_restart);
 
 /// The two halves of a partitioned cluster forget each other. They merge when the partition heals, and no
 /// node starts a new incarnation.

@@ -329,7 +329,8 @@ fn measure_latencies_under_topic_load(seed: u64, rate: u32) -> [Duration; 3] {
 /// Heavy traffic on a topic does not slow down ordinary writes, crash detection, or the rejoining of a
 /// crashed node.
 #[test]
-fn busy_topic_does_not_delay_writes_or_membership_changes() {
+#[ignore = "a mean needs its full sample"]
+fn stress_busy_topic_does_not_delay_writes_or_membership_changes() {
     const SEED_COUNT: u32 = 4;
     let mean_latencies = |rate| {
         let samples: Vec<_> =
@@ -397,29 +398,4 @@ fn busy_topic_quickly_delivers_one_copy_per_node() {
         "{median_latency:?} {max_latency:?}"
     );
     assert!(traffic.published <= u64::from(message_count) * 25 * 105 / 100, "{} copies", traffic.published);
-}
-
-/// Prints the latency and traffic of busy topics. These measurements were used to choose the rate limits and
-/// relay delays for topic messages.
-#[test]
-#[ignore = "prints measurements and asserts nothing"]
-fn print_cost_of_a_busy_topic() {
-    println!(
-        "| nodes | messages/s | link | median | longest | datagrams/s | KB/s | copies |\n|---|---|---|---|---|---|---|---|"
-    );
-    for latency in [1, 50] {
-        for (count, rate) in [(25, 100), (30, 100), (25, 500), (30, 500)] {
-            let TopicCost { median_latency, max_latency, traffic, message_count } =
-                measure_topic_cost(count, rate, latency * MILLISECOND);
-            let per_node_second = |total: u64| total as f64 / count as f64 / 6.0;
-            println!(
-                "| {count} | {rate} | {latency} ms | {} ms | {} ms | {:.0} | {:.0} | {:.2} |",
-                median_latency.as_millis(),
-                max_latency.as_millis(),
-                per_node_second(traffic.messages()),
-                per_node_second(traffic.bytes) / 1_000.0,
-                traffic.published as f64 / f64::from(message_count) / (count - 1) as f64
-            );
-        }
-    }
 }

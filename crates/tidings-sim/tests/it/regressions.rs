@@ -12,8 +12,9 @@ fn assert_no_violation(scenario_toml: &str) {
 }
 
 macro_rules! regression_tests {
-    ($($name:ident: $file:literal;)*) => {$(
+    ($($(#[$attribute:meta])* $name:ident: $file:literal;)*) => {$(
         #[test]
+        $(#[$attribute])*
         fn $name() {
             assert_no_violation(include_str!(concat!("regressions/", $file, ".toml")));
         }
@@ -113,7 +114,8 @@ regression_tests! {
     join_does_not_wait_for_a_slow_owners_backlog: "join-does-not-wait-for-a-slow-owners-backlog";
     busy_owners_do_not_hide_a_small_path_mtu: "busy-owners-do-not-hide-a-small-path-mtu";
     often_relayed_heartbeat_is_no_proof: "often-relayed-heartbeat-is-no-proof";
-    overload_of_a_large_cluster_ends_with_its_cause: "overload-of-a-large-cluster-ends-with-its-cause";
+    #[ignore = "needs a large cluster"]
+    stress_overload_of_a_large_cluster_ends_with_its_cause: "overload-of-a-large-cluster-ends-with-its-cause";
     restart_of_a_rejected_owner_is_noticed: "restart-of-a-rejected-owner-is-noticed";
     restarted_helper_is_asked_again: "restarted-helper-is-asked-again";
     new_node_detects_a_crash_at_a_short_interval: "new-node-detects-a-crash-at-a-short-interval";
@@ -122,4 +124,5 @@ regression_tests! {
     verdict_does_not_wait_for_a_witness_that_rejects_the_suspect: "verdict-does-not-wait-for-a-witness-that-rejects-the-suspect";
     superseded_process_hears_of_a_large_successor: "superseded-process-hears-of-a-large-successor";
     paused_node_hears_nothing_from_its_disk: "paused-node-hears-nothing-from-its-disk";
+    checker_waits_for_shared_keys_after_an_overload: "checker-waits-for-shared-keys-after-an-overload";
 }

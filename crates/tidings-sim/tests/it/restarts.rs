@@ -9,6 +9,7 @@ use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
 use tidings_sim::checker::Violation;
 use tidings_sim::{DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{
     MINUTE, SECOND, are_mutually_live, config, durable_config, live_member_count, member_state,
     start_cluster, value_text,
@@ -491,12 +492,12 @@ fn measure_restart_storm_recovery(count: usize, seed: u64) -> Duration {
     sim.now() - started_at
 }
 
-/// A smaller version of [`restart_storm_of_4500_nodes_converges`], fast enough for every test run.
-#[test]
-fn restart_storm_of_300_nodes_converges() {
-    let elapsed = measure_restart_storm_recovery(300, 400);
+/// A smaller version of [`restart_storm_of_4500_nodes_converges`].
+fn restart_storm_converges(sample: Sample) {
+    let elapsed = measure_restart_storm_recovery(sample.pick(100, 300), 400);
     println!("each saw each {:.1} intervals after the last restart", elapsed.as_secs_f64());
 }
+sampled_test!(restart_storm_converges);
 
 /// 4,500 nodes restart within ten seconds, in random order. They must all see each other within 61 intervals
 /// of the last restart (three times `expected_spread_time`), and in practice need 5.

@@ -10,6 +10,7 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, Simulation};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, are_mutually_live, config};
 
 const NODE_COUNT: usize = 16;
@@ -91,16 +92,16 @@ fn assert_converged_without_false_positives(sim: &Simulation, nodes: &[NodeIndex
 
 /// Heartbeats are old when they reach the far end of a long chain of nodes, in which each gossips only with
 /// its neighbours. The failure detector must not mistake that delay for a crash.
-#[test]
-fn long_line_topology_has_no_false_positives() {
+fn long_line_topology_has_no_false_positives(sample: Sample) {
     let (mut sim, nodes) = start_topology_with_config(9, &line_topology(60), &config());
     sim.run_until(20 * MINUTE, |sim| are_mutually_live(sim, &nodes))
         .expect("all nodes see each other as live");
     sim.run(10 * MINUTE);
     let started_at = sim.now();
-    sim.run(60 * MINUTE);
+    sim.run(sample.pick(5, 60) * MINUTE);
     assert_converged_without_false_positives(&sim, &nodes, started_at);
 }
+sampled_test!(long_line_topology_has_no_false_positives);
 
 /// A line, a ring and a star converge from a cold start, have no false positives for an hour, and send
 /// datagrams only between neighbours.

@@ -4,6 +4,7 @@ use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedW
 use tidings_sim::swarm::generate_scenario_file;
 use tidings_sim::{DiskAfterCrash, NodeIndex, Simulation};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster};
 
 fn start(count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
@@ -76,13 +77,13 @@ fn write_that_is_being_saved_needs_a_handover() {
     assert_eq!(status(&sim, nodes[0]).unconfirmed_writes, 1);
 }
 
-#[test]
-fn random_scenarios_keep_the_promises() {
+fn random_scenarios_keep_the_promises(sample: Sample) {
     let files = (9_000_000..).map(generate_scenario_file).filter(|file| !file.shared_writes.is_empty());
-    for file in files.take(40) {
+    for file in files.take(sample.pick(8, 40)) {
         assert_eq!(file.run_unmeasured().broken, None, "{}", file.scenario.name);
     }
 }
+sampled_test!(random_scenarios_keep_the_promises);
 
 #[test]
 fn write_beats_one_from_a_clock_that_is_hours_ahead() {

@@ -12,6 +12,7 @@ use tidings_sim::{
     ballast,
 };
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, durable_config, member_state, start_cluster, value_text};
 
 const OWNER: NodeIndex = NodeIndex(1);
@@ -77,8 +78,7 @@ fn event_kinds_since(sim: &Simulation, viewer: NodeIndex, start: Duration) -> Ve
     events_since(sim, viewer, start).into_iter().map(|(_, kind)| kind).collect()
 }
 
-#[test]
-fn restart_with_unchanged_keys_causes_one_event_on_any_path() {
+fn restart_with_unchanged_keys_causes_one_event_on_any_path(sample: Sample) {
     let faults = [
         None,
         Some(LinkFault::Streams(StreamFault::Refused)),
@@ -86,7 +86,7 @@ fn restart_with_unchanged_keys_causes_one_event_on_any_path() {
         Some(LinkFault::Largest(512)),
     ];
     for (seed, fault) in (0..).zip(faults) {
-        for key_count in [KEY_COUNT, 2_000] {
+        for key_count in [KEY_COUNT, sample.pick(500, 2_000)] {
             let mut sim = start_with_keys(seed, key_count, &durable_config());
             if let Some(trouble) = fault {
                 sim.network.add_rule(Rule { links: Links::All, trouble });
@@ -102,6 +102,7 @@ fn restart_with_unchanged_keys_causes_one_event_on_any_path() {
         }
     }
 }
+sampled_test!(restart_with_unchanged_keys_causes_one_event_on_any_path);
 
 #[test]
 fn old_generation_stays_live_and_whole_during_the_transfer() {

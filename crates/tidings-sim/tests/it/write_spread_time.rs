@@ -34,7 +34,8 @@ fn mean_spread_time_and_copies(fanout: usize, runs: u64) -> (f64, f64) {
 /// With a fan-out of one, epidemic theory predicts that a write reaches a hundred nodes in 5.2 gossip
 /// intervals, and that 1.12 copies are sent per node.
 #[test]
-fn fanout_one_reaches_a_hundred_nodes_in_about_five_intervals() {
+#[ignore = "a mean needs its full sample"]
+fn stress_fanout_one_reaches_a_hundred_nodes_in_about_five_intervals() {
     let (intervals, copies) = mean_spread_time_and_copies(1, 100);
     println!("fan-out 1: {intervals:.2} T, {copies:.2} copies");
     assert!(intervals <= 1.15 * 5.2, "{intervals:.2} T");
@@ -45,7 +46,8 @@ fn fanout_one_reaches_a_hundred_nodes_in_about_five_intervals() {
 /// intervals, and that 1.33 copies are sent per node. This assumes that a node staggers its three exchanges
 /// over the interval.
 #[test]
-fn fanout_three_reaches_a_hundred_nodes_in_about_two_intervals() {
+#[ignore = "a mean needs its full sample"]
+fn stress_fanout_three_reaches_a_hundred_nodes_in_about_two_intervals() {
     let (intervals, copies) = mean_spread_time_and_copies(3, 100);
     println!("fan-out 3: {intervals:.2} T, {copies:.2} copies");
     assert!(intervals <= 1.15 * 2.24, "{intervals:.2} T");

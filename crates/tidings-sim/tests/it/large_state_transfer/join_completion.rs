@@ -7,6 +7,7 @@ use std::time::Duration;
 use tidings_core::{Config, Mode};
 use tidings_sim::{Links, NodeIndex, PausedDelivery, Simulation, StreamFault, ballast};
 
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 fn have_all_joined(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
@@ -108,12 +109,13 @@ fn new_nodes_bootstrap_a_minute_after_the_last_member_crashes() {
     assert!(elapsed > 50 * SECOND, "{elapsed:?}");
 }
 
-#[test]
-fn constant_writes_do_not_prevent_joining() {
-    for (seed, fault) in (0..6).zip([StreamFault::None, StreamFault::Refused].into_iter().cycle()) {
+fn constant_writes_do_not_prevent_joining(sample: Sample) {
+    for (seed, fault) in
+        (0..sample.pick(2, 6)).zip([StreamFault::None, StreamFault::Refused].into_iter().cycle())
+    {
         let mut sim = Simulation::new(seed);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
-        let nodes = sim.start_warm(60, &config());
+        let nodes = sim.start_warm(sample.pick(30, 60), &config());
         sim.network.streams = fault;
         sim.set(nodes[7], "db", "5432");
         let write_for = |sim: &mut Simulation, seconds: usize| {
@@ -133,19 +135,21 @@ fn constant_writes_do_not_prevent_joining() {
         );
     }
 }
+sampled_test!(constant_writes_do_not_prevent_joining);
 
 /// The first node of the cluster serves only sixteen streams at a time, so most new nodes have to fetch the
 /// state from each other.
-#[test]
-fn five_hundred_simultaneous_joins_finish_within_seconds() {
+fn many_simultaneous_joins_finish_within_seconds(sample: Sample) {
     let mut sim = Simulation::new(4);
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
-    let nodes: Vec<_> =
-        (0..500).map(|index| sim.start(&format!("node-{index}"), config(), &[NodeIndex(0)])).collect();
+    let nodes: Vec<_> = (0..sample.pick(100, 500))
+        .map(|index| sim.start(&format!("node-{index}"), config(), &[NodeIndex(0)]))
+        .collect();
     let join_times = sim.run_until_each(&nodes, 20 * SECOND, tidings_core::Gossiper::has_joined);
-    println!("half after {:?}, all after {:?}", join_times.get(250), join_times.last());
+    println!("half after {:?}, all after {:?}", join_times.get(nodes.len() / 2), join_times.last());
     assert_eq!(join_times.len(), nodes.len());
 }
+sampled_test!(many_simultaneous_joins_finish_within_seconds);
 
 /// The owner's first deltas omit `db`, because it was overwritten later. They take the new node past the
 /// version of the peer that has the older value.

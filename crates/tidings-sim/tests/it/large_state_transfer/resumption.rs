@@ -5,7 +5,8 @@ use std::time::Duration;
 use tidings_core::Config;
 use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
 
-use super::{assert_runs_within, kbit_per_second, restart_with_marker, write_values};
+use super::{assert_runs_within, assert_sample_within, kbit_per_second, restart_with_marker, write_values};
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster, value_text};
 
 /// Starts three nodes that hold 1 MB of the first. The last one then has 128 kbit/s, so a copy takes 63 s.
@@ -183,9 +184,8 @@ fn large_value_that_keeps_changing_arrives_although_streams_stall() {
     assert_eq!(outcome.broken, None);
 }
 
-#[test]
-fn random_loss_does_not_throttle_pieces() {
-    assert_runs_within(10 * SECOND, |sim| {
+fn random_loss_does_not_throttle_pieces(sample: Sample) {
+    assert_sample_within(sample, 10 * SECOND, |sim| {
         sim.network.streams = StreamFault::Refused;
         let nodes = start_cluster(sim, 2, &config());
         sim.run(10 * SECOND);
@@ -194,6 +194,7 @@ fn random_loss_does_not_throttle_pieces() {
         sim.run_until(5 * MINUTE, Simulation::has_converged)
     });
 }
+sampled_test!(random_loss_does_not_throttle_pieces);
 
 #[test]
 fn owner_that_keeps_restarting_does_not_prevent_a_join() {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tidings_core::EventKind;
 use tidings_sim::{Links, NodeIndex, Simulation, StreamFault, ballast};
 
-use super::{assert_runs_within, kbit_per_second, restart_with_marker, write_values};
+use super::{assert_runs_within, assert_sample_within, kbit_per_second, restart_with_marker, write_values};
+use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster};
 
 /// The time for one copy of 500 kB at 256 kbit/s.
@@ -33,10 +34,9 @@ fn time_until_marker(sim: &mut Simulation, owner: NodeIndex, viewers: &[NodeInde
     time
 }
 
-#[test]
-fn restarted_owner_sends_about_one_copy() {
+fn restarted_owner_sends_about_one_copy(sample: Sample) {
     for (count, streams) in [(20, StreamFault::None), (40, StreamFault::None), (20, StreamFault::Refused)] {
-        assert_runs_within(ONE_COPY * 5 / 2, |sim| {
+        assert_sample_within(sample, ONE_COPY * 5 / 2, |sim| {
             let nodes = start_with_large_owner(sim, count);
             sim.network.streams = streams;
             limit_uplink(sim, nodes[0]);
@@ -45,11 +45,11 @@ fn restarted_owner_sends_about_one_copy() {
         });
     }
 }
+sampled_test!(restarted_owner_sends_about_one_copy);
 
-#[test]
-fn ordinary_writes_leave_their_owner_about_once() {
+fn ordinary_writes_leave_their_owner_about_once(sample: Sample) {
     for value_bytes in [500, 5_000, 50_000] {
-        assert_runs_within(ONE_COPY * 5 / 2, |sim| {
+        assert_sample_within(sample, ONE_COPY * 5 / 2, |sim| {
             let nodes = start_cluster(sim, 30, &config());
             sim.run(10 * SECOND);
             limit_uplink(sim, nodes[0]);
@@ -59,6 +59,7 @@ fn ordinary_writes_leave_their_owner_about_once() {
         });
     }
 }
+sampled_test!(ordinary_writes_leave_their_owner_about_once);
 
 #[test]
 fn slow_receivers_lose_their_places() {

@@ -1,7 +1,11 @@
 //! `tidings sim compare`: a regression check on the time and traffic that scenarios take.
 //!
 //! Every scenario in a folder is run, and its metrics are compared with those in the folder's
-//! `baseline.toml`. The command fails if any metric differs by more than the tolerance.
+//! `baseline.toml`. The command fails if any metric differs by more than the tolerance. The module `ordinary`
+//! compares statistics over many random seeds instead.
+
+mod ordinary;
+mod run_figures;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,15 +23,19 @@ use super::run::{fail_on_violation, read_scenario, replay_command};
 /// The arguments of `tidings sim compare`.
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
-    /// The directory that contains the scenario files and the recorded baseline (baseline.toml)
+    /// The directory that contains the scenario files and the recorded baseline (baseline.toml or recorded.json)
     #[arg(value_name = "DIR", default_value = "scenarios")]
     folder: PathBuf,
-    /// Save the results of this run to baseline.toml as the new baseline
+    /// Save the results of this run as the directory's new baseline
     #[arg(long)]
     update: bool,
-    /// How far a result may differ from the baseline before the command fails, in per cent
+    /// How far a result may differ from baseline.toml before the command fails, in per cent
     #[arg(long, value_name = "PERCENT", default_value_t = 5.0, value_parser = parse_tolerance_percent)]
     tolerance: f64,
+    /// How many random seeds to run for each scenario that is compared with recorded.json, such as those in
+    /// scenarios/ordinary [default: 2, or 200 with --update]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
+    runs: Option<u16>,
     #[command(flatten)]
     output_args: OutputArgs,
 }
@@ -58,9 +66,11 @@ struct ScenarioCost {
 /// One metric of one scenario, with its baseline value and its current value.
 struct MetricComparison {
     scenario: String,
-    metric_name: &'static str,
+    metric_name: String,
     baseline_value: Option<u64>,
     current_value: u64,
+    /// The highest value that passes, for a metric to which the tolerance does not apply.
+    limit: Option<u64>,
 }
 
 impl ScenarioCost {
@@ -98,11 +108,62 @@ impl MetricComparison {
         let baseline_value = self.baseline_value?;
         Some((self.current_value as f64 - baseline_value as f64) / (baseline_value.max(1)) as f64 * 100.0)
     }
+
+    fn fails(&self, tolerance: f64) -> bool {
+        match self.limit {
+            Some(limit) => self.current_value > limit,
+            None => self.change_percent().is_none_or(|difference| difference.abs() > tolerance),
+        }
+    }
 }
 
 /// Runs `tidings sim compare`.
 pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
     let baseline_path = args.folder.join("baseline.toml");
+    let is_ordinary = !baseline_path.exists() && (args.runs.is_some() || ordinary::is_recorded(&args.folder));
+    let costs = if is_ordinary { Vec::new() } else { compare_costs(args, &baseline_path)? };
+    let ordinary_dir = if is_ordinary { args.folder.clone() } else { args.folder.join("ordinary") };
+    // An update of the costs leaves the subdirectory alone, so that small losses there cannot accumulate.
+    let statistics = if is_ordinary || (!args.update && ordinary::is_recorded(&ordinary_dir)) {
+        ordinary::compare(&ordinary_dir, args.runs, args.update)?
+    } else if args.runs.is_some() {
+        return Err(CliError::new(
+            ExitKind::Usage,
+            format!("--runs does not apply to {}", baseline_path.display()),
+            "omit --runs, or name a directory without that file, such as scenarios/ordinary",
+        ));
+    } else {
+        Vec::new()
+    };
+    print_comparisons(&costs.iter().chain(&statistics).collect::<Vec<_>>(), args)?;
+    let count_failures = |comparisons: &[MetricComparison]| {
+        comparisons.iter().filter(|comparison| comparison.fails(args.tolerance)).count()
+    };
+    match (count_failures(&costs), count_failures(&statistics)) {
+        (0, 0) => Ok(()),
+        (changed_count, 0) => Err(CliError::new(
+            ExitKind::Failed,
+            format!(
+                "{changed_count} of {} figures differ by more than {} % from the baseline in {}",
+                costs.len(),
+                args.tolerance,
+                baseline_path.display()
+            ),
+            "check the differences in the table; if they are intended, record a new baseline with --update",
+        )),
+        (_, worse_count) => Err(CliError::new(
+            ExitKind::Failed,
+            format!(
+                "{worse_count} of {} figures in {} are new, or worse than their limits",
+                statistics.len(),
+                ordinary_dir.display()
+            ),
+            "confirm the differences with more --runs; if they are intended, pass that directory and --update",
+        )),
+    }
+}
+
+fn compare_costs(args: &CompareArgs, baseline_path: &Path) -> Result<Vec<MetricComparison>, CliError> {
     let mut current_costs = Baseline::new();
     for file in list_scenario_files(&args.folder)? {
         let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -110,12 +171,27 @@ pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
     }
     if args.update {
         let text = toml::to_string(&current_costs)
-            .map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
-        fs::write(&baseline_path, text)
-            .map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
+            .map_err(|error| file_write_error(baseline_path, &error.to_string()))?;
+        fs::write(baseline_path, text)
+            .map_err(|error| file_write_error(baseline_path, &error.to_string()))?;
     }
-    let baseline = read_baseline(&baseline_path)?;
-    if let Some(missing_name) = baseline.keys().find(|name| !current_costs.contains_key(*name)) {
+    let text = read_baseline(baseline_path)?;
+    check_toml_size(baseline_path, &text)?;
+    let baseline: Baseline =
+        toml::from_str(&text).map_err(|error| invalid_baseline_error(baseline_path, &error.to_string()))?;
+    check_scenarios_exist(baseline_path, &baseline, &current_costs)?;
+    Ok(current_costs
+        .iter()
+        .flat_map(|(name, cost)| compare_with_baseline(name, *cost, baseline.get(name)))
+        .collect())
+}
+
+fn check_scenarios_exist<T>(
+    baseline_path: &Path,
+    baseline: &BTreeMap<String, T>,
+    current: &BTreeMap<String, T>,
+) -> Result<(), CliError> {
+    if let Some(missing_name) = baseline.keys().find(|name| !current.contains_key(*name)) {
         let message = format!(
             "the baseline {} lists the scenario {missing_name}, but {missing_name}.toml does not exist",
             baseline_path.display()
@@ -126,39 +202,26 @@ pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
             "restore the scenario file, or record a new baseline with --update",
         ));
     }
-    let comparisons: Vec<_> = current_costs
-        .iter()
-        .flat_map(|(name, cost)| compare_with_baseline(name, *cost, baseline.get(name)))
-        .collect();
+    Ok(())
+}
+
+fn print_comparisons(comparisons: &[&MetricComparison], args: &CompareArgs) -> Result<(), CliError> {
     match args.output_args.output {
-        OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_table(&comparisons))?,
+        OutputFormat::Table | OutputFormat::Wide => {
+            output::print_line(&format_table(comparisons, args.tolerance))?
+        }
         OutputFormat::Json => {
             output::print_line(
-                &json!(comparisons.iter().map(comparison_json).collect::<Vec<_>>()).to_string(),
+                &json!(comparisons.iter().copied().map(comparison_json).collect::<Vec<_>>()).to_string(),
             )?;
         }
         OutputFormat::Jsonl => {
-            for comparison in &comparisons {
+            for comparison in comparisons {
                 output::print_line(&comparison_json(comparison).to_string())?;
             }
         }
     }
-    let exceeds_tolerance = |comparison: &&MetricComparison| {
-        comparison.change_percent().is_none_or(|difference| difference.abs() > args.tolerance)
-    };
-    match comparisons.iter().filter(exceeds_tolerance).count() {
-        0 => Ok(()),
-        changed_count => Err(CliError::new(
-            ExitKind::Failed,
-            format!(
-                "{changed_count} of {} figures differ by more than {} % from the baseline in {}",
-                comparisons.len(),
-                args.tolerance,
-                baseline_path.display()
-            ),
-            "check the differences in the table; if they are intended, record a new baseline with --update",
-        )),
-    }
+    Ok(())
 }
 
 fn comparison_json(comparison: &MetricComparison) -> Value {
@@ -168,6 +231,7 @@ fn comparison_json(comparison: &MetricComparison) -> Value {
     "before": comparison.baseline_value,
     "now": comparison.current_value,
     "difference_percent": comparison.change_percent(),
+    "limit": comparison.limit,
     })
 }
 
@@ -181,21 +245,24 @@ fn compare_with_baseline(
     for (index, (metric_name, current_value)) in current_cost.named_metrics().into_iter().enumerate() {
         comparisons.push(MetricComparison {
             scenario: name.to_owned(),
-            metric_name,
+            metric_name: metric_name.to_owned(),
             baseline_value: baseline_metrics.map(|metrics| metrics[index].1),
             current_value,
+            limit: None,
         });
     }
     comparisons
 }
 
-fn format_table(comparisons: &[MetricComparison]) -> String {
+fn format_table(comparisons: &[&MetricComparison], tolerance: f64) -> String {
     let columns = [
         Column::LeftAligned("SCENARIO"),
         Column::LeftAligned("FIGURE"),
         Column::RightAligned("BASELINE"),
         Column::RightAligned("NOW"),
         Column::RightAligned("DIFFERENCE"),
+        Column::RightAligned("LIMIT"),
+        Column::LeftAligned("RESULT"),
     ];
     let table_row = |comparison: &MetricComparison| {
         let baseline_text =
@@ -205,13 +272,15 @@ fn format_table(comparisons: &[MetricComparison]) -> String {
             .map_or_else(|| "new".to_owned(), |percent| format!("{percent:+.1} %"));
         vec![
             comparison.scenario.clone(),
-            comparison.metric_name.to_owned(),
+            comparison.metric_name.clone(),
             baseline_text,
             comparison.current_value.to_string(),
             difference,
+            comparison.limit.map_or_else(|| format!("±{tolerance} %"), |limit| limit.to_string()),
+            if comparison.fails(tolerance) { "FAILED" } else { "ok" }.to_owned(),
         ]
     };
-    output::format_table(&columns, comparisons.iter().map(table_row))
+    output::format_table(&columns, comparisons.iter().copied().map(table_row))
 }
 
 /// Returns the sorted paths of the scenario files in `folder`. Fails if there are none.
@@ -239,27 +308,27 @@ fn list_scenario_files(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
     Ok(files)
 }
 
-fn read_baseline(path: &Path) -> Result<Baseline, CliError> {
-    let hint = "record a new baseline with --update";
-    let text =
-        read_file(path).map_err(|error| error.to_string()).and_then(decode_text_file).map_err(|error| {
-            CliError::new(
-                ExitKind::Usage,
-                format!("cannot read the baseline {}: {error}", path.display()),
-                hint,
-            )
-        })?;
-    check_toml_size(path, &text)?;
-    toml::from_str(&text).map_err(|error| {
+const UPDATE_HINT: &str = "record a new baseline with --update";
+
+fn read_baseline(path: &Path) -> Result<String, CliError> {
+    read_file(path).map_err(|error| error.to_string()).and_then(decode_text_file).map_err(|error| {
         CliError::new(
             ExitKind::Usage,
-            format!("invalid baseline {}: {}", path.display(), error.to_string().trim()),
-            hint,
+            format!("cannot read the baseline {}: {error}", path.display()),
+            UPDATE_HINT,
         )
     })
 }
 
+fn invalid_baseline_error(path: &Path, error: &str) -> CliError {
+    CliError::new(
+        ExitKind::Usage,
+        format!("invalid baseline {}: {}", path.display(), error.trim()),
+        UPDATE_HINT,
+    )
+}
+
 fn file_write_error(path: &Path, error: &str) -> CliError {
     let message = format!("cannot write the baseline {}: {error}", path.display());
-    CliError::new(ExitKind::Failed, message, "make the scenario directory and its baseline.toml writable")
+    CliError::new(ExitKind::Failed, message, "make the scenario directory and its baseline writable")
 }

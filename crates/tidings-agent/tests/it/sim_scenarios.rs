@@ -180,3 +180,55 @@ fn compare_reports_differences_from_the_baseline() {
     fs::rename(path_in_dir("namesake.toml"), path_in_dir("other.toml")).expect("it is moved");
     compare(&[]).assert_failed(1, "lists the scenario namesake, but namesake.toml does not exist");
 }
+
+#[test]
+fn compare_fails_if_an_ordinary_scenario_has_become_slower() {
+    let dir = tempfile::tempdir().unwrap();
+    let ordinary = dir.path().join("ordinary");
+    fs::create_dir(&ordinary).unwrap();
+    fs::copy(format!("{}/namesake.toml", scenarios_dir()), dir.path().join("namesake.toml")).unwrap();
+    let scenario = fs::read_to_string(format!("{}/ordinary/lost-machine.toml", scenarios_dir())).unwrap();
+    let compare = |setting: &str, args: &[&str]| -> CommandOutput {
+        fs::write(ordinary.join("lost.toml"), format!("{setting}\n{scenario}")).unwrap();
+        tidings_command().args(["sim", "compare"]).args(args).current_dir(&dir).output().unwrap().into()
+    };
+    assert_eq!(compare("", &["ordinary", "--update", "--runs", "4"]).exit_code, Some(0));
+    // This must not replace the record of the subdirectory.
+    assert_eq!(compare("mongering = 'off'", &[".", "--update"]).exit_code, Some(0));
+    assert_eq!(compare("seed = 100", &[".", "--tolerance", "0"]).exit_code, Some(0));
+    for (setting, figure) in
+        [("mongering = 'off'", "writes of load, p50 (ms)"), ("interval = '2s'", "crash detection, p50 (ms)")]
+    {
+        let output = compare(setting, &[".", "--tolerance", "1000", "-o", "json"]);
+        assert_eq!(output.exit_code, Some(1), "{}", output.stderr);
+        let rows = parse_json(&output);
+        let row = rows.as_array().unwrap().iter().find(|row| row["figure"] == figure).unwrap();
+        assert!(row["now"].as_u64().unwrap() > row["limit"].as_u64().unwrap(), "{row}");
+    }
+}
+
+#[test]
+fn compare_counts_the_runs_in_which_a_write_misses_its_deadline() {
+    let dir = tempfile::tempdir().unwrap();
+    for (pause, late_runs) in [("1s", 0), ("8s", 3)] {
+        let steps = format!(
+            "{{ at = '5s', for = '{pause}', do = 'pause', node = 1, lossy = false }}, {{ at = '5s', do = 'set', node = 0, key = 'k' }}"
+        );
+        fs::write(
+            dir.path().join("x.toml"),
+            format!("name = 'x'\nnodes = 3\nchaos = '20s'\nstep = [{steps}]"),
+        )
+        .unwrap();
+        let output = run_tidings(&[
+            "sim",
+            "compare",
+            dir.path().to_str().unwrap(),
+            "--update",
+            "--runs",
+            "3",
+            "-o",
+            "json",
+        ]);
+        assert_eq!(parse_json(&output)[0]["now"], late_runs, "{}", output.stdout);
+    }
+}

@@ -66,7 +66,6 @@ mod sim_lab_command;
 #[cfg(feature = "sim")]
 mod sim_scenarios;
 mod simulated_machines;
-mod test_time_limit;
 mod third_party_tools;
 mod web_ui;
 mod why_and_views_commands;

@@ -66,7 +66,7 @@ fn is_late(scenario: &Scenario, measurements: &Measurements) -> bool {
         .writes
         .iter()
         .any(|write| write.missing > 0 || (write.took > deadline && !bulk_keys.contains(&write.key)))
-        || measurements.crashes.iter().any(|crash| crash.took > deadline)
+        || measurements.crashes.iter().any(|crash| crash.took.is_none() || crash.took > deadline)
         || measurements.marked_while_running > paused_nodes.len()
 }
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use axum::{Router, middleware};
+use futures_util::future::BoxFuture;
 
 use crate::http::app_state::AppState;
 use crate::http::fallback_handlers::{method_not_allowed, reject_plain_http, route_not_found};
@@ -71,16 +72,18 @@ mod ui;
 
 /// Serves `routes` until `shutdown` completes, and then finishes the responses in progress. That includes
 /// responses on connections that were accepted before this call and are tracked by `connections`.
-pub async fn serve(
+pub fn serve(
     routes: Router,
     listeners: Listeners,
     connections: ConnectionTracker,
     state: Arc<AppState>,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) {
-    let routers = (routes, Router::new().fallback(reject_plain_http));
-    server::serve(listeners, connections, routers, move || state.access_control().tls_config(), shutdown)
-        .await;
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let routers = (routes, Router::new().fallback(reject_plain_http));
+        server::serve(listeners, connections, routers, move || state.access_control().tls_config(), shutdown)
+            .await;
+    })
 }
 
 /// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.

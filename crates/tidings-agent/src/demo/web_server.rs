@@ -110,9 +110,15 @@ pub(super) async fn serve(
     let (shutdown_sender, shutdown_receiver) = oneshot::channel::<()>();
     let connections = ConnectionTracker::new();
     let routes = http::router(Arc::clone(page_state).routes(), Arc::clone(&app_state));
-    tokio::spawn(http::serve(routes, listeners, connections, app_state, async {
-        // Nothing is ever sent on this channel: dropping the sender is the shutdown signal.
-        let _ = shutdown_receiver.await;
-    }));
+    tokio::spawn(http::serve(
+        routes,
+        listeners,
+        connections,
+        app_state,
+        Box::pin(async {
+            // Nothing is ever sent on this channel: dropping the sender is the shutdown signal.
+            let _ = shutdown_receiver.await;
+        }),
+    ));
     Ok(DemoWebServer { url, address, _shutdown_on_drop: shutdown_sender })
 }

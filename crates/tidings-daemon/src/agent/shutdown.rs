@@ -148,7 +148,8 @@ impl HttpServerTask {
             // Nothing is ever sent: dropping the sender is the signal.
             let _ = shutdown_receiver.await;
         };
-        let task = tokio::spawn(http::serve(routes, listeners, connections, state, shutdown_signal));
+        let task =
+            tokio::spawn(http::serve(routes, listeners, connections, state, Box::pin(shutdown_signal)));
         Self { shutdown_sender, task }
     }
 

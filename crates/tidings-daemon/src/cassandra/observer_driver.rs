@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::timestamps;
 use tidings_cassandra::{Body, Identity, Message, Observer, SILENCE_TIMEOUT};
@@ -45,39 +46,41 @@ pub struct ObserverDriver {
 
 impl ObserverDriver {
     /// Contacts the seeds, and returns once the members of the cluster are known.
-    pub async fn connect(cluster: &CassandraConfig) -> Result<Self, CliError> {
-        let ResolvedSeeds { addresses, errors } = seeds::resolve_all(&cluster.seeds).await;
-        let Some(&first_seed) = addresses.first() else {
-            let fix = "use a host name that this machine can resolve, or an IP address";
-            return Err(CliError::new(ExitKind::AgentUnreachable, errors.join("; "), fix));
-        };
-        let transport = bind_transport(cluster, first_seed)
-            .map_err(|error| connection_errors::listen_error(cluster, &error))?;
-        let unix_seconds = i32::try_from(timestamps::unix_time_ms() / 1_000).unwrap_or(i32::MAX);
-        let identity = Identity::new(
-            transport.reply_address(),
-            cluster.name.clone(),
-            cluster.partitioner.clone(),
-            unix_seconds,
-        );
-        let mut driver = Self {
-            observer: Observer::new(identity, addresses, Duration::ZERO),
-            config: cluster.clone(),
-            transport,
-            started_at: Instant::now(),
-            seed_lookup_task: JoinSet::new(),
-            seed_lookup_errors: errors,
-            seed_connect_results: BTreeMap::new(),
-        };
-        driver.wait_for_first_reply().await?;
-        let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
-        while driver.observer.members().is_empty() {
-            timeout_at(deadline, driver.handle_next_event())
-                .await
-                .map_err(|_| connection_errors::member_list_timeout_error())?;
-        }
-        driver.schedule_seed_lookup();
-        Ok(driver)
+    pub fn connect(cluster: &CassandraConfig) -> BoxFuture<'_, Result<Self, CliError>> {
+        Box::pin(async move {
+            let ResolvedSeeds { addresses, errors } = seeds::resolve_all(&cluster.seeds).await;
+            let Some(&first_seed) = addresses.first() else {
+                let fix = "use a host name that this machine can resolve, or an IP address";
+                return Err(CliError::new(ExitKind::AgentUnreachable, errors.join("; "), fix));
+            };
+            let transport = bind_transport(cluster, first_seed)
+                .map_err(|error| connection_errors::listen_error(cluster, &error))?;
+            let unix_seconds = i32::try_from(timestamps::unix_time_ms() / 1_000).unwrap_or(i32::MAX);
+            let identity = Identity::new(
+                transport.reply_address(),
+                cluster.name.clone(),
+                cluster.partitioner.clone(),
+                unix_seconds,
+            );
+            let mut driver = Self {
+                observer: Observer::new(identity, addresses, Duration::ZERO),
+                config: cluster.clone(),
+                transport,
+                started_at: Instant::now(),
+                seed_lookup_task: JoinSet::new(),
+                seed_lookup_errors: errors,
+                seed_connect_results: BTreeMap::new(),
+            };
+            driver.wait_for_first_reply().await?;
+            let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
+            while driver.observer.members().is_empty() {
+                timeout_at(deadline, driver.handle_next_event())
+                    .await
+                    .map_err(|_| connection_errors::member_list_timeout_error())?;
+            }
+            driver.schedule_seed_lookup();
+            Ok(driver)
+        })
     }
 
     /// Returns the current time on the observer's clock, which starts at zero when the driver is created.
@@ -102,14 +105,16 @@ impl ObserverDriver {
 
     /// Waits until a timer fires, a message arrives or a DNS lookup finishes, and handles that one event.
     /// This method is cancel safe.
-    pub async fn handle_next_event(&mut self) {
-        tokio::select! {
-            () = sleep_until(self.started_at + self.observer.poll_timeout()) => {}
-            event = self.transport.recv() => self.on_transport_event(event),
-            Some(Ok(resolved)) = self.seed_lookup_task.join_next() => self.on_seeds_resolved(resolved),
-        }
-        self.observer.handle_timeout(self.now());
-        self.send_queued_messages();
+    pub fn handle_next_event(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::select! {
+                () = sleep_until(self.started_at + self.observer.poll_timeout()) => {}
+                event = self.transport.recv() => self.on_transport_event(event),
+                Some(Ok(resolved)) = self.seed_lookup_task.join_next() => self.on_seeds_resolved(resolved),
+            }
+            self.observer.handle_timeout(self.now());
+            self.send_queued_messages();
+        })
     }
 
     fn send_queued_messages(&mut self) {

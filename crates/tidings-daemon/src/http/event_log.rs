@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::BoxFuture;
 use tidings::topics::WallClock;
 use tidings::{Event, Node, Notice, Watch};
 use tidings_api::event::EventBody;
@@ -69,11 +70,16 @@ impl EventLog {
     /// Creates the log, and spawns a task that ingests the events of `node` until the node stops.
     ///
     /// The timeline restores any membership changes that an earlier run of the agent saved in `data_dir`.
-    pub async fn spawn(node: &Node, data_dir: Option<&Path>) -> Result<Arc<Self>, tidings::Error> {
-        let (event_log, ingest_task) = Self::new(node, data_dir).await?;
-        // This task ends when the node stops, so nothing else has to end it.
-        tokio::spawn(ingest_task);
-        Ok(event_log)
+    pub fn spawn<'a>(
+        node: &'a Node,
+        data_dir: Option<&'a Path>,
+    ) -> BoxFuture<'a, Result<Arc<Self>, tidings::Error>> {
+        Box::pin(async move {
+            let (event_log, ingest_task) = Self::new(node, data_dir).await?;
+            // This task ends when the node stops, so nothing else has to end it.
+            tokio::spawn(ingest_task);
+            Ok(event_log)
+        })
     }
 
     /// Creates the log from the current state of `node`. Also returns the future that ingests later events,

@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_core::future::BoxFuture;
 use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tidings_services::{Label, Registration};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -69,15 +70,21 @@ impl Builder {
     /// If the future is dropped, a node that had already been spawned stops in the background, as when its
     /// last handle is dropped. It may have written to its data directory and contacted its seeds by then.
     pub async fn start(self) -> Result<Node, Error> {
+        self.start_boxed().await
+    }
+
+    /// An `async fn` is compiled again in each crate that awaits it, whereas a boxed future is compiled here.
+    #[inline(never)]
+    fn start_boxed(self) -> BoxFuture<'static, Result<Node, Error>> {
         if self.is_encryption_requested && self.key_source.is_none() {
             tracing::warn!(
                 "this node's traffic is not encrypted, because encryption was enabled without keys"
             );
         }
         if self.has_dedicated_thread {
-            self.start_on_dedicated_thread().await
+            Box::pin(self.start_on_dedicated_thread())
         } else {
-            self.start_on_current_runtime().await
+            Box::pin(self.start_on_current_runtime())
         }
     }
 
@@ -196,6 +203,15 @@ impl Builder {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn diagnose(self) -> Result<Diagnosis, Error> {
+        self.diagnose_boxed().await
+    }
+
+    #[inline(never)]
+    fn diagnose_boxed(self) -> BoxFuture<'static, Result<Diagnosis, Error>> {
+        Box::pin(self.run_diagnosis())
+    }
+
+    async fn run_diagnosis(self) -> Result<Diagnosis, Error> {
         let custom_address = self.transport.as_ref().map(SingleUseTransport::address);
         let custom_address =
             custom_address.or_else(|| self.network.as_ref().map(|network| network.address(&self.name)));

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidings::diagnostics::DiskHealth;
 use tidings::services::{Health, Registration};
 use tidings::{Error, Lifetime, Node};
@@ -36,49 +37,52 @@ const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
 impl ServiceRegistry {
     /// Creates the registry, starts the health checks of the instances in `startup`, and deregisters the
     /// instances that were removed from the configuration file.
-    pub async fn start(node: Node, startup: StartupInstances) -> Result<Arc<Self>, Error> {
-        let instances = startup.resumed_instances();
-        let StartupInstances {
-            files,
-            restart_record_path,
-            restart_record,
-            are_files_outdated,
-            removed_from_config,
-            disk_health,
-            damage_reports,
-            are_consul_checks_suspended,
-            ..
-        } = startup;
-        report_damaged_files(&node, disk_health, &damage_reports).await?;
-        if are_files_outdated {
-            tracing::warn!(
-                "the previous run could not save its last changes to services, so they were restored from the \
+    pub fn start(node: Node, startup: StartupInstances) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
+        Box::pin(async move {
+            let instances = startup.resumed_instances();
+            let StartupInstances {
+                files,
+                restart_record_path,
+                restart_record,
+                are_files_outdated,
+                removed_from_config,
+                disk_health,
+                damage_reports,
+                are_consul_checks_suspended,
+                ..
+            } = startup;
+            report_damaged_files(&node, disk_health, &damage_reports).await?;
+            if are_files_outdated {
+                tracing::warn!(
+                    "the previous run could not save its last changes to services, so they were restored from the \
                  node's keys: repeat any recent changes to health checks"
-            );
-        }
-        for instance in removed_from_config {
-            node.deregister(instance.service.as_str(), instance.id.as_str()).await?;
-        }
-        let registry = Arc::new(Self {
-            saver: files
-                .map(|files| BackgroundSaver::spawn(files, disk_health == DiskHealth::Damaged, node.clone())),
-            scheduler: Scheduler::new(node.clone()),
-            node,
-            record_keeper: restart_record_path.map(RecordKeeper::new),
-            disk_health_at_start: disk_health,
-            entries: Mutex::default(),
-            detached_tasks: DetachedTasks::default(),
-        });
-        registry.follow_node_maintenance().await?;
-        let mut change = registry.begin_change().await;
-        change.restore_instances(instances, &restart_record, are_consul_checks_suspended).await?;
-        if change.record_missing_check_definitions(&registry.node).await? {
-            tokio::spawn(poll_instances_missing_checks(Arc::downgrade(&registry)));
-        }
-        change.finish().await;
-        registry.keep_restart_record();
-        tokio::spawn(serve_check_queries(registry.node.clone(), Arc::downgrade(&registry)));
-        Ok(registry)
+                );
+            }
+            for instance in removed_from_config {
+                node.deregister(instance.service.as_str(), instance.id.as_str()).await?;
+            }
+            let registry = Arc::new(Self {
+                saver: files.map(|files| {
+                    BackgroundSaver::spawn(files, disk_health == DiskHealth::Damaged, node.clone())
+                }),
+                scheduler: Scheduler::new(node.clone()),
+                node,
+                record_keeper: restart_record_path.map(RecordKeeper::new),
+                disk_health_at_start: disk_health,
+                entries: Mutex::default(),
+                detached_tasks: DetachedTasks::default(),
+            });
+            registry.follow_node_maintenance().await?;
+            let mut change = registry.begin_change().await;
+            change.restore_instances(instances, &restart_record, are_consul_checks_suspended).await?;
+            if change.record_missing_check_definitions(&registry.node).await? {
+                tokio::spawn(poll_instances_missing_checks(Arc::downgrade(&registry)));
+            }
+            change.finish().await;
+            registry.keep_restart_record();
+            tokio::spawn(serve_check_queries(registry.node.clone(), Arc::downgrade(&registry)));
+            Ok(registry)
+        })
     }
 
     /// Returns the health of the whole data directory: the worse of `node_disk_health` and the state of the

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 
-use crate::guarantee_checker::check_history;
+use crate::guarantee_checker::{check_history, why_inconclusive};
 use crate::history_file;
 use crate::late_shares::LateShares;
 use crate::trials::changes::LATE_SHARES_FILE;
@@ -54,11 +54,17 @@ fn shares_of(runs: &[PathBuf]) -> Result<LateShares> {
     for dir in BTreeSet::from_iter(runs) {
         let history = history_file::load(&dir.join("history.jsonl"))
             .context("each directory must be that of a finished run")?;
-        shares.add_runs(LateShares::of_run(&check_history(&history)));
+        let results = check_history(&history);
+        if let Some(reason) = why_inconclusive(&history, &results) {
+            println!("{} does not count, because {reason}", dir.display());
+            continue;
+        }
+        shares.add_runs(LateShares::of_run(&results));
         let second_part = dir.join("changes").join(LATE_SHARES_FILE);
         if second_part.exists() {
             shares.add_runs(LateShares::load(&second_part)?);
         }
     }
+    ensure!(!shares.0.is_empty(), "no run was conclusive; repeat them on an idle machine");
     Ok(shares)
 }

@@ -248,6 +248,23 @@ impl<'a> ClusterModel<'a> {
         Question { observer, incarnation, source, about }
     }
 
+    /// Returns whether the observer's catalogue was asked within a second of `request`, and either refused to answer
+    /// or satisfied `condition` each time. Unlike other interfaces, it shows what the agent doubts.
+    pub(super) fn catalog_always(
+        &self,
+        observer: Node,
+        request: Span,
+        condition: impl Fn(&BTreeMap<Port, ListedHealth>) -> bool,
+    ) -> bool {
+        let is_nearby = |lookup: &&Lookup| {
+            lookup.observer == observer
+                && lookup.interface == LookupInterface::HttpCatalog
+                && (lookup.time.end - request.end).abs() < 1.0
+        };
+        let mut nearby = self.history.lookups.iter().filter(is_nearby).peekable();
+        nearby.peek().is_some() && nearby.flat_map(|lookup| &lookup.answer).all(condition)
+    }
+
     /// Returns whether one process of the binary under test answered a request to `observer`. A process
     /// answers for itself until it exits, also while it starts and stops.
     pub(super) fn is_under_test(&self, observer: Node, request: Span) -> bool {

@@ -54,9 +54,17 @@ impl Deadlines {
     pub(super) fn due_times(&self, published_at: ElapsedSecs, detection_secs: f64) -> DueTimes {
         let mut due = DueTimes { late_at: DISTANT_FUTURE, stuck_at: DISTANT_FUTURE };
         for Deadline { applies, secs, backlog } in &self.0 {
-            let after = |secs| applies.first_stretch_end_excluding(published_at, secs, backlog);
-            due.late_at = due.late_at.min(after(*secs));
-            due.stuck_at = due.stuck_at.min(after(stuck_after_secs(detection_secs + secs) - detection_secs));
+            let late_at = applies.first_stretch_end_excluding(published_at, *secs, backlog);
+            // A fault suspends the count until the deadline has passed again. If it reset the count, frequent faults
+            // would keep every result from becoming stuck.
+            let excused = applies.delay_starts(*secs).complement().union(backlog);
+            let max_overdue_secs = stuck_after_secs(detection_secs + secs) - detection_secs - secs;
+            let stuck_at = TimeSet::default().complement().first_stretch_end_excluding(
+                late_at,
+                max_overdue_secs,
+                &excused,
+            );
+            due = DueTimes { late_at: due.late_at.min(late_at), stuck_at: due.stuck_at.min(stuck_at) };
         }
         due
     }

@@ -13,7 +13,7 @@ use super::link_capacity::Bottleneck;
 use super::{AnswerSource, CheckResults, Rule, Violation};
 use crate::run_history::ClusterCondition::IncomingBlocked;
 use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
-use crate::time_set::{Span, TimeSet};
+use crate::time_set::{ElapsedSecs, Span, TimeSet};
 
 /// Checks one lookup. `expected` has the registered instances that match it.
 pub(super) fn check_lookup(
@@ -38,7 +38,8 @@ pub(super) fn check_lookup(
                 format!("a lookup on {observer} over {interface:?} failed: {:?}", lookup.answer),
             )
         });
-    } else if let Err(error) = &lookup.answer
+    }
+    if let Err(error) = &lookup.answer
         && let Some(is_documented) = is_documented_refusal(model, lookup, error)
     {
         results.record_check(Rule::DocumentedRefusal, is_documented, || {
@@ -296,14 +297,24 @@ fn ran_until_isolation(
 }
 
 pub(super) fn check_routes(model: &ClusterModel<'_>, results: &mut CheckResults) {
+    let mut last_warnings = BTreeMap::new();
     for route in model.history.routes.iter().filter(|route| model.is_under_test(route.observer, route.time)) {
-        results.record_answer(AnswerSource::Route, |results| check_route(model, route, results));
+        let warned_at = last_warnings.get(&route.observer).copied();
+        results.record_answer(AnswerSource::Route, |results| check_route(model, route, warned_at, results));
+        if route.has_warning {
+            last_warnings.insert(route.observer, route.time.start);
+        }
     }
 }
 
 /// Checks that keys are routed to every host that is in contact. An agent that is cut off must keep the hosts
 /// that it last had, because it would otherwise claim every key for itself, and must warn of that.
-fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResults) {
+fn check_route(
+    model: &ClusterModel<'_>,
+    route: &Route,
+    warned_at: Option<ElapsedSecs>,
+    results: &mut CheckResults,
+) {
     let Route { observer, time, .. } = *route;
     let violation = |explanation, description| Violation {
         time: time.end,
@@ -329,7 +340,11 @@ fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResul
         if let Some(due) = due.filter(|due| due.late_at <= time.start) {
             results.record_check(Rule::RouteKeepsNodes, route.has_warning, || {
                 violation(
-                    Explanation::Delay(due),
+                    if warned_at >= Some(due.late_at) {
+                        Explanation::Impossible
+                    } else {
+                        Explanation::Delay(due)
+                    },
                     format!("{observer} routes keys without a warning, although it is cut off"),
                 )
             });
@@ -340,7 +355,14 @@ fn check_route(model: &ClusterModel<'_>, route: &Route, results: &mut CheckResul
             let knowledge = knowledge_of(host);
             if knowledge.is_in_contact || (isolation.is_some() && lost.contains(&host)) {
                 results.record_check(Rule::RouteKeepsNodes, route.hosts.contains(&host), || {
-                    let explanation = if knowledge.is_in_contact {
+                    let is_live = |(port, health): (&Port, &ListedHealth)| {
+                        *health == ListedHealth::Live
+                            && model.history.instances.get(port).is_some_and(|instance| instance.node == host)
+                    };
+                    let has_no_doubt = host == observer
+                        || (knowledge.is_inherited
+                            && model.catalog_always(observer, time, |catalog| catalog.iter().any(is_live)));
+                    let explanation = if knowledge.is_in_contact && !has_no_doubt {
                         Explanation::Delay(knowledge.deadlines().missed_at(time.start, 0.0))
                     } else {
                         Explanation::Impossible

@@ -62,6 +62,7 @@ struct LookupChecker<'a> {
 
 /// What one lookup says about one instance.
 struct Listing<'a> {
+    model: &'a ClusterModel<'a>,
     lookup: &'a Lookup,
     port: Port,
     /// `None` if the answer does not have the instance.
@@ -112,7 +113,7 @@ impl LookupChecker<'_> {
             let question = Question { about: QuestionSubject::Instance(port), ..question };
             let health = answer.get(&port).copied();
             let previous = self.latest.replace(question, health, lookup.time.end);
-            let listing = Listing { lookup, port, health, previous, truth, knowledge };
+            let listing = Listing { model: self.model, lookup, port, health, previous, truth, knowledge };
             let is_expected = expected.contains(&port);
             results.track(question, lookup.time.end, |results| {
                 if is_expected {
@@ -308,11 +309,30 @@ impl Listing<'_> {
             Some(ListedHealth::NotLive) => !self.names_failures(),
             None => !self.lookup.interface.lists_unusable_instances(),
         };
-        if may_be_doubt {
+        if may_be_doubt && self.contradicts_catalog(shows_change) {
+            Explanation::Impossible
+        } else if may_be_doubt {
             Explanation::Delay(change.deadlines.missed_at(self.lookup.time.start, change.detection_secs))
         } else {
             change.explain(self.lookup.time, self.knowledge.observer_started_at, self.previous, shows_change)
         }
+    }
+
+    /// Returns whether the agent's catalogue rules out doubt as the reason why this answer omits an instance, or falls
+    /// back on it.
+    fn contradicts_catalog(&self, shows_change: fn(Option<ListedHealth>) -> bool) -> bool {
+        let Lookup { observer, time, .. } = *self.lookup;
+        // A verdict about a peer can be corrected between two polls of the catalogue, but hardly twice in a row.
+        let may_be_brief_verdict = is_unusable(self.health)
+            && observer != self.truth.instance.node
+            && !self.knowledge.is_inherited
+            && self.previous.is_none_or(|previous| previous.latest() != self.health);
+        !shows_change(self.health)
+            && !may_be_brief_verdict
+            && self.model.catalog_always(observer, time, |catalog| {
+                let health = catalog.get(&self.port).copied();
+                health != Some(ListedHealth::Doubtful) && shows_change(health)
+            })
     }
 
     /// Checks that this answer shows `change`.

@@ -23,6 +23,12 @@ pub(super) struct RecentAnswers<T> {
     replaced: Option<RepeatedAnswer<T>>,
 }
 
+impl<T: Copy> RecentAnswers<T> {
+    pub(super) fn latest(self) -> T {
+        self.latest.value
+    }
+}
+
 /// The recent answers to each question.
 #[derive(Default)]
 pub(super) struct LatestAnswers<T>(BTreeMap<Question, RecentAnswers<T>>);

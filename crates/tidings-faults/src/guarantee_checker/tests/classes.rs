@@ -9,7 +9,7 @@ use crate::report::TestRunReport;
 use crate::run_history::Delivery::{Gap, Message};
 use crate::run_history::LookupInterface::{ConsulPassing, HttpCatalog, HttpLive};
 use crate::run_history::RequestOutcome::Acknowledged;
-use crate::run_history::{Key, Publication, Read, Value, Write};
+use crate::run_history::{Key, Publication, Read, Route, Value, Write};
 
 /// The time at which the change under test happens. The answers' times are relative to it.
 const CHANGE_AT: ElapsedSecs = 50.0;
@@ -204,6 +204,7 @@ fn a_gap_is_late_only_if_the_message_could_have_expired() {
 #[test]
 fn a_batch_in_which_the_crash_watch_never_works_fails() {
     let recorded = LateShares::load(Path::new("late-shares.json")).unwrap();
+    assert!(Rule::ALL.iter().all(|rule| recorded.0.contains_key(&format!("{rule:?}"))));
     let batch = |late_runs| {
         let mut shares = LateShares::default();
         for run in 0..8 {
@@ -219,4 +220,53 @@ fn a_batch_in_which_the_crash_watch_never_works_fails() {
     };
     assert!(batch(1).risen_rules(&recorded).is_empty());
     assert_eq!(batch(8).risen_rules(&recorded), ["CrashedNodeNotLive"]);
+}
+
+#[test]
+fn an_omission_or_a_fallback_is_wrong_if_the_catalogue_shows_no_doubt() {
+    let omits = |scenario: &Scenario, listed, secs| {
+        let mut history = catalog(scenario, &[(0.0, listed), (secs, LIVE)]);
+        add_lookups(&mut history, OBSERVER, ConsulPassing, polls(LIVE, &[(0.0, ABSENT), (secs, LIVE)]));
+        class_of(&history)
+    };
+    assert_eq!(omits(&Scenario::new(), DOUBTFUL, 3.0), Some(Late));
+    assert_eq!(omits(&Scenario::new(), LIVE, 3.0), Some(Wrong));
+    assert_eq!(omits(&Scenario::new(), LIVE, 0.1), Some(Late));
+    assert_eq!(omits(&Scenario::new().down(OBSERVER, between(-2.0, -0.2)), LIVE, 0.1), Some(Wrong));
+
+    let mut history = catalog(&Scenario::new().out(Outage::Exit, AFTER_CHANGE), &[(2.0, FAILING)]);
+    add_lookups(
+        &mut history,
+        OBSERVER,
+        HttpLive,
+        polls(LIVE, &[(2.0, ABSENT), (9.0, DOUBTFUL), (9.1, ABSENT)]),
+    );
+    assert_eq!(class_of(&history), Some(Wrong));
+}
+
+#[test]
+fn a_needless_refusal_is_wrong_unless_it_has_the_documented_status() {
+    for (error, class) in [("http status: 503", Late), ("http status: 404", Wrong)] {
+        assert_eq!(class_of(&Scenario::new().history_with_lookup(HttpLive, Err(error))), Some(class));
+    }
+}
+
+#[test]
+fn a_route_may_gain_its_warning_late_but_not_lose_it() {
+    let class_with = |changes: &[_]| {
+        let mut history = Scenario::new().cut_off(OBSERVER, AFTER_CHANGE).history();
+        for (time, has_warning) in polls(false, changes) {
+            history.routes.push(Route { observer: OBSERVER, time, hosts: HOSTS.into(), has_warning });
+        }
+        class_of(&history)
+    };
+    assert_eq!(class_with(&[(7.0, true)]), Some(Late));
+    assert_eq!(class_with(&[(3.0, true), (9.0, false), (10.0, true)]), Some(Wrong));
+}
+
+#[test]
+fn short_faults_do_not_keep_a_result_from_becoming_stuck() {
+    let cut_off = |scenario: Scenario, secs| scenario.cut_off(OBSERVER, between(secs, secs + 1.0));
+    let scenario = [2.0, 17.0, 32.0, 47.0, 62.0].into_iter().fold(Scenario::new(), cut_off);
+    assert_eq!(class_of(&reads(&scenario, OBSERVER, &[(70.0, Some(2))])), Some(Stuck));
 }

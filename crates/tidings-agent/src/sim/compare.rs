@@ -208,7 +208,7 @@ fn check_scenarios_exist<T>(
 fn print_comparisons(comparisons: &[&MetricComparison], args: &CompareArgs) -> Result<(), CliError> {
     match args.output_args.output {
         OutputFormat::Table | OutputFormat::Wide => {
-            output::print_line(&format_table(comparisons, args.tolerance))?
+            output::print_line(&format_table(comparisons, args.tolerance))?;
         }
         OutputFormat::Json => {
             output::print_line(

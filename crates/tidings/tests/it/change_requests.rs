@@ -9,7 +9,10 @@ use tidings::{Builder, Error, Key, Node, WriteError};
 use tokio::runtime::Handle;
 
 fn node_builder(name: &str) -> Builder {
-    Node::builder(name).cluster("test").listen((Ipv4Addr::LOCALHOST, 0)).interval(Duration::from_millis(20))
+    Node::builder(name)
+        .cluster(crate::cluster_of_this_test())
+        .listen((Ipv4Addr::LOCALHOST, 0))
+        .interval(Duration::from_millis(20))
 }
 
 fn key(key: &str) -> Key {

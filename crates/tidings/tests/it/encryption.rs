@@ -23,7 +23,7 @@ fn node_builder(name: &str, seeds: &[SocketAddr]) -> Builder {
     let seeds = seeds.iter().map(ToString::to_string);
     let listen_address = (Ipv4Addr::LOCALHOST, 0);
     Node::builder(name)
-        .cluster("test")
+        .cluster(crate::cluster_of_this_test())
         .listen(listen_address)
         .seeds(seeds)
         .interval(Duration::from_millis(20))

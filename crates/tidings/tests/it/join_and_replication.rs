@@ -16,7 +16,7 @@ const ANY_LOOPBACK_PORT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 fn node_builder(name: &str, seeds: &[SocketAddr]) -> tidings::Builder {
     let seeds = seeds.iter().map(ToString::to_string);
     Node::builder(name)
-        .cluster("test")
+        .cluster(crate::cluster_of_this_test())
         .listen(ANY_LOOPBACK_PORT)
         .seeds(seeds)
         .interval(Duration::from_millis(20))

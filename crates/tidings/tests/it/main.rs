@@ -32,3 +32,10 @@ mod thread_stress;
 mod threads;
 mod topic_queries;
 mod unresponsive_nodes;
+
+/// Returns a cluster name for the calling test alone. Tests share node names, and a port that one has closed can go
+/// to another while the first test's nodes still gossip to it.
+fn cluster_of_this_test() -> String {
+    let thread_id = format!("{:?}", std::thread::current().id());
+    thread_id.replace(|character: char| !character.is_ascii_alphanumeric(), "")
+}

@@ -5,9 +5,9 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_core::future::BoxFuture;
 use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tidings_services::{Label, Registration};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -38,6 +38,9 @@ const COMMAND_QUEUE_CAPACITY: usize = 256;
 /// # Starting
 ///
 /// Start the node, or find out why it cannot join its cluster.
+/// Programs may rely on the futures of the public methods being `Sync`.
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + Sync>>;
+
 impl Builder {
     /// Starts the node, and returns a handle to it. The node runs on the current tokio runtime, unless it has a
     /// [dedicated thread](Self::dedicated_thread).
@@ -75,7 +78,7 @@ impl Builder {
 
     /// An `async fn` is compiled again in each crate that awaits it, whereas a boxed future is compiled here.
     #[inline(never)]
-    fn start_boxed(self) -> BoxFuture<'static, Result<Node, Error>> {
+    fn start_boxed(self) -> BoxFuture<Result<Node, Error>> {
         if self.is_encryption_requested && self.key_source.is_none() {
             tracing::warn!(
                 "this node's traffic is not encrypted, because encryption was enabled without keys"
@@ -207,7 +210,7 @@ impl Builder {
     }
 
     #[inline(never)]
-    fn diagnose_boxed(self) -> BoxFuture<'static, Result<Diagnosis, Error>> {
+    fn diagnose_boxed(self) -> BoxFuture<Result<Diagnosis, Error>> {
         Box::pin(self.run_diagnosis())
     }
 

@@ -207,3 +207,7 @@ fn both_names(mongering: RumorSpread) -> Mongering {
         Off | Ring { eager: _ } | Random { partners: _, feedback: _, stop: _ } => mongering,
     }
 }
+
+fn futures_are_sync(starting: Builder, diagnosing: Builder) -> impl Sync {
+    (starting.start(), diagnosing.diagnose())
+}

@@ -324,7 +324,8 @@ fn churn_keeps_only_live_and_recently_departed_nodes_in_memory() {
 /// joined.
 #[test]
 fn departed_nodes_are_purged() {
-    let runs: Vec<_> = (28..37).map(|seed| idle_traffic_after_departures(offset_seed(seed))).collect();
+    // The first ratio averages 1.22 with a standard deviation of 0.05, so its bound needs a large sample.
+    let runs: Vec<_> = (28..64).map(|seed| idle_traffic_after_departures(offset_seed(seed))).collect();
     for (phase, max_ratio) in [1.25, 3.0, 1.1].into_iter().enumerate() {
         let mean = runs.iter().map(|ratios| ratios[phase]).sum::<f64>() / runs.len() as f64;
         assert!(mean < max_ratio, "phase {phase}: {runs:.2?}");

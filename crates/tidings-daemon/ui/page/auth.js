@@ -34,10 +34,18 @@ export function promptForToken(app, error) {
  * @param {Parameters<App["mutate"]>} args
  */
 export async function sendMutation(app, ...[method, path, body, headers]) {
+  const response = await withToken(app, () => apiFetch(path, { method, body, headers }));
+  return response.json();
+}
+
+/**
+ * Runs `operation`, and runs it again whenever the user enters another token after a 401.
+ * @type {<T>(app: App, operation: () => Promise<T>) => Promise<T>}
+ */
+export async function withToken(app, operation) {
   for (;;) {
     try {
-      const response = await apiFetch(path, { method, body, headers });
-      return await response.json();
+      return await operation();
     } catch (error) {
       if (!(error instanceof ApiError) || error.status !== 401) throw error;
       const previousToken = tokenStore.get();

@@ -1,7 +1,7 @@
 /** Describes state changes of nodes and instances in words. */
 
 import { outOfServiceLabel } from "./cluster.js";
-import { formatInstance, shortName } from "./format.js";
+import { formatInstance, formatKey, pluralise, quoteName, shortName, truncate } from "./format.js";
 
 /** @import { TimelineChange } from "./endpoints.js" */
 
@@ -77,3 +77,31 @@ const ASSUMED_PREVIOUS_STATE = {
  */
 export const describeChanges = (changes) =>
   changes.map((change) => ({ at: Date.parse(change.at), text: describeChange(change) })).reverse();
+
+/** A node's consecutive shared writes are one change if they are at most this far apart, as in an import. */
+const SHARED_WRITE_GAP_MS = 5_000;
+
+/**
+ * Describes the writes after `since` that set the current values of shared keys, newest first.
+ * @param {import("./endpoints.js").SharedKey[]} keys
+ * @param {number} since
+ * @returns {{at: number, text: string}[]}
+ */
+export function describeSharedWrites(keys, since) {
+  const writes = keys
+    .map(({ key, writer, written_at: writtenAt }) => ({ key, writer, at: Date.parse(writtenAt) }))
+    .filter(({ at }) => at > since)
+    .sort((a, b) => b.at - a.at);
+  /** @type {(typeof writes)[]} */
+  const batches = [];
+  for (const [i, write] of writes.entries()) {
+    if (writes[i - 1]?.writer !== write.writer || writes[i - 1].at - write.at > SHARED_WRITE_GAP_MS) batches.push([]);
+    batches[batches.length - 1].push(write);
+  }
+  return batches.map((batch) => {
+    const { key, writer, at } = batch[0];
+    const written =
+      batch.length > 1 ? pluralise(batch.length, "shared key") : `the shared key ${quoteName(truncate(formatKey(key), 40))}`;
+    return { at, text: `${shortName(writer)} wrote ${written}` };
+  });
+}

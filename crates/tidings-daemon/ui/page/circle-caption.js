@@ -3,7 +3,7 @@
  * caption describes the latest writes, or the write under the mouse pointer.
  */
 
-import { formatNumber, pluralise, shortName, truncate } from "./format.js";
+import { formatKey, formatNumber, pluralise, shortName, truncate } from "./format.js";
 import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
 
 /** @import { ClusterNode } from "./cluster.js" */
@@ -106,7 +106,7 @@ export function captionLines(app, orderedNodes) {
   if (hasSeveralOwners) ownerText = `by ${pluralise(write.versionByOwner.size, "node")}`;
   else if (write.writtenAt === null) ownerText = `by ${shortName(write.owner, 16)}`;
   return [
-    write.writeCount > 1 ? pluralise(write.writeCount, "write") : truncate(write.key, 18),
+    write.writeCount > 1 ? pluralise(write.writeCount, "write") : truncate(formatKey(write.key), 18),
     ownerText,
     !views ? null : describeNodesWithWrite(app, liveNodes, write, allNodesText),
   ];

@@ -157,6 +157,12 @@ export function definitionList(rows) {
 }
 
 /**
+ * Renders a warning as a sentence with an icon.
+ * @param {string} text
+ */
+export const renderWarning = (text) => h("p", null, statusIcon("warn"), " ", toSentence(text));
+
+/**
  * Renders why a request failed, and the fix that the agent suggests.
  * @param {unknown} error
  */

@@ -92,6 +92,13 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {string} written_at
  * @property {number} [flags] a 64-bit integer, which parsing may have rounded
  *
+ * @typedef SharedListing The last good listing of the shared keys.
+ * @property {SharedKey[]} [keys]
+ * @property {string} [warning]
+ * @property {boolean} [never_written] whether the agent has never seen a shared key; any `keys` are then from an earlier listing
+ * @property {string} [unusable_map] why the agent cannot use the map on its disk
+ * @property {unknown} [error] the error of the latest request, if that failed
+ *
  * @typedef Seed A configured seed, and whether it answers.
  * @property {string} address
  * @property {number} attempts the number of attempts since the last answer
@@ -212,7 +219,8 @@ export function defineFeeds(app) {
       // The listing can be large, so it is polled rarely. `onStatus` refreshes it when it changes.
       intervalMs: () => (app.shared.error ? 2_000 : 30_000),
       onResponse: (body) => {
-        app.shared = body;
+        // The store may have been lost, in which case this page may have the only copy.
+        app.shared = body.never_written ? { ...body, keys: app.shared.keys ?? [] } : body;
       },
       onError(error) {
         app.shared.error = error;

@@ -157,6 +157,13 @@ export function toSentence(text) {
 export const quoteName = (name) => `“${name}”`;
 
 /**
+ * Shows the whitespace in a key's name that a browser would hide: leading, trailing and repeated.
+ * @param {string} key
+ */
+export const formatKey = (key) =>
+  key.replace(/(?<!\S)\s|\s(?!\S)/g, (space) => (space === " " ? "␣" : `\\u{${space.charCodeAt(0).toString(16)}}`));
+
+/**
  * Names an instance in a sentence, such as "“pay” on api-6".
  * @param {string} service
  * @param {string} node

@@ -10,6 +10,7 @@ import { DEMO_CLUSTER_NAME } from "./demo.js";
 import { h, patchChildren } from "./dom.js";
 import { defineFeeds } from "./endpoints.js";
 import { detectCommonDomain, shortName } from "./format.js";
+import { hasUnsavedDraft } from "./key-editor.js";
 import { canFetchAllKeys } from "./key-metadata.js";
 import { renderHeader, renderLoading, renderStaleBanner, renderTokenDialog } from "./layout.js";
 import { createPoller } from "./poller.js";
@@ -46,8 +47,7 @@ import * as traceScreen from "./screens/trace.js";
  *   if the agent cannot query the other nodes
  * @property {Map<number, Set<string>>} confirmedWrites the nodes that have confirmed each write batch, by batch id
  * @property {import("./endpoints.js").HistoryEntry[] | null} history
- * @property {{keys?: import("./endpoints.js").SharedKey[], warning?: string, error?: unknown}} shared the last good listing of
- *   the shared keys, with the error of the latest request if that failed
+ * @property {import("./endpoints.js").SharedListing} shared
  * @property {import("./endpoints.js").Topic[] | null} topics
  * @property {import("./endpoints.js").Instance[] | null} services
  * @property {import("./endpoints.js").Instance[] | null} checks the instances of the failing or displayed service, with their checks
@@ -328,6 +328,9 @@ addEventListener("hashchange", () => {
 addEventListener("resize", () => {
   Object.assign(app, { width: innerWidth, height: innerHeight });
   redraw();
+});
+addEventListener("beforeunload", (event) => {
+  if (hasUnsavedDraft(app)) event.preventDefault();
 });
 addEventListener("pagehide", () => tabGroup.leave());
 addEventListener("pageshow", onVisibilityChange);

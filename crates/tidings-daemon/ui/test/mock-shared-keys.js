@@ -20,10 +20,21 @@ export function createMockSharedKeys(initialKeys, nodeNames) {
     keepers: nodeNames.slice(0, 3),
     writable: true,
   };
-  const behaviour = { confirms: true, token: "" };
+  const behaviour = { confirms: true, token: "", hint: "", unusableMap: "" };
+  /** @type {Set<string>} */
+  const seenNames = new Set();
   const set = (/** @type {string} */ key, /** @type {Partial<SharedKey>} */ fields) => {
+    const old = keys.get(key);
+    if (!old || old.value !== fields.value || old.value_base64 !== fields.value_base64 || old.flags !== fields.flags)
+      status.index++;
+    seenNames.add(key);
     keys.set(key, { key, writer: nodeNames[0], written_at: new Date().toISOString(), ...fields });
-    status.index++;
+  };
+  /** Forgets everything, like an agent that has restarted without its disk. */
+  const lose = () => {
+    keys.clear();
+    seenNames.clear();
+    status.index = 1;
   };
   for (const [key, fields] of Object.entries(initialKeys)) set(key, fields);
 
@@ -32,16 +43,25 @@ export function createMockSharedKeys(initialKeys, nodeNames) {
     const reply = (/** @type {number} */ code, /** @type {object} */ body) =>
       void response.writeHead(code, { "content-type": "application/json" }).end(JSON.stringify(body));
     if (!status.ready) return reply(503, { detail: "no keeper has sent its copy", fix: "start a keeper" });
-    if (request.method === "GET") return reply(200, { index: status.index, keys: [...keys.values()] });
-    if (behaviour.token && request.headers.authorization !== `Bearer ${behaviour.token}`)
-      return reply(401, { detail: "a token is required" });
     const url = new URL(request.url ?? "/", "http://localhost");
     const key = decodeURIComponent(url.pathname.slice("/v1/shared/".length));
+    if (!key)
+      return reply(200, {
+        index: status.index,
+        keys: [...keys.values()],
+        never_written: !seenNames.size || undefined,
+        unusable_map: behaviour.unusableMap || undefined,
+      });
+    if (request.method === "GET") return reply(keys.has(key) ? 200 : 404, keys.get(key) ?? { detail: "there is no such key" });
+    if (behaviour.token && request.headers.authorization !== `Bearer ${behaviour.token}`)
+      return reply(401, { detail: "a token is required" });
     if (request.method === "PUT")
       set(key, { value: await text(request), flags: Number(url.searchParams.get("flags")) || undefined });
     else if (keys.delete(key)) status.index++;
+    const hint = behaviour.hint || undefined;
+    if (!seenNames.has(key)) return reply(200, { key, stamp: null, confirmed: false, hint });
     const warning = behaviour.confirms ? undefined : "no other node has confirmed the write";
-    return reply(warning ? 202 : 200, { key, stamp: Date.now(), confirmed: behaviour.confirms, warning });
+    return reply(warning ? 202 : 200, { key, stamp: Date.now(), confirmed: behaviour.confirms, warning, hint });
   }
-  return { keys, status, behaviour, set, handleRequest };
+  return { keys, status, behaviour, set, lose, handleRequest };
 }

@@ -1,16 +1,16 @@
 /** Implements the Keys screen, which searches the keys of all nodes and edits those of the agent's own node. */
 
-import { keyPath } from "../api.js";
-import { button, labelledInput, nodeUrl, renderError, renderHeadline, runRequest } from "../components.js";
+import { button, nodeUrl, renderHeadline } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
-import { formatBytes, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
+import { formatBytes, formatKey, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
+import { deleteKey, openEditor, renderEditor } from "../key-editor.js";
 import { entryId, formatExpiry, metadataLookup, refreshMetadata } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { focusSharedKeys, renderSharedKeys } from "../shared-keys.js";
 import { allEntries } from "../store.js";
 import { columnWidths, compareNaturally, searchRows } from "../tables/columns.js";
-import { keyColumns } from "../tables/key-columns.js";
+import { keyColumns, sharedKeyColumns } from "../tables/key-columns.js";
 import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
 import { timeContext } from "../tables/timestamps.js";
 import { searchField } from "../tables/toolbar.js";
@@ -18,18 +18,6 @@ import { searchField } from "../tables/toolbar.js";
 /** @import { Content } from "../dom.js" */
 /** @import { App } from "../main.js" */
 /** @import { KeyRow } from "../tables/key-columns.js" */
-
-/**
- * @typedef KeyFormState The contents and status of the form that writes a key.
- * @property {string} key
- * @property {string} value
- * @property {string} ttl
- * @property {boolean} isEphemeral
- * @property {boolean} isOpen
- * @property {string} [statusMessage]
- * @property {boolean} [isBusy]
- * @property {unknown} [error]
- */
 
 /** The table shows at most this many keys. */
 const MAX_ROWS = 1_000;
@@ -48,11 +36,8 @@ export function render(app) {
   // Older links carry the search text in the path.
   if (name) location.replace(routeUrl("keys", "", { find: name }));
   const { find: query = "", sort = "-written" } = params;
-  /** @type {{expandedId: string, form: KeyFormState}} */
-  const uiState = (app.uiState.keys ??= {
-    expandedId: "",
-    form: { key: "", value: "", ttl: "", isEphemeral: false, isOpen: false },
-  });
+  /** @type {{expandedId: string}} */
+  const uiState = (app.uiState.keys ??= { expandedId: "" });
   const entries = allEntries(app.state.snapshot);
   const columns = keyColumns(timeContext(app));
   const lookUpMetadata = metadataLookup(app);
@@ -61,22 +46,20 @@ export function render(app) {
     .sort((a, b) => compareNaturally(a.key, b.key));
   const { rows, movedCount } = sortRowsStably(app, "keys", searchRows(allRows, columns, query), columns, sort, entryId);
   const shownRows = rows.slice(0, MAX_ROWS);
-  refreshMetadata(app, shownRows.slice(0, MAX_METADATA_ROWS));
-  const ownerCount = new Set(entries.map((entry) => entry.owner)).size;
-  const toggleForm = () => {
-    Object.assign(uiState.form, { isOpen: !uiState.form.isOpen, statusMessage: "" });
-    app.redraw();
-  };
-  const writeButton = h(
-    "button",
-    { type: "button", class: "small", "aria-expanded": String(uiState.form.isOpen), onclick: toggleForm },
-    "Write a key",
+  refreshMetadata(
+    app,
+    shownRows.filter((row, i) => i < MAX_METADATA_ROWS || entryId(row) === uiState.expandedId),
   );
+  const ownerCount = new Set(entries.map((entry) => entry.owner)).size;
+  const sharedKeys = (app.status?.shared && app.shared.keys) || [];
+  const sharedMatches = searchRows(sharedKeys, sharedKeyColumns(app.now), query);
+  const sharedCount = sharedKeys.length && !app.shared.never_written ? `, ${pluralise(sharedKeys.length, "shared key")}` : "";
+  const writeButton = button("Write a key", () => openEditor(app, "owned"), { isSmall: true });
   return [
     renderHeadline([
       query
-        ? `${formatNumber(rows.length)} of ${pluralise(entries.length, "key")}`
-        : `${pluralise(entries.length, "key")}${ownerCount ? ` on ${pluralise(ownerCount, "node")}` : ""}`,
+        ? `${formatNumber(rows.length + sharedMatches.length)} of ${pluralise(entries.length + sharedKeys.length, "key")}`
+        : `${pluralise(entries.length, "key")}${ownerCount ? ` on ${pluralise(ownerCount, "node")}` : ""}${sharedCount}`,
     ]),
     h(
       "div",
@@ -87,8 +70,7 @@ export function render(app) {
       sortAgainButton(app, "keys", movedCount),
       isNarrowScreen(app) ? null : h("p", { class: "grouping" }, writeButton),
     ),
-    uiState.form.isOpen ? renderKeyForm(app, uiState.form) : null,
-    uiState.form.statusMessage ? h("p", { role: "status" }, uiState.form.statusMessage) : null,
+    renderEditor(app, "owned"),
     shownRows.length
       ? renderKeyTable(app, shownRows, columns, sort, uiState)
       : h("p", { class: "muted" }, entries.length ? "No node's own keys match your search." : "No node has keys of its own yet."),
@@ -100,7 +82,7 @@ export function render(app) {
         )
       : null,
     isNarrowScreen(app) ? h("p", { class: "actions" }, writeButton) : null,
-    renderSharedKeys(app),
+    renderSharedKeys(app, sharedMatches),
   ];
 }
 
@@ -110,7 +92,7 @@ export function render(app) {
  * @param {KeyRow[]} rows
  * @param {import("../tables/columns.js").Column<KeyRow>[]} columns
  * @param {string} sort
- * @param {{expandedId: string, form: KeyFormState}} uiState
+ * @param {{expandedId: string}} uiState
  */
 function renderKeyTable(app, rows, columns, sort, uiState) {
   const tableRows = rows.flatMap((row) => {
@@ -124,7 +106,7 @@ function renderKeyTable(app, rows, columns, sort, uiState) {
       h(
         "button",
         { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick: toggle },
-        truncate(row.key, 60),
+        isOpen ? formatKey(row.key) : truncate(formatKey(row.key), 60),
       );
     /** @type {Record<string, () => Content>} */
     const cellRenderers = {
@@ -156,7 +138,7 @@ function renderKeyTable(app, rows, columns, sort, uiState) {
     const detailRow = {
       key: `${id} more`,
       className: "more",
-      cells: () => h("td", { colspan: columns.length }, renderKeyDetails(app, uiState.form, row)),
+      cells: () => h("td", { colspan: columns.length }, renderKeyDetails(app, row)),
     };
     return isOpen ? [mainRow, detailRow] : [mainRow];
   });
@@ -180,24 +162,10 @@ function renderKeyTable(app, rows, columns, sort, uiState) {
 /**
  * Renders a key's full value, with buttons to edit or delete it if this agent owns it.
  * @param {App} app
- * @param {KeyFormState} form
  * @param {KeyRow} row
  */
-function renderKeyDetails(app, form, { owner, key, text, isBinary, metadata, sizeBytes }) {
+function renderKeyDetails(app, { owner, key, text, isBinary, metadata, sizeBytes }) {
   const value = metadata?.value ?? text;
-  const remainingTtl = metadata?.expiresAt ? `${Math.max(1, Math.round((metadata.expiresAt - app.now) / 1000))}s` : "";
-  const startEditing = () => {
-    Object.assign(form, {
-      key,
-      value,
-      ttl: remainingTtl,
-      isEphemeral: metadata?.isEphemeral ?? false,
-      isOpen: true,
-      statusMessage: "",
-    });
-    app.redraw();
-    scrollTo(0, 0);
-  };
   const valueView = h(
     "div",
     null,
@@ -221,79 +189,15 @@ function renderKeyDetails(app, form, { owner, key, text, isBinary, metadata, siz
     );
   const deleteButton = renderDestructiveButton(app, `delete ${owner} ${key}`, {
     openLabel: "Delete…",
-    title: `Delete ${quoteName(truncate(key, 60))}?`,
+    title: `Delete ${quoteName(truncate(formatKey(key), 60))}?`,
     consequences: [
       `The key and its value (${formatBytes(sizeBytes - key.length)}) will be deleted on all nodes.`,
       "This cannot be undone.",
       isBinary ? "" : "To change the value, use Edit.",
     ].filter(Boolean),
     confirmLabel: "Delete",
-    run: () => app.mutate("DELETE", keyPath(owner, key)),
-    ...(isBinary ? {} : { alternative: { label: "Edit", run: async () => startEditing() } }),
+    run: () => deleteKey(app, "owned", key),
+    ...(isBinary ? {} : { alternative: { label: "Edit", run: () => openEditor(app, "owned", key) } }),
   });
   return h("div", { class: "details" }, valueView, deleteButton);
-}
-
-/**
- * Renders the form that writes a key of the agent's own node.
- * @param {App} app
- * @param {KeyFormState} form
- */
-function renderKeyForm(app, form) {
-  const bindInput = (/** @type {"key" | "value" | "ttl"} */ name) => ({
-    value: form[name],
-    oninput: (/** @type {Event} */ event) => {
-      form[name] = /** @type {HTMLInputElement} */ (event.target).value;
-    },
-  });
-  const onSubmit = (/** @type {Event} */ event) => {
-    event.preventDefault();
-    const { key, value, ttl, isEphemeral } = form;
-    const lifetimeParams = new URLSearchParams({
-      ...(ttl.trim() ? { ttl: ttl.trim() } : {}),
-      ...(isEphemeral ? { ephemeral: "true" } : {}),
-    });
-    runRequest(app, form, async () => {
-      const { version } = await app.mutate("PUT", `${keyPath(app.self, key)}?${lifetimeParams}`, value);
-      Object.assign(form, {
-        key: "",
-        value: "",
-        ttl: "",
-        isEphemeral: false,
-        isOpen: false,
-        statusMessage: `Wrote ${quoteName(key)} as version ${version}.`,
-      });
-    });
-  };
-  const onEphemeralChange = (/** @type {Event} */ event) => {
-    form.isEphemeral = /** @type {HTMLInputElement} */ (event.target).checked;
-  };
-  return h(
-    "form",
-    { class: "fields", "aria-label": `Write a key on ${shortName(app.self)}`, onsubmit: onSubmit },
-    labelledInput("Key", { ...bindInput("key"), required: true, focus: true }),
-    h(
-      "label",
-      { class: "field" },
-      h("span", null, "Value"),
-      h("textarea", { rows: 1, spellcheck: "false", ...bindInput("value") }),
-    ),
-    labelledInput("Time to live, such as 30s or 1h", { ...bindInput("ttl"), placeholder: "none" }),
-    h(
-      "label",
-      { class: "check" },
-      h("input", { type: "checkbox", checked: form.isEphemeral, onchange: onEphemeralChange }),
-      `Delete the key when ${shortName(app.self, 24)} stops`,
-    ),
-    h(
-      "p",
-      { class: "actions" },
-      h("button", { class: "main", disabled: !app.connection.isOpen || form.isBusy }, "Write"),
-      button("Cancel", () => {
-        Object.assign(form, { isOpen: false, error: null });
-        app.redraw();
-      }),
-    ),
-    renderError(form.error),
-  );
 }

@@ -1,6 +1,6 @@
 /** Implements the Overview screen, which says what is wrong, where, since when, and what to do about it. */
 
-import { describeChanges, recentChanges } from "../changes.js";
+import { describeChanges, describeSharedWrites, recentChanges } from "../changes.js";
 import { renderClusterCircle, renderNodeAndSeed } from "../circle.js";
 import { button, copyButton, definitionList, renderHeadline } from "../components.js";
 import { h } from "../dom.js";
@@ -31,7 +31,12 @@ export function requiredFeeds(app) {
   const isAnyNodeSilent = [...state.snapshot.nodes.values()].some(
     (node) => node.state === "unreachable" || members.get(node.name)?.answers === false,
   );
-  return ["views", ...(isAnyNodeSilent ? ["evidence"] : []), ...(firstFailingService(app) ? ["checks"] : [])];
+  return [
+    "views",
+    ...(isAnyNodeSilent ? ["evidence"] : []),
+    ...(firstFailingService(app) ? ["checks"] : []),
+    ...(app.status?.shared ? ["shared"] : []),
+  ];
 }
 
 /**
@@ -61,7 +66,7 @@ export function render(app) {
         : null,
       verdict.adviceRows.length ? definitionList(verdict.adviceRows) : null,
       verdict.isHealthy ? null : notice,
-      verdict.isHealthy && !isAlone ? renderRecentChanges(app) : null,
+      verdict.isHealthy && (!isAlone || app.shared.keys?.length) ? renderRecentChanges(app) : null,
       verdict.note ? h("div", { key: "note", class: "muted note" }, verdict.note) : null,
       verdict.actions.length
         ? h(
@@ -98,12 +103,23 @@ function renderAction(app, { label, href, copyText = "", onClick }, isPrimary) {
 }
 
 /**
+ * Returns the timeline's changes and the shared writes of the same period, newest first.
+ * @param {App} app
+ */
+function listChanges(app) {
+  const since = app.now - (app.route.params.span === "day" ? 24 : 1) * HOUR_MS;
+  return [...describeChanges(recentChanges(app)), ...describeSharedWrites(app.shared.keys ?? [], since)].sort(
+    (a, b) => b.at - a.at,
+  );
+}
+
+/**
  * Renders the latest changes, which are shown while the cluster is healthy.
  * @param {App} app
  */
 function renderRecentChanges(app) {
   const { now, route } = app;
-  const changes = describeChanges(recentChanges(app));
+  const changes = listChanges(app);
   if (!changes.length || route.params.past) return null;
   return [
     h(
@@ -127,12 +143,10 @@ function footerText(app) {
   if (state.snapshot.nodes.size < 2) return "This page updates automatically when another node joins.";
   const hoveredTime = uiState.timelineChart?.hoveredTime ?? null;
   const nearbyChanges =
-    hoveredTime === null
-      ? []
-      : describeChanges(recentChanges(app)).filter((change) => Math.abs(change.at - hoveredTime) <= SAME_EVENT_WINDOW_MS);
+    hoveredTime === null ? [] : listChanges(app).filter((change) => Math.abs(change.at - hoveredTime) <= SAME_EVENT_WINDOW_MS);
   if (nearbyChanges.length)
     return nearbyChanges.slice(0, 4).map((change) => [h("strong", null, formatTime(change.at, now)), ` ${change.text}. `]);
-  return "Each ring is one write, and closes when every node has confirmed that write. Dots mean that a node may or may not have it. Newer writes are further out, and larger writes are thicker. In the timeline, coloured blocks mark problems.";
+  return "Each ring is one write to a node's own keys, and closes when every node has confirmed that write. Dots mean that a node may or may not have it. Newer writes are further out, and larger writes are thicker. In the timeline, coloured blocks mark problems.";
 }
 
 /**
@@ -160,7 +174,7 @@ function renderTimelineOptions({ timeline, now, route: { params } }) {
  */
 function renderChangeList(app) {
   const { now } = app;
-  const changes = describeChanges(recentChanges(app));
+  const changes = listChanges(app);
   return h(
     "section",
     { key: "list", class: "change-list" },

@@ -166,7 +166,7 @@ function renderTraceForm(app, uiState) {
   const onSubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
     runRequest(app, uiState, async () => {
-      const path = `v1/trace/${encodeURIComponent(uiState.key || "trace")}`;
+      const path = `v1/trace/${encodeURIComponent(uiState.key.trim() || "trace")}`;
       uiState.trace = await (uiState.value ? app.mutate("POST", path, uiState.value) : app.mutate("POST", `${path}?again=true`));
       uiState.animationStart = performance.now();
     });

@@ -1,6 +1,6 @@
 /** Defines the columns of the table of keys. */
 
-import { formatNumber, formatRoughDuration, shortName, truncate } from "../format.js";
+import { formatKey, formatNumber, formatRoughDuration, shortName, truncate } from "../format.js";
 import { formatTimeLeft, writtenAt } from "../key-metadata.js";
 import { formatTimestamp } from "./timestamps.js";
 
@@ -32,7 +32,7 @@ function formatWriteTime(row, timeContext) {
  * @type {(timeContext: import("./timestamps.js").TimeContext) => import("./columns.js").Column<KeyRow>[]}
  */
 export const keyColumns = (timeContext) => [
-  { id: "key", title: "Key", text: (row) => row.key },
+  { id: "key", title: "Key", text: (row) => formatKey(row.key), searchText: (row) => `${row.key}\n${formatKey(row.key)}` },
   { id: "owner", title: "Node", text: (row) => shortName(row.owner), searchText: (row) => row.owner },
   {
     id: "value",
@@ -74,7 +74,7 @@ export const keyColumns = (timeContext) => [
  * @type {(now: number) => import("./columns.js").Column<import("../endpoints.js").SharedKey>[]}
  */
 export const sharedKeyColumns = (now) => [
-  { id: "key", title: "Key", text: (row) => row.key },
+  { id: "key", title: "Key", text: (row) => formatKey(row.key), searchText: (row) => `${row.key}\n${formatKey(row.key)}` },
   { id: "value", title: "Value", text: (row) => truncate(row.value ?? "(binary)", 80), searchText: (row) => row.value ?? "" },
   { id: "writer", title: "Writer", text: (row) => row.writer },
   {

@@ -6,7 +6,7 @@
 import { groupByService } from "../cluster.js";
 import { serviceUrl, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { formatDuration, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { formatDuration, formatKey, formatNumber, pluralise, shortName, truncate } from "../format.js";
 import { formatExpiry, metadataLookup, refreshMetadata, writtenAt } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { compareNaturally } from "./columns.js";
@@ -93,7 +93,11 @@ export function renderNodeKeys(app, node) {
       h(
         "td",
         null,
-        h("a", { class: "name", href: routeUrl("keys", "", { find: `${node.name} ${entry.key}` }) }, truncate(entry.key, 40)),
+        h(
+          "a",
+          { class: "name", href: routeUrl("keys", "", { find: `${node.name} ${entry.key}` }) },
+          truncate(formatKey(entry.key), 40),
+        ),
       ),
       h("td", null, entry.isBinary ? "(binary)" : truncate(entry.text, 40)),
       isNarrowScreen(app) ? null : h("td", { class: "number" }, formatNumber(entry.version)),

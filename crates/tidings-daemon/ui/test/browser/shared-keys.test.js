@@ -10,6 +10,7 @@ import {
   launchBrowser,
   openScreen,
   servePage,
+  waitForHeadline,
   waitForText,
 } from "../harness.js";
 import { createMockAgent } from "../mock-agent.js";
@@ -71,6 +72,7 @@ test("an edit survives refreshes and errors, and keeps the key's flags", async (
   await section.locator("form").getByRole("alert").waitFor();
   shared.status.ready = true;
   await button("Write").click();
+  await button("Overwrite").click();
   await section.getByRole("cell", { name: "blue" }).waitFor();
   await section.getByText("may be stale").waitFor({ state: "detached" });
   assert.equal(shared.keys.get("color")?.flags, 42);
@@ -87,15 +89,70 @@ test("keys that are not known yet never look like an empty list", async () => {
   assert.doesNotMatch(await section.innerText(), /0 shared keys/);
 });
 
-test("a key that the form would corrupt can be deleted but not edited", async () => {
-  const keys = { binary: { value_base64: "/wA=" }, crlf: { value: "a\r\nb" }, flags: { value: "a", flags: 2 ** 53 } };
-  const { section, button } = await openSharedKeys(keys);
-  for (const name of Object.keys(keys)) {
-    await button(name).click();
-    await section.getByRole("button", { name, expanded: true }).waitFor();
-    assert.equal(await button("Delete…").count(), 1, name);
-    assert.equal(await button("Edit").count(), 0, name);
-  }
+test("a binary value can be deleted but not edited", async () => {
+  const { button } = await openSharedKeys({ binary: { value_base64: "/wA=" } });
+  await button("binary").click();
+  await button("Delete…").waitFor();
+  assert.equal(await button("Edit").count(), 0);
+});
+
+test("a store that was never written is explained, and does not replace known keys", async () => {
+  const { shared, page, section, button } = await openSharedKeys({});
+  await waitForText(page, "normal in a new cluster");
+  assert.equal(await section.locator(".warn").count(), 0);
+  shared.set("color", { value: "green" });
+  await waitForText(page, "1 shared key.");
+  shared.behaviour.unusableMap = "the saved map is damaged";
+  shared.lose();
+  await waitForText(page, "1 last known shared key.");
+  await waitForText(page, "The saved map is damaged.");
+  shared.behaviour.hint = "api-1 owns a key of that name";
+  await button("color").click();
+  assert.equal(await section.locator("pre").textContent(), "green");
+  await button("Delete…").click();
+  await button("Delete").click();
+  await waitForText(page, "Nothing was deleted, because the agent has never seen “color”.");
+  await waitForText(page, "api-1 owns a key of that name.");
+  shared.set("size", { value: "9" });
+  await button("size").waitFor();
+  assert.doesNotMatch(await section.innerText(), /last known|lost|green/);
+});
+
+test("a change during the token prompt is not overwritten", async () => {
+  const { shared, page, button } = await openSharedKeys({ color: { value: "green" } });
+  shared.behaviour.token = "secret";
+  await button("color").click();
+  await button("Edit").click();
+  await button("Write").click();
+  await page.getByLabel("Token", { exact: true }).fill("secret");
+  shared.set("color", { value: "red" });
+  await page.keyboard.press("Enter");
+  await button("Overwrite").waitFor();
+  assert.equal(shared.keys.get("color")?.value, "red");
+});
+
+test("the search count includes shared keys", async () => {
+  const { page } = await openSharedKeys({ "flags/a": { value: "1" }, "flags/b": { value: "1" }, other: { value: "1" } });
+  await page.getByRole("searchbox").fill("flags/");
+  await waitForHeadline(page, /^2 of 33 keys/);
+});
+
+test("the Overview lists recent shared writes, with an import as one change", async () => {
+  const write = (/** @type {number} */ minutesAgo) => ({
+    value: "1",
+    written_at: new Date(Date.now() - minutesAgo * 60_000).toISOString(),
+  });
+  const { shared, handleRequest } = createMockAgent({ nodes: 3, sharedKeys: { old: write(90), color: write(2) } });
+  const page = await openScreen(chromium, await servePage(handleRequest));
+  await waitForText(page, "“color”");
+  for (let i = 0; i < 300; i++) shared.set(`k${i}`, write(1));
+  shared.set("size", { ...write(0.99), writer: "web-1" });
+  await waitForText(page, "“size”");
+  assert.deepEqual(await page.locator(".recent-changes dd").allTextContents(), [
+    "web-1 wrote the shared key “size”",
+    "api-1 wrote 300 shared keys",
+    "api-1 wrote the shared key “color”",
+  ]);
 });
 
 test("a read-only agent offers no editing, and an agent without shared keys has no section", async () => {

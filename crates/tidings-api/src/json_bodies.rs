@@ -343,6 +343,9 @@ pub struct WriteReceiptBody {
     /// Why the write is probably a mistake, for example because a service key has invalid JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Present if a shared key has the same name, and may have been meant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
 }
 
 /// The state of one node: its keys, and how strongly the failure detector suspects that the node has failed.

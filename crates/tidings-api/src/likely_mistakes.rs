@@ -9,13 +9,21 @@ use std::time::Duration;
 use tidings::services::Registration;
 
 use crate::instance_address::InstanceDefinitionError;
-use crate::text_format::escape_for_terminal;
+use crate::text_format::{escape_for_terminal, shell_quote};
 use crate::user_input::parse_duration;
 
 /// The distance from each printable ASCII character to its full-width form in Unicode.
 const FULL_WIDTH_OFFSET: u32 = 0xfee0;
 /// The maximum length of a quoted JSON error, which may contain a whole value.
 const MAX_CAUSE_CHARS: usize = 200;
+
+/// Points to the shared key `name`, and to the subcommand of `tidings shared` that the user may have meant.
+pub fn describe_shared_namesake(name: &str, command: &str) -> String {
+    let name = shell_quote(name);
+    format!(
+        "there is a separate shared key of the same name: to use that one, write `tidings shared {command} {name}`"
+    )
+}
 
 /// Describes the first character in `text` that is invisible or only looks like ASCII. Such characters come
 /// from Chinese and Japanese keyboards, and from text that was copied from a web page.

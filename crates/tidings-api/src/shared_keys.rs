@@ -39,6 +39,50 @@ pub struct SharedListBody {
     /// Why the keys may be out of date. Absent normally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Present if this agent has never seen any shared key, so that the store is either new or lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_written: bool,
+    /// Present if the agent's disk has a map that it cannot use, so that this list is no reliable backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unusable_map: Option<String>,
+    /// Why the list may not be what the reader expects. Absent normally.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+}
+
+/// Shared keys to set in one step. A list of shared keys has this form too.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedImportBody {
+    /// The keys. If a name occurs twice, its last value counts.
+    pub keys: Vec<ImportedKeyBody>,
+}
+
+/// One key of an import.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ImportedKeyBody {
+    /// The name of the key.
+    pub key: String,
+    #[serde(flatten)]
+    #[schemars(with = "ValueBody")]
+    pub value: Option<ValueBody>,
+    /// A number to store with the value.
+    #[serde(default)]
+    pub flags: u64,
+}
+
+/// The result of an import.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SharedImportResultBody {
+    /// The number of keys that were set.
+    pub imported: usize,
+    /// Whether another node keeps each of them.
+    pub confirmed: bool,
+    /// Present with the status 202, which means that the wait for a confirmation timed out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Why the import may be a mistake. Absent normally.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
 }
 
 /// The result of setting or deleting a shared key.
@@ -46,13 +90,16 @@ pub struct SharedListBody {
 pub struct SharedWriteBody {
     /// The name of the key.
     pub key: String,
-    /// The stamp of the write, or null after deleting a name that was never set.
+    /// The stamp of the write, or null after deleting a name that this agent has never seen.
     pub stamp: Option<u64>,
-    /// Whether another node keeps the write. It is false if the cluster has no other node that could.
+    /// Whether another node keeps the write. It is false if no other node could, or if nothing was written.
     pub confirmed: bool,
     /// Present with the status 202, which means that the wait for a confirmation timed out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Why the write may be a mistake, for example because a node owns a key of the same name. Absent normally.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
 }
 
 /// The state of the shared keys at one node.
@@ -93,6 +140,20 @@ impl From<&SharedRecord> for SharedKeyBody {
             flags: Some(record.flags()).filter(|flags| *flags != 0),
             warning: None,
         }
+    }
+}
+
+impl SharedImportBody {
+    /// Returns the name, value and flags of each key, or describes the first invalid one.
+    pub fn decode(&self) -> Result<Vec<(String, Value, u64)>, String> {
+        let decode_key = |ImportedKeyBody { key, value, flags }: &ImportedKeyBody| {
+            let value = value.as_ref().and_then(|value| value.to_bytes().ok());
+            let value = value
+                .ok_or_else(|| format!("{key:?} needs a string in `value`, or base64 in `value_base64`"))?;
+            SharedRecord::validate(key, &value).map_err(|error| format!("{key:?}: {error}"))?;
+            Ok((key.clone(), value.into(), *flags))
+        };
+        self.keys.iter().map(decode_key).collect()
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) fn watch_shared_keys(
     client: &AgentClient,
     print: impl FnMut(&str) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let source = SharedSource { path, index: 0.into() };
+    let source = SharedSource::new(path);
     match command {
         Some(command) => run(command, client, &source),
         None => follow("show the shared keys", client, &source, print),

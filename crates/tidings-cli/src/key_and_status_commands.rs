@@ -176,9 +176,7 @@ pub fn run_set(
     if let Some(warning) = describe_ignored_service_key(key, &value) {
         print_warning(&warning);
     }
-    output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
-        Ok(format_write_receipt(&receipt, "set"))
-    })
+    print_write_receipt(client_args, &body, "set")
 }
 
 /// Runs `tidings delete`, which deletes a key.
@@ -198,9 +196,7 @@ pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -
         }
         error
     })?;
-    output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
-        Ok(format_write_receipt(&receipt, "deleted"))
-    })
+    print_write_receipt(client_args, &body, "deleted")
 }
 
 /// Runs `tidings status`, which prints the health of the agent's node. If `check` is true, any problem of the
@@ -456,6 +452,15 @@ fn format_traffic(traffic: &TrafficBody) -> String {
     format!(
         "{datagrams} UDP datagrams ({datagram_bytes} bytes) · {streams} TCP streams ({stream_bytes} bytes)"
     )
+}
+
+fn print_write_receipt(client_args: &ClientArgs, body: &str, verb: &str) -> Result<(), CliError> {
+    if let Some(hint) = output::parse_response::<WriteReceiptBody>(body)?.hint {
+        print_warning(&hint);
+    }
+    output::print_object(client_args.output_args.output, body, |receipt| {
+        Ok(format_write_receipt(&receipt, verb))
+    })
 }
 
 fn format_write_receipt(receipt: &WriteReceiptBody, verb: &str) -> String {

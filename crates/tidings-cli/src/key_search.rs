@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidings::NodeName;
 use tidings_api::error::CliError;
 use tidings_api::json_bodies::{MemberBody, MemberStateBody, NodeStateBody, StatusBody};
-use tidings_api::likely_mistakes::print_warning;
+use tidings_api::likely_mistakes::{describe_shared_namesake, print_warning};
 use tidings_api::text_format::{format_truncated_list, is_short_hostname_of, shell_quote};
 
 use crate::client::{AgentClient, RequestError, expand_short_name, percent_encode};
@@ -93,9 +93,16 @@ pub(crate) fn explain_missing_key(client: &AgentClient, key: &str, mut error: Re
             .or_else(|| suggest_separate_owner(client, key))
             .or_else(|| suggest_listing(key))
     {
-        problem.fix = fix;
+        let points_to_shared_key = problem.fix == describe_shared_namesake(key, "get");
+        problem.fix = if points_to_shared_key { format!("{}; {fix}", problem.fix) } else { fix };
     }
     error
+}
+
+/// Points to the shared key `name` if it exists. Errors are ignored, because this is only for a hint.
+pub(crate) fn shared_key_hint(client: &AgentClient, name: &str) -> Option<String> {
+    client.get(&format!("/v1/shared/{}", percent_encode(name))).ok()?;
+    Some(describe_shared_namesake(name, "watch"))
 }
 
 /// Improves the error of `tidings state NODE` if the unknown node `name` is really a key.

@@ -1,16 +1,17 @@
 //! Implements `tidings shared`, which reads and writes the keys that belong to the cluster.
 
 mod import;
+mod import_file;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::print_warning;
 use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
-use tidings_api::text_format::escape_for_terminal;
+use tidings_api::text_format::{escape_for_terminal, shell_quote};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, percent_encode};
 use crate::exec_handler;
@@ -60,9 +61,10 @@ pub enum SharedCommand {
     },
     /// Print shared keys as JSON, for `tidings shared import`
     Export(PrefixArgs),
-    /// Write all keys of an export again. Other keys stay as they are
+    /// Write all keys of an export in one step, or none of them. Other keys stay as they are
     Import {
-        /// The output of `tidings shared export`, `-` for stdin, or a `shared-` directory from a data directory
+        /// The output of `tidings shared export` or `consul kv export`, `-` for stdin, or a `shared-` directory from a
+        /// data directory
         file: PathBuf,
         #[command(flatten)]
         args: SharedWriteArgs,
@@ -91,15 +93,16 @@ pub struct PrefixArgs {
 pub fn run(command: SharedCommand) -> Result<(), CliError> {
     match command {
         SharedCommand::Set { key, value, args } => {
+            warn_if_value_names_file(&key, &value);
             let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
-            args.report("set", args.client()?.put(&args.path(&key), &value, None))
+            args.report("set", args.client()?.put(&write_path(&key, args.wait), &value, None))
         }
         SharedCommand::Delete { key, args } => {
-            args.report("deleted", args.client()?.delete(&args.path(&key), None))
+            args.report("deleted", args.client()?.delete(&write_path(&key, args.wait), None))
         }
         SharedCommand::Get { key, client_args } => get(&key, &client_args),
-        SharedCommand::List(args) => list(&args, args.client_args.output_args.output),
-        SharedCommand::Export(args) => list(&args, OutputFormat::Json),
+        SharedCommand::List(args) => list(&args),
+        SharedCommand::Export(args) => export(&args),
         SharedCommand::Watch { exec, args } => watch(exec.as_deref(), &args),
         SharedCommand::Import { file, args } => import::run(&file, &args),
     }
@@ -110,21 +113,18 @@ impl SharedWriteArgs {
         AgentClient::new(&self.client_args, self.wait + REQUEST_TIMEOUT)
     }
 
-    fn path(&self, key: &str) -> String {
-        format!("/v1/shared/{}?wait={}ms", percent_encode(key), self.wait.as_millis())
-    }
-
     fn report(&self, verb: &str, response: Result<String, RequestError>) -> Result<(), CliError> {
         let body = response.map_err(explain_error)?;
         output::print_object(self.client_args.output_args.output, &body, |write: SharedWriteBody| {
             let key = escape_for_terminal(&write.key);
             Ok(match write.stamp {
-                None => format!("there is no shared key {key}, so nothing was deleted"),
+                None => format!("this agent knows no shared key {key}, so nothing was deleted"),
                 Some(_) if write.confirmed => format!("{verb} {key}"),
                 Some(_) => format!("{verb} {key}, so far only on this node"),
             })
         })?;
-        require_confirmation(&body)
+        let SharedWriteBody { warning, hint, .. } = output::parse_response(&body)?;
+        finish_write(warning, hint.as_deref())
     }
 }
 
@@ -132,10 +132,39 @@ impl PrefixArgs {
     fn path(&self) -> String {
         format!("/v1/shared?prefix={}", percent_encode(self.prefix.as_deref().unwrap_or_default()))
     }
+
+    /// Returns the agent's response and the list in it, and prints its warnings.
+    fn fetch(&self) -> Result<(String, SharedListBody), CliError> {
+        let body = new_client(&self.client_args)?.get(&self.path()).map_err(explain_error)?;
+        let list: SharedListBody = output::parse_response(&body)?;
+        for warning in list.warning.iter().chain(list.hint.iter().filter(|_| list.unusable_map.is_none())) {
+            print_warning(warning);
+        }
+        Ok((body, list))
+    }
 }
 
-fn require_confirmation(body: &str) -> Result<(), CliError> {
-    let Some(warning) = output::parse_response::<SharedWriteBody>(body)?.warning else { return Ok(()) };
+fn write_path(key: &str, wait: Duration) -> String {
+    format!("/v1/shared/{}?wait={}ms", percent_encode(key), wait.as_millis())
+}
+
+/// Warns about `@FILE`, which makes `consul kv put` read that file.
+fn warn_if_value_names_file(key: &str, value: &str) {
+    let is_file = |name: &&str| Path::new(name).is_file() || Path::new(name).extension().is_some();
+    if let Some(file) = value.strip_prefix('@').filter(is_file) {
+        let command = format!("tidings shared set {} - <{}", shell_quote(key), shell_quote(file));
+        print_warning(&format!(
+            "the value is the text {value:?}: to store a file's content, run `{command}`"
+        ));
+    }
+}
+
+/// Prints the `hint` of a write's response, and fails if its `warning` says that the write is unconfirmed.
+fn finish_write(warning: Option<String>, hint: Option<&str>) -> Result<(), CliError> {
+    if let Some(hint) = hint {
+        print_warning(hint);
+    }
+    let Some(warning) = warning else { return Ok(()) };
     Err(CliError::new(
         ExitKind::TimedOut,
         warning,
@@ -172,13 +201,26 @@ fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     }
 }
 
-fn list(args: &PrefixArgs, format: OutputFormat) -> Result<(), CliError> {
-    let body = new_client(&args.client_args)?.get(&args.path()).map_err(explain_error)?;
-    let SharedListBody { keys, warning, .. } = output::parse_response(&body)?;
-    if let Some(warning) = &warning {
-        print_warning(warning);
+fn export(args: &PrefixArgs) -> Result<(), CliError> {
+    let (body, list) = args.fetch()?;
+    if let Some(reason) = list.unusable_map {
+        let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
+        return Err(CliError::new(ExitKind::Failed, format!("the export may lack keys: {reason}"), fix));
     }
-    match format {
+    if let Some(prefix) = args.prefix.as_ref().filter(|prefix| !prefix.is_empty() && list.keys.is_empty()) {
+        print_warning(&format!(
+            "no shared key begins with the prefix {prefix:?}: to write a file, run `tidings shared export >FILE`"
+        ));
+    }
+    output::print_line(&body)
+}
+
+fn list(args: &PrefixArgs) -> Result<(), CliError> {
+    let (body, SharedListBody { keys, unusable_map, .. }) = args.fetch()?;
+    if let Some(reason) = unusable_map {
+        print_warning(&reason);
+    }
+    match args.client_args.output_args.output {
         OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_keys(&keys)),
         OutputFormat::Json => output::print_line(&body),
         OutputFormat::Jsonl => {
@@ -207,7 +249,8 @@ fn watch(exec: Option<&str>, args: &PrefixArgs) -> Result<(), CliError> {
         }
         let mut previous = std::mem::take(&mut known);
         for entry in output::parse_response::<SharedListBody>(body)?.keys {
-            if previous.remove(&entry.key).as_ref() != Some(&entry) {
+            let content = (entry.value.clone(), entry.flags);
+            if previous.remove(&entry.key).as_ref() != Some(&content) {
                 let SharedKeyBody { key, value, writer, written_at, .. } = &entry;
                 let key = escape_for_terminal(key);
                 output::print_line(&format!(
@@ -215,7 +258,7 @@ fn watch(exec: Option<&str>, args: &PrefixArgs) -> Result<(), CliError> {
                     format_value_preview(value)
                 ))?;
             }
-            known.insert(entry.key.clone(), entry);
+            known.insert(entry.key, content);
         }
         previous
             .keys()

@@ -11,12 +11,12 @@ use clap::Args;
 use serde::Serialize;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::json_bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
-use tidings_api::likely_mistakes::parse_duration_arg;
+use tidings_api::likely_mistakes::{parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_truncated_list};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
-use crate::output;
 use crate::shared_command::earlier_agent_error;
+use crate::{key_search, output};
 use own_instances::OwnInstancesCondition;
 
 mod own_instances;
@@ -133,7 +133,7 @@ impl FromStr for KeyCondition {
 /// Runs `tidings wait`. Polls the agent until all conditions hold, and fails if the timeout expires first.
 pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     let started_at = Instant::now();
-    let key_conditions = parse_key_conditions(args)?;
+    let key_conditions = parse_key_conditions(args).inspect_err(|_| warn_of_shared_keys(args))?;
     let client = AgentClient::new(&args.client_args, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
     let mut should_report_progress = io::stderr().is_terminal();
     let mut own_instances = OwnInstancesCondition::default();
@@ -156,7 +156,7 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
                 if all_met || is_timed_out {
                     let outcome =
                         WaitOutcome { met: all_met, after_ms: started_at.elapsed().as_millis(), conditions };
-                    return report_outcome(&outcome, args);
+                    return report_outcome(&outcome, args).inspect_err(|_| warn_of_shared_keys(args));
                 }
                 if should_report_progress && started_at.elapsed() >= PROGRESS_MESSAGE_DELAY {
                     // The message is best effort, because stderr may be closed.
@@ -182,6 +182,18 @@ fn evaluate_shared_keys(client: &AgentClient) -> Result<ConditionResult, CliErro
         nodes => format!("shared keys expected from {}", format_truncated_list(nodes, 5)),
     };
     Ok(ConditionResult { asked, holds: shared.ready, found })
+}
+
+/// Warns of each `--key` that names a shared key, with or without its first segment, which stands for the owner.
+fn warn_of_shared_keys(args: &WaitArgs) {
+    let Ok(client) = AgentClient::new(&args.client_args, MIN_REQUEST_TIMEOUT) else { return };
+    for KeyCondition { key, .. } in args.keys.iter().filter_map(|text| format!("@self/{text}").parse().ok()) {
+        let without_owner = key.split_once('/').map(|(_, name)| name).filter(|_| args.owner.is_none());
+        let mut names = [key.as_str()].into_iter().chain(without_owner);
+        if let Some(hint) = names.find_map(|name| key_search::shared_key_hint(&client, name)) {
+            print_warning(&format!("--key waits for a node's own key, and {hint}"));
+        }
+    }
 }
 
 fn parse_key_conditions(args: &WaitArgs) -> Result<Vec<KeyCondition>, CliError> {

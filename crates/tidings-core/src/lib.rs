@@ -100,7 +100,7 @@ pub use gossiper::{Gossiper, Identity};
 #[doc(hidden)]
 pub use planted::{PlantedFault, plant};
 pub use programs::query::{ArrivalPath, NodeView, Query, QueryReply, TraceArrival};
-pub use programs::shared::{SharedError, SharedRecord, SharedStatus, SharedWriteState};
+pub use programs::shared::{SharedError, SharedRecord, SharedStatus, SharedUpdate, SharedWriteState};
 pub use programs::topic::{
     Delivery, Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, TopicReader,
 };

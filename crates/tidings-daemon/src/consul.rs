@@ -51,7 +51,7 @@ pub(crate) struct ConsulApi {
     /// Whether the shared keys are served under `kv/`.
     serves_kv: bool,
     reload_sender: mpsc::Sender<ReloadRequest>,
-    /// The warnings about registrations that are in the log already.
+    /// The warnings that are in the log already.
     logged_warnings: Mutex<BTreeSet<String>>,
 }
 

@@ -64,6 +64,7 @@ mod server;
 mod service_handlers;
 pub(crate) mod shared_access;
 mod shared_handlers;
+mod shared_hints;
 mod stall_timeouts;
 mod startup_gate;
 mod timeline_handler;

@@ -40,6 +40,8 @@ use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
 use crate::{cluster_queries, net, seeds};
 
+pub(crate) const DEFAULT_CLUSTER: &str = "tidings";
+
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).
 ///
 /// Only the name is required. To join a cluster, a node also needs [`seeds`](Self::seeds) or
@@ -117,7 +119,7 @@ pub struct Builder {
 
 impl Builder {
     pub(crate) fn new(name: String) -> Self {
-        let config = Config { crash_watch: true, ..Config::new("tidings") };
+        let config = Config { crash_watch: true, ..Config::new(DEFAULT_CLUSTER) };
         let mut description = NodeDescription::default();
         env!("CARGO_PKG_VERSION").clone_into(&mut description.release);
         description.level = cluster_queries::MIN_QUERY_FEATURE_LEVEL;

@@ -56,6 +56,7 @@ use crate::port_check::are_ports_closed;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::join_status::SeedWarningLogThrottle;
 use crate::seeds::{ContactPoints, ResolvedSeeds};
+use crate::shared::SharedLink;
 use crate::socket::{DatagramSocket, Sockets, StreamListener};
 use crate::status_builder::{DriverStateView, DriverStats};
 use crate::topics::Subscriptions;
@@ -327,7 +328,7 @@ impl Driver {
         self
     }
 
-    pub(crate) fn enable_shared_keys(&mut self, data_dir: Option<&Path>) -> watch::Receiver<()> {
+    pub(crate) fn enable_shared_keys(&mut self, data_dir: Option<&Path>) -> SharedLink {
         self.shared_keys.enable(&mut self.core, self.clock.now(), &mut self.stats, data_dir)
     }
 

@@ -50,6 +50,7 @@ use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
+use crate::shared::SharedLink;
 use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
@@ -152,7 +153,7 @@ struct SharedNode {
     events: broadcast::WeakSender<Arc<Event>>,
     runtime: NodeRuntime,
     /// `None` if the node only relays shared keys.
-    shared_key_changes: Option<AssertUnwindSafe<watch::Receiver<()>>>,
+    shared_link: Option<AssertUnwindSafe<SharedLink>>,
     load_reports: LoadReports,
     rate_limits: RateLimitRegistry,
     /// The snapshot of the cluster that the driver publishes for readers, initialised on first use.
@@ -217,7 +218,7 @@ impl Node {
         cluster: String,
         address: SharedAdvertisedAddress,
         commands: mpsc::Sender<Command>,
-        (events, shared_key_changes): (broadcast::WeakSender<Arc<Event>>, Option<watch::Receiver<()>>),
+        (events, shared_link): (broadcast::WeakSender<Arc<Event>>, Option<SharedLink>),
         runtime: NodeRuntime,
         (network, rng_seed): (Option<Network>, u64),
     ) -> Self {
@@ -229,7 +230,7 @@ impl Node {
             address,
             events,
             runtime,
-            shared_key_changes: shared_key_changes.map(AssertUnwindSafe),
+            shared_link: shared_link.map(AssertUnwindSafe),
             load_reports: LoadReports::default(),
             rate_limits: RateLimitRegistry::default(),
             live_snapshot: AssertUnwindSafe(OnceLock::new()),

@@ -21,16 +21,26 @@
 //! # }
 //! ```
 
+mod scope;
 pub(crate) mod store;
 pub(crate) mod warnings;
+pub(crate) mod watchers;
 
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidings_core::{Gossiper, SharedWriteState, Value};
+use tidings_core::{Gossiper, SharedWriteState, Time, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
+use tokio::sync::watch;
 
 #[doc(hidden)]
-pub use self::store::read_saved_records;
+pub use self::scope::SharedScope;
+#[doc(hidden)]
+pub use self::store::{SavedMap, read_saved_records};
+#[doc(hidden)]
+pub use self::warnings::default_cluster_warning;
+use self::watchers::{SharedWatchers, Subscription};
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
@@ -38,6 +48,10 @@ use crate::reader_as_stream::impl_into_stream;
 
 /// How long a read or a write waits for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A write that the driver runs on its core. It runs again if the node was not ready at first.
+pub(crate) type WriteFn = Arc<dyn Fn(&mut Gossiper, Time) -> WriteResult + Send + Sync>;
+pub(crate) type WriteResult = Result<Vec<SharedRecord>, SharedError>;
 
 /// A handle to the cluster's shared keys, from [`Node::shared`]. It keeps the node running.
 ///
@@ -47,6 +61,15 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub struct SharedKeys {
     node: Node,
+}
+
+/// What the handles get from the driver when the node starts.
+#[derive(Debug)]
+pub(crate) struct SharedLink {
+    /// Signals that the node's readiness, or the state of some write, may have changed.
+    pub(crate) progress: watch::Receiver<()>,
+    pub(crate) watchers: Weak<SharedWatchers>,
+    pub(crate) saved_map: SavedMap,
 }
 
 /// A write that has taken effect on this node, and is on its disk if it has one.
@@ -64,8 +87,12 @@ pub struct SharedWrite {
 pub struct SharedListing {
     /// The keys, sorted by name. Deleted ones are left out.
     pub records: Vec<SharedRecord>,
-    /// A number that rises whenever one of these keys changes. Each node counts for itself.
+    /// A number that rises whenever one of these keys changes. Each node counts for itself. Writing the same value and
+    /// flags again is no change.
     pub index: u64,
+    /// Whether the node has never seen any shared key, under any prefix. The cluster is then either new or has lost
+    /// its keys, so do not replace a configuration or a backup with this listing.
+    pub is_never_written: bool,
 }
 
 /// Follows the shared keys under a prefix. See [`SharedKeys::watch`].
@@ -103,47 +130,64 @@ impl SharedKeys {
         self.write(name, Some(value.into()), flags).await
     }
 
+    /// Sets several keys, each given by its name, value and [flags](SharedRecord::flags). Returns a write for each name.
+    ///
+    /// This node saves and applies all of them in one step, or none, even if the call is cancelled. That is no
+    /// transaction: other nodes can see a change of more than 64 KiB in pieces, and each key can lose to another write.
+    ///
+    /// # Errors
+    /// Fails like [`set`](Self::set) if any key is invalid, or if the keys together do not fit.
+    pub async fn set_all(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
+        let write = move |core: &mut Gossiper, now| {
+            let writes =
+                keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags));
+            core.write_shared_batch(now, writes)
+        };
+        Ok(self.apply(write).await?.into_iter().map(|record| self.new_write(Some(record))).collect())
+    }
+
     /// Deletes the shared key `name`, also if the map is full. Its name goes on counting towards the limit.
+    ///
+    /// If this node has never seen the name, the write has no [record](SharedWrite::record). A key of that name that
+    /// is still on its way from another node then stays.
     pub async fn delete(&self, name: &str) -> Result<SharedWrite, Error> {
         self.write(name, None, 0).await
     }
 
-    /// Deletes the keys whose names begin with `prefix`, one after another. The result includes earlier deletions,
-    /// because they may not be confirmed yet.
+    /// Deletes the keys whose names begin with `prefix`, in one step like [`set_all`](Self::set_all). The result
+    /// includes earlier deletions, because they may not be confirmed yet.
     pub async fn delete_prefix(&self, prefix: &str) -> Result<Vec<SharedWrite>, Error> {
+        let owned_prefix = prefix.to_owned();
+        let written = self.apply(move |core, now| core.delete_shared_prefix(now, &owned_prefix)).await?;
         let prefix = prefix.to_owned();
-        let records: Vec<_> = self.read(move |core| core.shared_records(&prefix).cloned().collect()).await?;
-        let mut writes = Vec::new();
-        for record in records {
-            writes.push(if record.is_deleted() {
-                SharedWrite { keys: self.clone(), record: Some(record), is_earlier_write: true }
-            } else {
-                self.delete(record.name()).await?
-            });
-        }
-        Ok(writes)
+        let read_tombstones = move |core: &Gossiper| {
+            core.shared_records(&prefix).filter(|record| record.is_deleted()).cloned().collect()
+        };
+        let mut tombstones: BTreeSet<_> = self.read(read_tombstones).await?;
+        tombstones.extend(written.iter().cloned());
+        let to_write = |record| {
+            let is_earlier_write = written.binary_search(&record).is_err();
+            SharedWrite { is_earlier_write, ..self.new_write(Some(record)) }
+        };
+        Ok(tombstones.into_iter().map(to_write).collect())
     }
 
     /// Returns the shared key `name`, or `None` if it does not exist.
     pub async fn get(&self, name: &str) -> Result<Option<SharedRecord>, Error> {
         SharedRecord::validate(name, b"")?;
-        let name = name.to_owned();
-        self.read(move |core| core.shared_record(&name).filter(|record| !record.is_deleted()).cloned()).await
+        Ok(self.list_scope(SharedScope::Key(name.to_owned())).await?.records.pop())
     }
 
     /// Returns the shared keys whose names begin with `prefix`.
     pub async fn list(&self, prefix: &str) -> Result<SharedListing, Error> {
-        let prefix = prefix.to_owned();
-        self.read(move |core| SharedListing::read(core, &prefix)).await
+        self.list_scope(SharedScope::Prefix(prefix.to_owned())).await
     }
 
     /// Lists keys at once, even if the node is not ready. Returns `None` unless the node has a map that is complete,
     /// or was when it was saved. This lets a program start with its last configuration while the cluster is away.
     pub async fn list_last_known(&self, prefix: &str) -> Result<Option<SharedListing>, Error> {
-        let prefix = prefix.to_owned();
-        let read = move |core: &Gossiper| {
-            core.shared_status()?.is_holder.then(|| SharedListing::read(core, &prefix))
-        };
+        let scope = SharedScope::Prefix(prefix.to_owned());
+        let read = move |core: &Gossiper| core.shared_status()?.is_holder.then(|| scope.read(core));
         self.node.inspect_state(move |view| read(view.core)).await
     }
 
@@ -160,14 +204,13 @@ impl SharedKeys {
 
     /// Waits until the [index](SharedListing::index) of `prefix` differs from `index`.
     pub async fn changed(&self, prefix: &str, index: u64) -> Result<(), Error> {
-        let prefix = prefix.to_owned();
-        self.wait_for(move |core| (core.shared_index(&prefix) != index).then_some(())).await
+        self.scope_changed(SharedScope::Prefix(prefix.to_owned()), index).await
     }
 
     /// Waits until this node has the write of `name` with the given [`stamp`](SharedRecord::stamp), or a later one.
     pub async fn wait_for_stamp(&self, name: &str, stamp: u64) -> Result<(), Error> {
         let name = name.to_owned();
-        self.wait_for(move |core| {
+        self.wait_in(&SharedScope::Key(name.clone()), move |core| {
             (core.shared_record(&name).map_or(0, SharedRecord::stamp) >= stamp).then_some(())
         })
         .await
@@ -178,6 +221,12 @@ impl SharedKeys {
         Ok(self.node.inspect_state(|view| view.core.shared_status()).await?.ok_or(SharedError::Disabled)?)
     }
 
+    /// Returns what the node found in its data directory when it started.
+    #[doc(hidden)]
+    pub fn saved_map(&self) -> Result<SavedMap, Error> {
+        Ok(self.node.shared_link()?.saved_map)
+    }
+
     /// Waits until this node's writes are confirmed, unless no peer takes part in the shared keys.
     pub(crate) async fn wait_for_confirmations(&self) -> Result<(), Error> {
         let is_settled = |status: SharedStatus| status.unconfirmed_writes == 0 || !status.has_peers;
@@ -185,11 +234,38 @@ impl SharedKeys {
     }
 
     async fn write(&self, name: &str, value: Option<Value>, flags: u64) -> Result<SharedWrite, Error> {
-        let build_command = |reply| Command::WriteShared(name.to_owned(), value.clone(), flags, reply);
-        let record = self.once_ready(|| self.node.call_driver(build_command)).await?;
-        let write = SharedWrite { keys: self.clone(), record, is_earlier_write: false };
-        write.wait_while(SharedWriteState::Saving).await?;
-        Ok(write)
+        let name = name.to_owned();
+        let write = move |core: &mut Gossiper, now| {
+            core.write_shared_batch(now, [(name.as_str(), value.as_deref(), flags)])
+        };
+        Ok(self.new_write(self.apply(write).await?.pop()))
+    }
+
+    /// Runs `write` as one command of the driver, and waits until its records are saved.
+    async fn apply(
+        &self,
+        write: impl Fn(&mut Gossiper, Time) -> WriteResult + Send + Sync + 'static,
+    ) -> Result<Vec<SharedRecord>, Error> {
+        let write: WriteFn = Arc::new(write);
+        let build_command = |reply| Command::WriteShared(Arc::clone(&write), reply);
+        let records = self.once_ready(|| self.node.call_driver(build_command)).await?;
+        self.wait_while(&records, SharedWriteState::Saving).await?;
+        Ok(records)
+    }
+
+    fn new_write(&self, record: Option<SharedRecord>) -> SharedWrite {
+        SharedWrite { keys: self.clone(), record, is_earlier_write: false }
+    }
+
+    /// Waits until none of `records` is in `state`. Fails if one could not be saved.
+    async fn wait_while(&self, records: &[SharedRecord], state: SharedWriteState) -> Result<(), Error> {
+        let records = Arc::<[_]>::from(records);
+        let check = move |core: &Gossiper| {
+            let is_any_in = |state| records.iter().any(|record| core.shared_write_state(record) == state);
+            (!is_any_in(state)).then(|| is_any_in(SharedWriteState::Failed))
+        };
+        let has_failed = self.wait_for(check).await?;
+        if has_failed { Err(SharedError::Disk.into()) } else { Ok(()) }
     }
 
     async fn read<T: Send + 'static>(
@@ -209,7 +285,7 @@ impl SharedKeys {
         F: Future<Output = Result<Result<T, SharedError>, Error>>,
     {
         match attempt().await? {
-            Err(SharedError::NotJoined | SharedError::NotReady { .. }) => {}
+            Err(SharedError::NotJoined | SharedError::NotReady { .. } | SharedError::Overgrown) => {}
             Err(SharedError::Founding) => {
                 self.wait_for(|core| (core.check_shared_ready() != Err(SharedError::Founding)).then_some(()))
                     .await?;
@@ -228,7 +304,24 @@ impl SharedKeys {
         &self,
         check: impl Fn(&Gossiper) -> Option<T> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let mut changes = self.node.shared_changes()?;
+        self.wait_on(&mut self.node.shared_link()?.progress.clone(), check).await
+    }
+
+    /// Like [`wait_for`](Self::wait_for), for a `check` that depends only on the keys in `scope`.
+    async fn wait_in<T: Send + 'static>(
+        &self,
+        scope: &SharedScope,
+        check: impl Fn(&Gossiper) -> Option<T> + Clone + Send + 'static,
+    ) -> Result<T, Error> {
+        let mut subscription = Subscription::new(&self.node.shared_link()?.watchers, scope)?;
+        self.wait_on(&mut subscription.changes, check).await
+    }
+
+    async fn wait_on<T: Send + 'static>(
+        &self,
+        changes: &mut watch::Receiver<()>,
+        check: impl Fn(&Gossiper) -> Option<T> + Clone + Send + 'static,
+    ) -> Result<T, Error> {
         loop {
             changes.mark_unchanged();
             let check = check.clone();
@@ -241,7 +334,7 @@ impl SharedKeys {
 }
 
 impl SharedWrite {
-    /// Returns what was written, or `None` after deleting a name that was never set.
+    /// Returns what was written, or `None` after deleting a name that this node has never seen.
     #[must_use]
     pub fn record(&self) -> Option<&SharedRecord> {
         self.record.as_ref()
@@ -250,28 +343,13 @@ impl SharedWrite {
     /// Waits until another node keeps this write, or a later one of the same key, on its disk if it has one.
     ///
     /// That never happens while the node is alone or cut off, so use a timeout. Cancelling does not undo the write.
+    /// A deletion without a [record](Self::record) has nothing to confirm, and returns at once.
     pub async fn confirmed(&self) -> Result<(), Error> {
-        if let Some(record) = self.record.clone().filter(|_| self.is_earlier_write) {
+        let Some(record) = self.record.clone() else { return Ok(()) };
+        if self.is_earlier_write {
             return self.keys.wait_for(move |core| core.is_shared_record_kept(&record).then_some(())).await;
         }
-        self.wait_while(SharedWriteState::Unconfirmed).await
-    }
-
-    async fn wait_while(&self, state: SharedWriteState) -> Result<(), Error> {
-        let Some(record) = self.record.clone() else { return Ok(()) };
-        let next_state =
-            move |core: &Gossiper| Some(core.shared_write_state(&record)).filter(|next| *next != state);
-        if self.keys.wait_for(next_state).await? == SharedWriteState::Failed {
-            return Err(SharedError::Disk.into());
-        }
-        Ok(())
-    }
-}
-
-impl SharedListing {
-    fn read(core: &Gossiper, prefix: &str) -> Self {
-        let records = core.shared_records(prefix).filter(|record| !record.is_deleted()).cloned().collect();
-        Self { records, index: core.shared_index(prefix) }
+        self.keys.wait_while(&[record], SharedWriteState::Unconfirmed).await
     }
 }
 
@@ -282,13 +360,11 @@ impl SharedWatch {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<SharedListing> {
-        let prefix = self.prefix.clone();
-        let index = self.index;
-        let read_if_changed = move |core: &Gossiper| {
-            let has_changed = core.check_shared_ready().is_ok() && core.shared_index(&prefix) != index;
-            has_changed.then(|| SharedListing::read(core, &prefix))
-        };
-        let listing = self.keys.wait_for(read_if_changed).await.ok()?;
+        self.keys.changed(&self.prefix, self.index).await.ok()?;
+        let scope = SharedScope::Prefix(self.prefix.clone());
+        let read_if_ready =
+            move |core: &Gossiper| core.check_shared_ready().is_ok().then(|| scope.read(core));
+        let listing = self.keys.wait_for(read_if_ready).await.ok()?;
         self.index = listing.index;
         Some(listing)
     }

@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Starts agents from the executable `program`.
-    pub(crate) fn start_tidings(program: &str) -> Self {
+    pub(crate) fn start_tidings(program: &str, serves_kv: bool) -> Self {
         let mut cluster = Self::new();
         let mut seed_flags = Vec::new();
         for name in NODES {
@@ -89,6 +89,9 @@ impl Cluster {
             command.env_clear().env("TIDINGS_LOG", "error");
             command.args(["agent", "--name", name, "--hold=0s", "--patience=30"]).args(&seed_flags);
             command.args(["--listen=127.0.0.1:0", "--api=127.0.0.1:0", "--consul=127.0.0.1:0"]);
+            if serves_kv {
+                command.args(["--consul-kv=on", "--data-dir"]).arg(cluster.directory.path().join(name));
+            }
             let process = Process::spawn_reading(&mut command);
             let ready = process.next_json();
             cluster.processes.push(process);
@@ -155,17 +158,41 @@ impl Cluster {
         self.try_send(request).unwrap_or_else(|error| panic!("{request}: {error}"))
     }
 
+    /// Sends a request for `path` below `kv/`, exactly as it is written. Also returns the response's index.
+    pub(crate) fn send_kv(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> (Response, Option<u64>) {
+        let url = format!("http://{}/v1/kv/{path}", self.addresses[node]);
+        let result = match method {
+            "GET" => self.client.get(url).call(),
+            "PUT" => self.client.put(url).config().max_redirects(0).build().send(body),
+            _ => self.client.delete(url).config().max_redirects(0).build().call(),
+        };
+        let response = result.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+        let index =
+            response.headers().get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
+        (read_response(response).expect("a body"), index)
+    }
+
     fn try_send(&self, request: &Request) -> Result<Response, ureq::Error> {
         let url = format!("http://{}{}", self.addresses[request.node], request.path());
         let params = request.params.iter().cloned();
-        let mut response = if request.is_write {
+        let response = if request.is_write {
             let body = request.body.as_ref().map(Value::to_string).unwrap_or_default();
             self.client.put(url).query_pairs(params).send(body)?
         } else {
             self.client.get(url).query_pairs(params).call()?
         };
-        let text = response.body_mut().read_to_string()?;
-        let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
-        Ok(Response { status: response.status().as_u16(), body })
+        read_response(response)
     }
+}
+
+fn read_response(mut response: ureq::http::Response<ureq::Body>) -> Result<Response, ureq::Error> {
+    let text = response.body_mut().read_to_string()?;
+    let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
+    Ok(Response { status: response.status().as_u16(), body })
 }

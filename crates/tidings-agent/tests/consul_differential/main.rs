@@ -11,6 +11,7 @@
 mod cluster;
 mod comparison;
 mod generator;
+mod kv;
 #[allow(dead_code, reason = "shared with the `it` tests, which use all of it")]
 #[path = "../it/harness/process.rs"]
 mod process;
@@ -30,6 +31,11 @@ struct Clusters {
 }
 
 impl Clusters {
+    fn start(serves_kv: bool) -> Self {
+        let agent = std::env::var("AGENT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_tidings").to_owned());
+        Self { consul: Cluster::start_consul(), tidings: Cluster::start_tidings(&agent, serves_kv) }
+    }
+
     /// Sends `requests` to both clusters, starting from an empty catalogue. Returns the differences, each
     /// with the index of the request that showed it.
     fn run(&mut self, requests: &[Request]) -> Vec<(usize, Difference)> {
@@ -78,8 +84,7 @@ fn seeds() -> Range<u64> {
 #[test]
 #[ignore = "needs Consul"]
 fn agents_respond_as_consul_does() {
-    let agent = std::env::var("AGENT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_tidings").to_owned());
-    let mut clusters = Clusters { consul: Cluster::start_consul(), tidings: Cluster::start_tidings(&agent) };
+    let mut clusters = Clusters::start(false);
     let mut kinds = BTreeSet::new();
     for seed in seeds() {
         let requests = generator::generate_sequence(seed);

@@ -21,7 +21,7 @@ pub(crate) struct Request {
     pub(crate) body: Option<Value>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct Response {
     pub(crate) status: u16,
     /// The parsed body, or a string if the body is not JSON.

@@ -63,6 +63,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         &["api-1"],
         "until tidings query load --wait 1m | grep '^1 reply'; do :; done",
     ),
+    ("docs/shared-keys.md", "", &MACHINE_NAMES, "export TIDINGS_CLUSTER=shop-production"),
     ("docs/shared-keys.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/shared-keys.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/monitoring.md", "", &["api-1"], START_SINGLE_AGENT),

@@ -1,5 +1,9 @@
 //! `tidings shared` and `/v1/shared`.
 
+mod hints;
+pub(crate) mod import;
+mod lost_store;
+
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -108,7 +112,9 @@ fn agent_that_is_ready_alone_serves_only_saved_keys() {
     let output = agent.run_cli(&["shared", "get", "color"]);
     assert!(output.stdout == "red" && output.stderr.contains("possibly stale"), "{}", output.stderr);
     assert_eq!(agent.run_cli(&["wait", "--shared", "--timeout", "0s"]).exit_code, Some(4));
-    agent.request("PUT", "/v1/shared/color", b"blue").assert_problem_json(503, "shared-unknown");
+    let refusal = agent.request("PUT", "/v1/shared/color", b"blue");
+    assert!(refusal.body.contains("take them out of its seeds"), "{}", refusal.body);
+    refusal.assert_problem_json(503, "shared-unknown");
     Agent::start("bob", &args[2..])
         .request("GET", "/v1/shared", b"")
         .assert_problem_json(503, "shared-unknown");

@@ -16,20 +16,35 @@ use crate::watch_command::RECONNECT_DELAY;
 const WAIT: Duration = Duration::from_secs(30);
 
 pub(super) struct SharedSource {
-    pub(super) path: String,
-    pub(super) index: Cell<u64>,
+    path: String,
+    /// The index of the last list, or 0 before the first.
+    index: Cell<u64>,
+    has_seen_keys: Cell<bool>,
+}
+
+impl SharedSource {
+    pub(super) fn new(path: String) -> Self {
+        Self { path, index: Cell::new(0), has_seen_keys: Cell::new(false) }
+    }
 }
 
 impl WatchSource for SharedSource {
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
         let json = client.get(&self.path)?;
         let list: SharedListBody = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
-        if let Some(warning) = &list.warning {
+        if list.never_written && self.has_seen_keys.get() {
+            return Err(FetchError::Incomplete(
+                "the agent has lost the shared keys; start a node that has them, or run `tidings shared import`",
+            ));
+        }
+        self.has_seen_keys.set(self.has_seen_keys.get() || !list.keys.is_empty());
+        let is_first = self.index.replace(list.index) == 0;
+        for warning in list.warning.iter().chain(list.hint.iter().filter(|_| is_first)) {
             print_warning(warning);
         }
-        self.index.set(list.index);
-        // The index is left out, because it also changes when the agent restarts.
-        Ok(Snapshot { json, fingerprint: serde_json::json!(list.keys).to_string() })
+        // The index also changes when the agent restarts, and a stamp when the same value is written again.
+        let content: Vec<_> = list.keys.iter().map(|entry| (&entry.key, &entry.value, entry.flags)).collect();
+        Ok(Snapshot { json, fingerprint: serde_json::json!(content).to_string() })
     }
 
     fn includes_absent_member(&self, _: &str) -> bool {

@@ -26,7 +26,7 @@ use self::publisher::Publisher;
 use self::readiness::{Endorsements, Readiness};
 pub use self::record::SharedRecord;
 use self::saves::Saves;
-pub use self::status::{SharedError, SharedStatus, SharedWriteState};
+pub use self::status::{SharedError, SharedStatus, SharedUpdate, SharedWriteState};
 use self::survey::Survey;
 use crate::protocol::peers::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
@@ -151,16 +151,18 @@ impl Participant {
         self.map.get(key).max(self.saves.staged.get(key))
     }
 
-    /// Accepts a write of this node, which takes effect once it is saved (SK1, SK5).
-    fn write(&mut self, record: &SharedRecord) -> Result<(), SharedError> {
-        if self.saves.is_failing() {
+    /// Accepts all of this node's `records` or none. They take effect together, once they are saved (SK1, SK5).
+    fn write(&mut self, records: &[SharedRecord]) -> Result<(), SharedError> {
+        if self.saves.is_failing() && !records.is_empty() {
             return Err(SharedError::Disk);
         }
-        self.map.check_capacity(record, &self.saves.staged)?;
-        if self.saves.has_disk {
-            self.saves.staged.insert(record.key().clone(), record.clone());
-        } else {
-            self.commit(record);
+        self.map.check_capacity(records, &self.saves.staged)?;
+        for record in records {
+            if self.saves.has_disk {
+                self.saves.staged.insert(record.key().clone(), record.clone());
+            } else {
+                self.commit(record);
+            }
         }
         Ok(())
     }

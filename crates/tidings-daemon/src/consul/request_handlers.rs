@@ -6,6 +6,7 @@
 mod agent_commands;
 mod host_info;
 mod kv;
+mod kv_path;
 
 use std::sync::{Arc, PoisonError};
 
@@ -29,7 +30,7 @@ use crate::services::NotReadyError;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.
 const MAX_BODY_BYTES: usize = 256 << 10;
-/// The number of warnings about registrations that are remembered, so that each is logged only once.
+/// The number of warnings that are remembered, so that each is logged only once.
 const MAX_REMEMBERED_WARNINGS: usize = 1_000;
 const NOT_JOINED_REASON: &str = "this node has not joined its cluster yet";
 const ISOLATED_REASON: &str = "this node has lost contact with the other nodes, so their health is unknown";
@@ -80,10 +81,14 @@ impl ConsulApi {
         })?;
         // HEAD is handled like GET, because the server strips the response body.
         let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
-        if let Some(key) = path.strip_prefix(&["kv".to_owned()]).filter(|_| self.serves_kv) {
-            let request = KvRequest::parse(method.as_str(), key, &query, &self.datacenter)
-                .map_err(request_error_response)?;
-            return Ok(self.handle_kv_request(&method, &request, &body).await);
+        let kv_request = path
+            .strip_prefix(&["kv".to_owned()])
+            .map(|key| KvRequest::parse(method.as_str(), key, &query, &self.datacenter));
+        if self.serves_kv
+            && let Some(request) = kv_request
+        {
+            let request = request.map_err(request_error_response)?;
+            return Ok(self.handle_kv_request(&method, &parts.uri, &request, &body).await);
         }
         let command = AgentCommand::parse(method.as_str(), &path, &query).map_err(request_error_response)?;
         if let Some(command) = command {
@@ -93,7 +98,10 @@ impl ConsulApi {
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
             .map_err(request_error_response)?
         {
-            ApiRequest::Question(read_request) => self.handle_read_request(&read_request).await,
+            ApiRequest::Question(read_request) => match kv_request {
+                Some(Ok(request)) => self.read_disabled_kv(&request, &read_request).await,
+                None | Some(Err(_)) => self.handle_read_request(&read_request).await,
+            },
             ApiRequest::Change(change) => self
                 .apply_write_detached(change, body)
                 .await
@@ -110,15 +118,19 @@ impl ConsulApi {
                 response.headers_mut().append("x-tidings-warning", value);
             }
             // Many clients repeat their registration every few seconds.
-            let mut logged = self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner);
-            if logged.len() >= MAX_REMEMBERED_WARNINGS {
-                logged.clear();
-            }
-            if logged.insert(warning.clone()) {
-                tracing::warn!("{warning}");
-            }
+            self.warn_once(&warning);
         }
         response
+    }
+
+    fn warn_once(&self, warning: &str) {
+        let mut logged = self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.len() >= MAX_REMEMBERED_WARNINGS {
+            logged.clear();
+        }
+        if logged.insert(warning.to_owned()) {
+            tracing::warn!("{warning}");
+        }
     }
 
     async fn handle_read_request(&self, read_request: &ReadRequest) -> Result<Response, Response> {

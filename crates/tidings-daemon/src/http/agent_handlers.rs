@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::shared::default_cluster_warning;
 use tidings::{Member, MemberState};
 use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 use tidings_api::shared_keys::SharedStatusBody;
@@ -34,17 +35,18 @@ pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
         state.node.seeds().await?.into_iter().map(|seed| SeedBody::new(seed, seeds_source.as_deref()));
     let one_way_nodes = one_way_link_detection::find_one_way_links(&state, &members).await?;
     let maintenance = maintenance_body(&state.node).await?;
+    let shared = state.node.shared()?.status().await?;
     let mut body = StatusBody {
         maintenance: maintenance.maintenance,
         unanswered: one_way_nodes,
         missing: state.catalog.state_gaps().await?.missing,
         loopback: state.loopback_notice(),
-        shared: Some(SharedStatusBody::new(
-            &state.node.shared()?.status().await?,
-            state.accepts_shared_writes,
-        )),
+        shared: Some(SharedStatusBody::new(&shared, state.accepts_shared_writes)),
         ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
     };
+    if shared.is_holder {
+        body.notes.extend(default_cluster_warning(&body.cluster).map(str::to_owned));
+    }
     if body.maintenance {
         body.notes.insert(0, maintenance.describe());
     }

@@ -71,7 +71,7 @@ pub(super) async fn get_key(
     }
     let Some(record) = record else {
         return Err(match state.node.state(owner).await? {
-            Some(_) => state.key_not_found(owner, &key_path.key).await,
+            Some(_) => state.key_not_found(owner, &key_path.key, "get").await,
             None => state.node_not_found(owner).await,
         });
     };

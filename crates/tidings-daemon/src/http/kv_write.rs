@@ -121,6 +121,7 @@ impl AppState {
         let local_name = self.node.name();
         let owner = if key_path.is_owned_by(local_name) { local_name.to_string() } else { key_path.owner };
         let key = key_path.key;
+        let command = if value.is_some() { "set" } else { "delete" };
         let outcome = match Key::new(&key) {
             Ok(key) => {
                 let request = Request { lifetime, ..Request::new(key, value) };
@@ -131,9 +132,10 @@ impl AppState {
         match outcome {
             Ok(RequestOutcome::Applied(revision)) => {
                 let (Generation(generation), Version(version)) = revision;
+                let hint = self.shared_namesake_hint(&key, command).await;
                 Ok((
                     [(header::ETAG, ETag(revision).to_header_value())],
-                    Json(WriteReceiptBody { owner, key, version, generation, warning: None }),
+                    Json(WriteReceiptBody { owner, key, version, generation, warning: None, hint }),
                 ))
             }
             Ok(RequestOutcome::NotAllowed) => Err(Problem::new(
@@ -147,7 +149,7 @@ impl AppState {
                 ),
             )),
             Ok(RequestOutcome::Absent) | Err(Error::Write(WriteError::Absent { .. })) => {
-                Err(self.key_not_found(&owner, &key).await)
+                Err(self.key_not_found(&owner, &key, command).await)
             }
             Ok(RequestOutcome::Refused(reason)) => Err(Problem::new(
                 ProblemKind::WriteRefused,

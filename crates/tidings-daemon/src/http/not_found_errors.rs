@@ -58,15 +58,17 @@ impl AppState {
         unknown_node_problem(name, &members)
     }
 
-    /// Builds the error response for a key that the known node `owner` does not have.
-    pub(super) async fn key_not_found(&self, owner: &str, key: &str) -> Problem {
+    /// Builds the error response for a key that the known node `owner` does not have. `command` is the
+    /// subcommand of `tidings shared` to suggest if a shared key has that name.
+    pub(super) async fn key_not_found(&self, owner: &str, key: &str, command: &str) -> Problem {
         let entries =
             self.node.state(owner).await.ok().flatten().map(|state| state.entries).unwrap_or_default();
         let local_name = self.node.name().as_str();
         let owner_qualifier =
             if owner == local_name { String::new() } else { format!(", as far as {local_name} knows") };
         let suggestion = closest_match(key, entries.keys().map(|key| key.as_str()));
-        let fix = format_suggestion(suggestion, &format!("tidings state {owner}"));
+        let hint = self.shared_namesake_hint(key, command).await;
+        let fix = hint.unwrap_or_else(|| format_suggestion(suggestion, &format!("tidings state {owner}")));
         Problem::new(ProblemKind::NoSuchKey, format!("node {owner} has no key {key:?}{owner_qualifier}"), fix)
     }
 

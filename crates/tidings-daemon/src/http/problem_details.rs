@@ -406,6 +406,7 @@ fn classify_shared_error(cause: &SharedError) -> ProblemKind {
         SharedError::Disabled
         | SharedError::NotJoined
         | SharedError::Founding
+        | SharedError::Overgrown
         | SharedError::NotReady { .. }
         | _ => ProblemKind::SharedKeysUnknown,
     }

@@ -16,7 +16,9 @@ use tidings_api::json_bodies::{
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
 use tidings_api::node_maintenance::NodeMaintenanceBody;
-use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
+use tidings_api::shared_keys::{
+    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody,
+};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tidings_api::write_trace::TraceBody;
@@ -57,6 +59,8 @@ const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;
 const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
 /// The maximum number of joins that run at once, which bounds their DNS lookups and sockets.
 const MAX_CONCURRENT_JOINS: usize = 2;
+/// The maximum number of imports at a time, each of which may hold several times the size of the shared keys.
+const MAX_CONCURRENT_IMPORTS: usize = 16;
 /// The query parameters of a request that lists the instances of all services.
 const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "health", "service", "id", "tag", "node", "zone", "wait"];
 /// The parameters with which other stores read many keys at once.
@@ -282,6 +286,19 @@ fn shared_routes() -> Vec<Route> {
         .refuses_params(&["after"])
         .returns_json::<SharedListBody>()
         .may_fail_with(&[SharedKeysUnknown, Overloaded, NodeLeaving]),
+        post(
+            "/v1/shared",
+            shared_handlers::import_shared_keys,
+            "Sets several shared keys in one step, or none",
+        )
+        .query_params::<shared_handlers::SharedWriteParams>()
+        .restrict_query_params(&["wait"])
+        .strict()
+        .with_concurrency_limit(MAX_CONCURRENT_IMPORTS)
+        .accepts_json::<SharedImportBody>()
+        .returns_json::<SharedImportResultBody>()
+        .may_be_unconfirmed()
+        .may_fail_with(&[WriteRefused, InsufficientStorage, SharedKeysUnknown, NodeLeaving]),
         get(
             "/v1/shared/{key}",
             shared_handlers::get_shared_key,

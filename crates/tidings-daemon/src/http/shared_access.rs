@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings::Error;
-use tidings::shared::{SharedKeys, SharedListing, SharedWrite};
+use tidings::shared::{SharedKeys, SharedListing, SharedScope, SharedWrite};
 use tokio::time::timeout;
 
 use crate::http::app_state::AppState;
@@ -12,6 +12,9 @@ use crate::http::problem_details::{Problem, ProblemKind};
 /// How long a write waits for its confirmation, unless the request says otherwise.
 pub(crate) const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
 pub(crate) const UNCONFIRMED_WARNING: &str = "the write has taken effect on this node, but no other node has confirmed it, so it can be lost with this node";
+/// The longest wait of a query whose index this agent did not issue. The client may lack a change that this agent
+/// already has, but an immediate answer would turn its loop into a busy one.
+const FOREIGN_INDEX_WAIT: Duration = Duration::from_secs(1);
 
 /// Some shared keys, and the reason why they may be out of date.
 pub(crate) struct SharedRead {
@@ -24,30 +27,44 @@ pub(crate) enum Confirmation {
     Confirmed,
     /// The cluster has no other node that could confirm a write.
     Alone,
+    /// The request wrote nothing, for example because it deleted an unknown name.
+    NothingWritten,
     TimedOut,
 }
 
 impl AppState {
-    /// Lists the shared keys under `prefix`. If their index is `known_index`, first waits up to `wait` for a change.
-    pub(crate) async fn read_shared(
+    /// Waits up to `wait` for the keys in `scope` to differ from what a client got with `known_index`.
+    pub(crate) async fn wait_for_shared_change(
         &self,
-        prefix: &str,
+        scope: &SharedScope,
         known_index: u64,
         wait: Duration,
-    ) -> Result<SharedRead, Problem> {
-        let shared = self.node.shared()?;
-        if known_index > 0 {
-            self.block_on_shared(wait, shared.changed(prefix, known_index)).await?;
+    ) -> Result<(), Problem> {
+        if known_index == 0 {
+            return Ok(());
         }
+        let shared = self.node.shared()?;
+        let index = shared.peek(scope.clone()).await?.index;
+        if known_index < index && shared.is_own_index(known_index).await? {
+            return Ok(());
+        }
+        let wait = if known_index == index { wait } else { wait.min(FOREIGN_INDEX_WAIT) };
+        self.block_on_shared(wait, shared.scope_changed(scope.clone(), index)).await.map(drop)
+    }
+
+    /// Lists the shared keys in `scope`.
+    pub(crate) async fn read_shared(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
+        let shared = self.node.shared()?;
         if !self.catalog.state_gaps().await?.has_joined
             && self.is_ready().await?
-            && let Some(listing) = shared.list_last_known(prefix).await?
+            && shared.status().await?.is_holder
         {
+            let listing = shared.peek(scope.clone()).await?;
             let warning =
                 "possibly stale: this node has not joined its cluster, so these are the keys that it saved";
             return Ok(SharedRead { listing, warning: Some(warning) });
         }
-        let listing = shared.list(prefix).await?;
+        let listing = shared.list_scope(scope.clone()).await?;
         Ok(SharedRead { listing, warning: self.staleness_warning().await? })
     }
 
@@ -95,17 +112,24 @@ impl AppState {
     }
 
     pub(crate) async fn confirm_shared(&self, writes: &[SharedWrite], wait: Duration) -> Confirmation {
+        if writes.iter().all(|write| write.record().is_none()) {
+            return Confirmation::NothingWritten;
+        }
+        // The writes have taken effect, so not even a stop of the node may look like a refusal.
+        if self.is_only_participant().await.unwrap_or(false) {
+            return Confirmation::Alone;
+        }
         let confirm_all = async {
-            if !self.node.shared()?.status().await?.has_peers && self.catalog.state_gaps().await?.is_empty() {
-                return Ok(Confirmation::Alone);
-            }
             for write in writes {
                 write.confirmed().await?;
             }
             Ok::<_, Error>(Confirmation::Confirmed)
         };
-        // The writes have taken effect, so not even a stop of the node may look like a refusal.
         timeout(wait, confirm_all).await.ok().and_then(Result::ok).unwrap_or(Confirmation::TimedOut)
+    }
+
+    async fn is_only_participant(&self) -> Result<bool, Error> {
+        Ok(!self.node.shared()?.status().await?.has_peers && self.catalog.state_gaps().await?.is_empty())
     }
 
     /// Waits for `event` as a blocking query, and returns whether it came within `wait`.

@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::shared::{SharedRecord, SharedWrite};
-use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
+use tidings::Value;
+use tidings::shared::{SharedRecord, SharedScope, SharedWrite};
+use tidings_api::shared_keys::{
+    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody,
+};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tidings_api::user_input::decode_text_file;
 
 use crate::http::app_state::AppState;
 use crate::http::completeness::WARNING_HEADER;
@@ -20,11 +24,14 @@ use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::kv_write::{optional_duration_serde, read_body};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::shared_access::{Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING};
+use crate::http::shared_hints::{NEVER_WRITTEN, NOTHING_DELETED, describe_unusable_map, listing_hint};
 
 const DEFAULT_CHANGE_WAIT: Duration = Duration::from_secs(60);
 const DEFAULT_STAMP_WAIT: Duration = Duration::from_secs(10);
 /// The time that a read with `after` always gets, because even an immediate answer comes from another task.
 const MIN_STAMP_WAIT: Duration = Duration::from_millis(100);
+/// How much larger than the map an import's body may be. JSON takes up to six bytes for one byte of text.
+const MAX_JSON_EXPANSION: usize = 6;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct SharedListParams {
@@ -69,10 +76,22 @@ pub(super) async fn list_shared_keys(
     uri: Uri,
 ) -> Result<Response, Problem> {
     let SharedListParams { prefix, index, wait } = parse_query(&uri)?;
-    let SharedRead { listing, warning } =
-        state.read_shared(&prefix, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
-    let keys = listing.records.iter().map(SharedKeyBody::from).collect();
-    let body = SharedListBody { index: listing.index, keys, warning: warning.map(str::to_owned) };
+    let scope = SharedScope::Prefix(prefix.clone());
+    state.wait_for_shared_change(&scope, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
+    let SharedRead { listing, warning } = state.read_shared(&scope).await?;
+    // A store that was never written has the lowest index, so this client has seen keys.
+    if listing.is_never_written && index > listing.index {
+        let fix = "keep the previous keys, and start a node that has them or import a backup";
+        return Err(Problem::new(ProblemKind::SharedKeysUnknown, NEVER_WRITTEN, fix));
+    }
+    let body = SharedListBody {
+        index: listing.index,
+        keys: listing.records.iter().map(SharedKeyBody::from).collect(),
+        warning: warning.map(str::to_owned),
+        never_written: listing.is_never_written,
+        unusable_map: describe_unusable_map(state.node.shared()?.saved_map()?, &listing).map(str::to_owned),
+        hint: listing_hint(&prefix, &listing).map(str::to_owned),
+    };
     Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), Json(body)).into_response())
 }
 
@@ -93,8 +112,8 @@ pub(super) async fn get_shared_key(
         let detail = format!("the write with the stamp {stamp} has not reached this node");
         return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, "try again, or ask another agent"));
     }
-    let SharedRead { listing, warning } = state.read_shared(&name, 0, Duration::ZERO).await?;
-    let response = match listing.records.first().filter(|record| record.name() == name) {
+    let SharedRead { listing, warning } = state.read_shared(&SharedScope::Key(name.clone())).await?;
+    let response = match listing.records.first() {
         Some(record) if raw => {
             // These headers keep a browser from rendering the value as a page of the agent.
             let headers = [
@@ -107,10 +126,12 @@ pub(super) async fn get_shared_key(
             Json(SharedKeyBody { warning: warning.map(str::to_owned), ..record.into() }).into_response()
         }
         None => {
-            let caveat = warning.map(|warning| format!(" ({warning})")).unwrap_or_default();
+            let caveat = warning.or(listing.is_never_written.then_some(NEVER_WRITTEN));
+            let caveat = caveat.map(|caveat| format!(" ({caveat})")).unwrap_or_default();
             let detail = format!("there is no shared key {name}{caveat}");
-            Problem::new(ProblemKind::NoSuchKey, detail, "run `tidings shared list` to see the keys")
-                .into_response()
+            let hint = state.owned_namesake_hint(&name).await;
+            let fix = hint.as_deref().unwrap_or("run `tidings shared list` to see the keys");
+            Problem::new(ProblemKind::NoSuchKey, detail, fix).into_response()
         }
     };
     Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), response).into_response())
@@ -122,10 +143,12 @@ pub(super) async fn put_shared_key(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request = WriteRequest::parse(&uri, &headers)?;
+    let options = WriteOptions::parse(&uri, &headers)?;
+    let name = parse_name(&uri)?;
     let value = read_body(body).await?;
-    let write = state.writable_shared()?.set_with_flags(&request.name, value, request.flags).await?;
-    Ok(request.respond(&state, write).await)
+    let hint = state.first_write_hint().await;
+    let write = state.writable_shared()?.set_with_flags(&name, value, options.flags).await?;
+    Ok(options.respond(&state, name, write, hint).await)
 }
 
 pub(super) async fn delete_shared_key(
@@ -133,35 +156,84 @@ pub(super) async fn delete_shared_key(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let request = WriteRequest::parse(&uri, &headers)?;
-    let write = state.delete_shared(&request.name).await?;
-    Ok(request.respond(&state, write).await)
+    let options = WriteOptions::parse(&uri, &headers)?;
+    let name = parse_name(&uri)?;
+    let write = state.delete_shared(&name).await?;
+    let hint = write.record().is_none().then(|| NOTHING_DELETED.to_owned());
+    Ok(options.respond(&state, name, write, hint).await)
 }
 
-struct WriteRequest {
-    name: String,
+pub(super) async fn import_shared_keys(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let options = WriteOptions::parse(&uri, &headers)?;
+    let shared = state.writable_shared()?;
+    let map = shared.status().await?;
+    let keys =
+        read_import(body, map.limit.bytes.max(map.size.bytes).saturating_mul(MAX_JSON_EXPANSION)).await?;
+    let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
+    let writes = shared.set_all(keys).await?;
+    let confirmation = state.confirm_shared(&writes, options.wait).await;
+    let (status, warning) = status_and_warning(confirmation);
+    let confirmed = confirmation == Confirmation::Confirmed;
+    Ok((status, Json(SharedImportResultBody { imported: writes.len(), confirmed, warning, hint }))
+        .into_response())
+}
+
+async fn read_import(body: Body, max_bytes: usize) -> Result<Vec<(String, Value, u64)>, Problem> {
+    let bytes = to_bytes(body, max_bytes).await.map_err(|_| {
+        let detail = format!("the import is incomplete or larger than {max_bytes} bytes");
+        Problem::new(ProblemKind::TooLarge, detail, "import fewer keys, or raise `max_bytes` on all nodes")
+    })?;
+    let keys = decode_text_file(bytes.into()).and_then(|text| {
+        let import = serde_json::from_str::<SharedImportBody>(text.trim_start_matches('\u{feff}'));
+        import.map_err(|error| error.to_string())?.decode()
+    });
+    keys.map_err(|reason| {
+        let fix = r#"send JSON such as {"keys": [{"key": "color", "value": "green"}]}"#;
+        Problem::new(ProblemKind::BadRequest, format!("invalid import: {reason}"), fix)
+    })
+}
+
+struct WriteOptions {
     flags: u64,
     wait: Duration,
 }
 
-impl WriteRequest {
+impl WriteOptions {
     fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Problem> {
         if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
             let fix = "remove the condition, or use a key that one node owns";
             return Err(Problem::new(ProblemKind::BadRequest, "shared keys have no conditional writes", fix));
         }
         let SharedWriteParams { wait, flags } = parse_query(uri)?;
-        Ok(Self { name: parse_name(uri)?, flags, wait: check_wait(wait, DEFAULT_CONFIRMATION_WAIT)? })
+        Ok(Self { flags, wait: check_wait(wait, DEFAULT_CONFIRMATION_WAIT)? })
     }
 
-    async fn respond(self, state: &AppState, write: SharedWrite) -> Response {
+    async fn respond(
+        self,
+        state: &AppState,
+        key: String,
+        write: SharedWrite,
+        hint: Option<String>,
+    ) -> Response {
         let stamp = write.record().map(SharedRecord::stamp);
+        let hint = state.owned_namesake_hint(&key).await.or(hint);
         let confirmation = state.confirm_shared(&[write], self.wait).await;
-        let warning = (confirmation == Confirmation::TimedOut).then(|| UNCONFIRMED_WARNING.to_owned());
-        let status = if warning.is_some() { StatusCode::ACCEPTED } else { StatusCode::OK };
+        let (status, warning) = status_and_warning(confirmation);
         let confirmed = confirmation == Confirmation::Confirmed;
-        (status, Json(SharedWriteBody { key: self.name, stamp, confirmed, warning })).into_response()
+        (status, Json(SharedWriteBody { key, stamp, confirmed, warning, hint })).into_response()
     }
+}
+
+fn status_and_warning(confirmation: Confirmation) -> (StatusCode, Option<String>) {
+    if confirmation == Confirmation::TimedOut {
+        return (StatusCode::ACCEPTED, Some(UNCONFIRMED_WARNING.to_owned()));
+    }
+    (StatusCode::OK, None)
 }
 
 fn parse_name(uri: &Uri) -> Result<String, Problem> {

@@ -2,7 +2,7 @@
 
 use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedWriteState, Value};
 use tidings_sim::swarm::generate_scenario_file;
-use tidings_sim::{DiskAfterCrash, NodeIndex, Simulation};
+use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::sample::{Sample, sampled_test};
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster};
@@ -75,6 +75,27 @@ fn write_that_is_being_saved_needs_a_handover() {
     set(&mut sim, nodes[0], "color", "red");
     assert!(sim.begin_shared_handover(nodes[0]));
     assert_eq!(status(&sim, nodes[0]).unconfirmed_writes, 1);
+}
+
+#[test]
+fn records_that_are_saved_together_reach_every_node_together() {
+    let (mut sim, nodes) = start_with_key(8, &durable_config());
+    sim.network.loss = PerMille(100);
+    for (round, writer) in nodes.iter().copied().enumerate() {
+        // The following writes wait for the save of this one, and then share the next.
+        set(&mut sim, writer, "color", "blue");
+        let prefix = format!("{round}/");
+        for index in 0..40 {
+            set(&mut sim, writer, &format!("{prefix}{index}"), "a value of an ordinary length");
+        }
+        let has_spread = |sim: &Simulation| {
+            let counts: Vec<_> =
+                nodes.iter().map(|&node| sim.core(node).shared_records(&prefix).count()).collect();
+            assert!(counts.iter().all(|count| [0, 40].contains(count)), "{counts:?}");
+            !counts.contains(&0)
+        };
+        assert!(sim.run_until(MINUTE, has_spread).is_some());
+    }
 }
 
 fn random_scenarios_keep_the_promises(sample: Sample) {

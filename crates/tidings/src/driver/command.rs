@@ -5,8 +5,8 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use tidings_core::{
-    Gossiper, Key, Lifetime, NodeName, QueryId, RemoveError, RemovedNode, Request, SharedError, SharedRecord,
-    Time, Topic, UnresponsiveNodes, Value,
+    Gossiper, Key, Lifetime, NodeName, QueryId, RemoveError, RemovedNode, Request, Time, Topic,
+    UnresponsiveNodes, Value,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -20,6 +20,7 @@ use crate::gossip_exchange_log::Exchange;
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
 use crate::seeds::{self, Seed};
+use crate::shared::{WriteFn, WriteResult};
 use crate::status_builder::DriverStateView;
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};
 
@@ -73,8 +74,8 @@ pub(crate) enum Command {
     Reconfigure(Box<dyn FnOnce(&mut Gossiper) + Send>),
     /// Asks these nodes up to which revision their lookups have this node's registrations.
     RequestHealthReceipts(Vec<NodeName>),
-    /// Sets a shared key with the given flags, or deletes it. Replies before the write is saved.
-    WriteShared(String, Option<Value>, u64, oneshot::Sender<Result<Option<SharedRecord>, SharedError>>),
+    /// Sets or deletes shared keys. Replies before the write is saved.
+    WriteShared(WriteFn, oneshot::Sender<WriteResult>),
     /// Prepares the shared keys for leaving. Replies whether the node should wait for its peers.
     BeginSharedHandover(oneshot::Sender<bool>),
     /// Starts a reload of the key file. The reply is `None` if the node has no key file.
@@ -277,9 +278,7 @@ impl Driver {
             }
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
             Command::RequestHealthReceipts(peers) => self.core.request_health_receipts(now, &peers),
-            Command::WriteShared(name, value, flags, reply) => {
-                respond(reply, self.core.write_shared(now, &name, value.as_deref(), flags));
-            }
+            Command::WriteShared(write, reply) => respond(reply, write(&mut self.core, now)),
             Command::BeginSharedHandover(reply) => respond(reply, self.core.begin_shared_handover(now)),
             Command::BeginKeyReload(reply) => respond(reply, self.keyring_manager().begin_key_file_reload()),
             Command::FinishKeyReload(keys, reply) => {

@@ -2,12 +2,15 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use tidings_core::{Gossiper, Time};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::shared::store::SharedStore;
+use crate::shared::watchers::SharedWatchers;
+use crate::shared::{SavedMap, SharedLink, default_cluster_warning};
 use crate::status_builder::DriverStats;
 
 type SaveResult = (SharedStore, io::Result<()>);
@@ -19,17 +22,20 @@ pub(super) struct SharedKeysIo {
     pub(super) save_task: Option<JoinHandle<SaveResult>>,
     has_last_save_failed: bool,
     changes: watch::Sender<()>,
+    watchers: Arc<SharedWatchers>,
+    /// A warning to log once the node has a shared key.
+    first_use_warning: Option<&'static str>,
 }
 
 impl SharedKeysIo {
-    /// Loads the saved keys, and returns the signal that wakes those who wait for them.
+    /// Loads the saved keys, and returns the signals that wake those who wait for them.
     pub(super) fn enable(
         &mut self,
         core: &mut Gossiper,
         now: Time,
         stats: &mut DriverStats,
         data_dir: Option<&Path>,
-    ) -> watch::Receiver<()> {
+    ) -> SharedLink {
         let store = data_dir.map(|dir| SharedStore::load(dir, &core.config().cluster));
         let saved = store.as_ref().map_or(Some(Vec::new()), SharedStore::loaded_records);
         core.enable_shared_keys(now, saved);
@@ -40,10 +46,22 @@ impl SharedKeysIo {
             stats.custom_warnings.insert("tidings/shared".to_owned(), store.warnings.clone());
         }
         self.store = store;
-        self.changes.subscribe()
+        self.first_use_warning = default_cluster_warning(&core.config().cluster);
+        SharedLink {
+            progress: self.changes.subscribe(),
+            watchers: Arc::downgrade(&self.watchers),
+            saved_map: self.store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map),
+        }
     }
 
     pub(super) fn flush(&mut self, core: &mut Gossiper) {
+        let updates = core.poll_shared_updates();
+        if !updates.is_empty() {
+            self.watchers.wake(&updates);
+            if let Some(warning) = self.first_use_warning.take() {
+                tracing::warn!("{warning}");
+            }
+        }
         if core.poll_shared_change() {
             self.changes.send_replace(());
         }

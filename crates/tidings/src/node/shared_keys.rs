@@ -1,11 +1,10 @@
 //! The methods of [`Node`] for shared keys.
 
 use tidings_core::SharedError;
-use tokio::sync::watch;
 
 use super::Node;
 use crate::error::Error;
-use crate::shared::SharedKeys;
+use crate::shared::{SharedKeys, SharedLink};
 
 /// # Shared keys
 impl Node {
@@ -15,10 +14,10 @@ impl Node {
     /// Fails with [`SharedError::Disabled`] unless the node was started with
     /// [`Builder::shared_keys`](crate::Builder::shared_keys).
     pub fn shared(&self) -> Result<SharedKeys, Error> {
-        self.shared_changes().map(|_| SharedKeys::new(self.clone()))
+        self.shared_link().map(|_| SharedKeys::new(self.clone()))
     }
 
-    pub(crate) fn shared_changes(&self) -> Result<watch::Receiver<()>, Error> {
-        Ok(self.shared.shared_key_changes.as_deref().ok_or(SharedError::Disabled)?.clone())
+    pub(crate) fn shared_link(&self) -> Result<&SharedLink, Error> {
+        Ok(self.shared.shared_link.as_deref().ok_or(SharedError::Disabled)?)
     }
 }

@@ -126,7 +126,12 @@ impl DriverStateView<'_> {
             0 | 1 => "no seed has answered",
             _ => "some seeds cannot be reached",
         };
-        (!reasons.is_empty()).then(|| format!("{summary}: {}", reasons.join("; ")))
+        let last_resort = if live_count <= 1 && !self.has_joined() {
+            ". If all other nodes are gone for good, take them out of the seeds, and reload or restart this node"
+        } else {
+            ""
+        };
+        (!reasons.is_empty()).then(|| format!("{summary}: {}{last_resort}", reasons.join("; ")))
     }
 
     /// Returns the reasons why seeds do not answer, each with the affected seeds. A seed counts as silent if

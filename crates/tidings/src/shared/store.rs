@@ -16,8 +16,24 @@ const DIR_PREFIX: &str = "shared-";
 /// The version of every saved entry. Records have their own order.
 const VERSION: Version = Version(1);
 
+/// What a node found of the shared keys in its data directory. Of several findings, the last in this list counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SavedMap {
+    /// The node has no data directory.
+    NoDataDir,
+    /// No map was ever saved there.
+    Absent,
+    /// There is a map of this cluster. It is empty if an earlier start found it damaged.
+    Present,
+    /// There is a map of a cluster with another name.
+    OtherCluster,
+    /// This cluster's map lacks some or all of its records.
+    Damaged,
+}
+
 #[derive(Debug)]
 pub(crate) struct SharedStore {
+    pub(crate) saved_map: SavedMap,
     dir: PathBuf,
     /// `None` until there is something to load or to save.
     disk: Option<Disk>,
@@ -39,12 +55,16 @@ impl SharedStore {
                 other.display()
             )
         });
-        let warnings = warnings.collect();
-        let mut store = Self { dir, disk: None, records: BTreeMap::new(), has_lost_map: false, warnings };
+        let warnings: Vec<_> = warnings.collect();
+        let own_map = if dir.exists() { SavedMap::Present } else { SavedMap::Absent };
+        let saved_map = if warnings.is_empty() { own_map } else { SavedMap::OtherCluster };
+        let mut store =
+            Self { saved_map, dir, disk: None, records: BTreeMap::new(), has_lost_map: false, warnings };
         if store.dir.exists()
             && let Err(error) = store.open()
         {
             store.has_lost_map = true;
+            store.saved_map = SavedMap::Damaged;
             store
                 .warnings
                 .push(format!("cannot load the saved shared keys ({error}): check the disk, then restart"));
@@ -86,6 +106,7 @@ impl SharedStore {
             saved_state.is_none() && disk.has_been_used() || !damage.lost_write_warnings().is_empty();
         self.records = by_name(to_records(saved_state.unwrap_or_default()));
         if is_damaged {
+            self.saved_map = SavedMap::Damaged;
             self.has_lost_map = self.records.is_empty();
             self.warnings.push(format!(
                 "the shared keys in {} were damaged, so writes that no other node has are lost: check the disk, \
@@ -102,10 +123,17 @@ impl SharedStore {
 
 /// Returns the records in the `shared-` directory `dir`, which stays as it is. Fails if any may be missing.
 pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
-    let records = to_records(Disk::inspect(dir, owner_name())?);
+    let is_named_like_map =
+        dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIR_PREFIX));
+    let records = match Disk::inspect(dir, owner_name()) {
+        Ok(state) => to_records(state),
+        // Any other directory would be reported as a damaged map.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData && !is_named_like_map => Vec::new(),
+        Err(error) => return Err(error),
+    };
     if records.is_empty() {
         return Err(io::Error::other(
-            "it has no shared keys, which are saved in a directory named `shared-…`",
+            "it has no readable shared keys, which are saved in a directory named `shared-…`",
         ));
     }
     Ok(records)

@@ -2,6 +2,8 @@
 
 use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus};
 
+use crate::builder::DEFAULT_CLUSTER;
+
 /// The gossip rounds that a new keeper or a new node gets before its state causes a warning.
 const GRACE_ROUNDS: u64 = 10;
 
@@ -14,15 +16,30 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
             "raise `max_keys` and `max_bytes` on all nodes, of which shared keys get an eighth; deleting keys frees \
              bytes, but no names"
         }
-        SharedError::NotJoined | SharedError::Founding => "try again later, or check the node's seeds",
+        SharedError::Overgrown => "raise `max_keys` and `max_bytes` on all nodes, and restart them",
+        SharedError::Founding => "try again later, or check the node's seeds",
+        SharedError::NotJoined => {
+            "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \
+             seeds and run `tidings reload`, and `tidings remove` each that is missing"
+        }
         SharedError::NotReady { .. } => {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \
-             `tidings remove`"
+             `tidings remove`; if they are running, their `tidings status` has the reason"
         }
         SharedError::Disk => "check the disk and its free space, or write at another node",
         SharedError::Leaving => "write at another node",
         _ => return None,
     })
+}
+
+/// Returns a warning for users of shared keys if `cluster` is the default name, because only the name tells the maps
+/// of two clusters apart.
+#[must_use]
+pub fn default_cluster_warning(cluster: &str) -> Option<&'static str> {
+    (cluster == DEFAULT_CLUSTER).then_some(
+        "shared keys are used under the default cluster name, so a machine from another such cluster would overwrite \
+         them: export the keys, set `cluster` to a name such as shop-production on all nodes, and import them",
+    )
 }
 
 /// Tracks how long the shared keys have been incomplete, so that ordinary changes of keepers cause no warning.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidings::shared::{SharedError, read_saved_records};
 use tidings::testing::Network;
-use tidings::{Builder, Error, Node};
+use tidings::{Builder, Error, Node, Value};
 use tokio::time::{Instant, sleep, timeout};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -48,6 +48,79 @@ async fn watch_follows_only_its_prefix_and_survives_cancellation() -> Result<(),
     bob.shared()?.delete_prefix("col").await?[0].confirmed().await?;
     bob.stop().await;
     assert_eq!(watch.next().await, None);
+    Ok(())
+}
+
+fn numbered_keys(count: usize) -> Vec<(String, Value, u64)> {
+    (0..count).map(|index| (format!("app/{index}"), "on".into(), 0)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn unchanged_value_gets_a_new_stamp_but_wakes_no_watch() -> Result<(), Error> {
+    let (ann, bob) = start_pair(&Network::new()).await?;
+    let mut watch = bob.shared()?.watch("");
+    let first_stamp = watch.next().await.unwrap().records[0].stamp();
+    let reader = bob.shared()?;
+    let writer = ann.shared()?;
+    tokio::try_join!(reader.wait_for_stamp("color", first_stamp + 1), writer.set("color", "red"))?;
+    assert!(timeout(MINUTE, watch.next()).await.is_err());
+    writer.set_with_flags("color", "red", 7).await?;
+    assert_eq!(watch.next().await.unwrap().records[0].flags(), 7);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_is_one_change_or_none() -> Result<(), Error> {
+    let (ann, bob) = start_pair(&Network::new()).await?;
+    let shared = ann.shared()?;
+    let mut watch = bob.shared()?.watch("app/");
+    assert!(!watch.next().await.unwrap().is_never_written);
+    assert!(matches!(
+        shared.set_all(numbered_keys(2_048)).await,
+        Err(Error::Shared(SharedError::Full { .. }))
+    ));
+    let invalid = [numbered_keys(2), vec![("/".into(), "".into(), 0)]].concat();
+    assert!(matches!(shared.set_all(invalid).await, Err(Error::Shared(SharedError::Name))));
+    assert_eq!(shared.status().await?.size.keys, 1);
+
+    let (writes, listing) = tokio::join!(shared.set_all(numbered_keys(300)), watch.next());
+    assert_eq!([writes?.len(), listing.unwrap().records.len()], [300, 300]);
+    // The deletion is cancelled as soon as anything has been deleted.
+    let index = shared.list("app/").await?.index;
+    tokio::select! {
+        result = shared.changed("app/", index) => result?,
+        result = shared.delete_prefix("app/") => drop(result?),
+    }
+    assert_eq!(watch.next().await.unwrap().records, []);
+    Ok(())
+}
+
+#[tokio::test]
+async fn batch_that_cannot_be_saved_changes_nothing() -> Result<(), Error> {
+    let dir = TempDir::new().unwrap();
+    let shared = start_on_disk(&dir, "shop").await?.shared()?;
+    shared.set_all(numbered_keys(3)).await?;
+    let before = shared.list("").await?;
+    fs::remove_dir_all(map_dir(dir.path())).unwrap();
+    assert!(matches!(shared.delete_prefix("app/").await, Err(Error::Shared(SharedError::Disk))));
+    assert_eq!(shared.list("").await?, before);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_whose_limits_are_too_low_says_so() -> Result<(), Error> {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let node = start_on_disk(&dir, "shop").await?;
+    node.shared()?.set_all(numbered_keys(300)).await?;
+    node.stop().await;
+    let node = builder("ann", &network)
+        .cluster("shop")
+        .data_dir(dir.path())
+        .state_limits(64, 1 << 20)
+        .start()
+        .await?;
+    assert!(matches!(node.shared()?.get("app/1").await, Err(Error::Shared(SharedError::Overgrown))));
     Ok(())
 }
 
@@ -162,6 +235,7 @@ async fn saved_map_opens_whole_but_only_in_its_own_cluster() -> Result<(), Error
 
     let node = start_on_disk(&dir, "bank").await?;
     assert_eq!(node.shared()?.list("").await?.records, []);
+    assert!(node.shared()?.list("").await?.is_never_written);
     assert!(format!("{:?}", node.status().await?).contains("tidings shared import"));
     assert_eq!(read_saved_records(&map_dir(dir.path())).unwrap().len(), 70);
     node.stop().await;

@@ -1,15 +1,20 @@
 //! The shared keys as Consul's KV store, also with real clients.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use super::real_consul_command::run_consul;
+use super::real_consul_command::{consul_command, run_consul};
 use super::{consul_get, consul_request, repeat_blocking_query_until};
 use crate::harness::process::Process;
 use crate::harness::wait::wait_until;
-use crate::harness::{Agent, http_request, reserve_address};
+use crate::harness::{Agent, http_request, reserve_address, wait_for_log};
+use crate::shared_keys::import::{export, import};
 use crate::third_party_tools::{start_server, write_temp_file};
 
 const KV_FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--consul-kv", "on"];
@@ -41,6 +46,104 @@ fn keys_are_unknown_until_the_first_write_and_then_read_as_in_consul() {
     assert_eq!(status("DELETE", "kv/unknown?recurse"), 500);
 }
 
+fn kv_status(agent: &Agent, method: &str, path: &str) -> u16 {
+    consul_request(agent, method, &format!("kv/{path}"), &json!(1)).status
+}
+
+fn kv_header(agent: &Agent, path: &str, name: &str) -> String {
+    let headers = consul_request(agent, "GET", &format!("kv/{path}"), &Value::Null).headers;
+    headers.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).expect(name).to_owned()
+}
+
+/// Starts three agents with data directories, and waits until all are keepers.
+fn start_keepers(dir: &TempDir) -> Vec<Agent> {
+    let mut agents = Vec::new();
+    for name in ["a", "b", "c"] {
+        let data_dir = dir.path().join(name);
+        let flags = [&KV_FLAGS[..], &["--data-dir", data_dir.to_str().unwrap()]].concat();
+        agents.push(match agents.first() {
+            Some(seed) => Agent::start_with_seed(name, seed, &flags),
+            None => Agent::start(name, &flags),
+        });
+    }
+    agents[0].run_cli_ok(&["shared", "set", "first", "1"]);
+    for agent in &agents {
+        agent.poll_json_until("/v1/status", |status| status["shared"]["keepers"] == json!(["a", "b", "c"]));
+    }
+    agents
+}
+
+#[test]
+fn store_is_empty_only_if_the_disk_never_had_a_map() {
+    let dir = TempDir::new().unwrap();
+    let [data_dir, log] = ["data", "log"].map(|name| dir.path().join(name));
+    let flags = [&KV_FLAGS[..], &["--data-dir", data_dir.to_str().unwrap()]].concat();
+    let agent = Agent::start_with_log_file("a", &flags, &log);
+    assert_eq!(kv_status(&agent, "GET", "app?recurse"), 404);
+    assert_eq!(kv_header(&agent, "app", "x-consul-index"), "1");
+    wait_for_log(&log, &["if every disk was lost"]);
+    thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(consul_get(&agent, "kv/app?raw&index=1"), 1));
+        assert_eq!(kv_status(&agent, "PUT", "app"), 200);
+    });
+    drop(agent);
+    let renamed = Agent::start("a", &[&flags[..], &["--cluster", "renamed-kv"]].concat());
+    assert_eq!(kv_status(&renamed, "GET", "app?recurse"), 500);
+}
+
+#[test]
+fn query_blocks_unless_its_answer_has_changed() {
+    let dir = TempDir::new().unwrap();
+    let agents = start_keepers(&dir);
+    let mut indexes: Vec<_> =
+        agents.iter().map(|agent| kv_header(agent, "first", "x-consul-index")).collect();
+    let agent = &agents[1];
+    for key in ["first", "first-sibling"] {
+        assert_eq!(kv_status(agent, "PUT", key), 200);
+        indexes.push(consul_get(agent, &format!("kv/{key}"))[0]["ModifyIndex"].to_string());
+    }
+    for index in &indexes {
+        let started_at = Instant::now();
+        assert_eq!(
+            kv_header(agent, &format!("first?index={index}&wait=200ms"), "x-consul-index"),
+            indexes[1]
+        );
+        assert!(started_at.elapsed() >= Duration::from_millis(200), "{index}");
+    }
+    // A client with another agent's index may lack a change, so it is not kept waiting.
+    assert_eq!(kv_status(agent, "GET", &format!("first?index={}&wait=10m", indexes[2])), 200);
+}
+
+#[test]
+fn unclean_paths_neither_deny_nor_delete_keys() {
+    let agent = Agent::start("a", &KV_FLAGS);
+    for key in ["app/db", "odd//name"] {
+        assert_eq!(kv_status(&agent, "PUT", key), 200);
+    }
+    for prefix in ["/", "//", "%2F"] {
+        assert_eq!(kv_status(&agent, "DELETE", &format!("{prefix}?recurse")), 400);
+    }
+    for key in ["app//db", "app/%2Fdb", "app/./db", "x/../app/db"] {
+        assert_eq!(kv_status(&agent, "GET", key), 301);
+        assert_eq!(kv_header(&agent, &format!("{key}?index=1"), "location"), "/v1/kv/app/db?index=1");
+    }
+    assert_eq!(kv_header(&agent, "../..//%5Chost%0A", "location"), "/%5chost%0a");
+    assert_eq!(["odd//name", "/app/db"].map(|key| kv_status(&agent, "GET", key)), [200, 200]);
+    assert_eq!(kv_status(&agent, "DELETE", "?recurse"), 200);
+    assert_eq!(consul_get(&agent, "kv/?keys"), json!([]));
+}
+
+#[test]
+fn agent_without_the_setting_does_not_deny_a_key_that_it_holds() {
+    let agent = Agent::start("a", &KV_FLAGS[..2]);
+    agent.run_cli_ok(&["shared", "set", "app/db", "1"]);
+    for path in ["kv/app/db", "kv/app//db", "kv/app?recurse&index=1", "kv/?keys"] {
+        let response = consul_request(&agent, "GET", path, &Value::Null);
+        assert!(response.status == 403 && response.body.contains("`consul_kv`"), "{path}: {}", response.body);
+    }
+    assert_eq!(["app", "other?recurse"].map(|path| kv_status(&agent, "GET", path)), [404, 404]);
+}
+
 #[test]
 fn kv_is_no_way_around_access_control() {
     let (_dir, token_file) = write_temp_file("token", &"secret".repeat(8));
@@ -50,6 +153,7 @@ fn kv_is_no_way_around_access_control() {
             assert_eq!(consul_request(&agent, method, "kv/a", &Value::Null).status, 403);
             assert!(matches!(agent.request(method, "/v1/shared/a", b"").status, 401 | 403));
         }
+        assert!(matches!(agent.request("POST", "/v1/shared", export(1, 0).as_bytes()).status, 401 | 403));
     }
 }
 
@@ -69,13 +173,76 @@ fn real_consul_kv_commands_work() {
     assert_eq!(run_consul(&agent, &["kv", "get", "-recurse"]), "");
     run_consul(&agent, &["kv", "import", &export]);
     assert_eq!(run_consul(&peer, &["kv", "export"]), export);
+    run_consul(&agent, &["kv", "delete", "-recurse", "app"]);
+    assert_eq!(import(&agent, &export, &[]).exit_code, Some(0));
+    assert_eq!(run_consul(&peer, &["kv", "export"]), export);
+    assert_eq!(run_consul(&peer, &["kv", "get", "app//color"]), "green\n");
+}
+
+#[test]
+#[ignore = "needs the consul command"]
+fn real_consul_watch_runs_once_for_a_changed_import_and_not_for_a_repeated_one() {
+    let dir = TempDir::new().unwrap();
+    let agents = start_keepers(&dir);
+    let args = ["watch", "-type=keyprefix", "-prefix=app/", "cat"];
+    let watches: Vec<_> =
+        agents.iter().map(|agent| Process::spawn_reading(&mut consul_command(agent, &args))).collect();
+    for (count, new_count) in [(0, 0), (300, 1), (300, 41), (300, 300)] {
+        for _ in 0..2 {
+            assert_eq!(import(&agents[0], &export(count, new_count), &[]).exit_code, Some(0));
+        }
+        for watch in &watches {
+            let line = watch.lines().find(|line| !line.is_empty()).unwrap();
+            assert_eq!(line.matches("bmV3").count(), new_count, "values that are `new` in base64");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs traefik"]
+fn real_consul_client_traefik_never_serves_a_half_deleted_route() {
+    let dir = TempDir::new().unwrap();
+    let agents = start_keepers(&dir);
+    agents[0].run_cli_ok(&["shared", "set", "traefik/http/middlewares/login/basicauth/users/0", "user:hash"]);
+    let proxies: Vec<_> =
+        agents.iter().map(|agent| start_traefik(&agent.consul_address.unwrap().to_string())).collect();
+    let wait_for_status = |expected: u16| {
+        wait_until("every proxy has the change", || {
+            let statuses: Vec<_> = proxies
+                .iter()
+                .map(|(_, web)| http_request(*web, "GET / HTTP/1.1", &["Host: a"], b"").status)
+                .collect();
+            assert!(statuses.iter().all(|status| matches!(status, 401 | 404)), "{statuses:?}");
+            statuses == [expected; 3]
+        });
+    };
+    let route = [("middlewares/0", "login"), ("rule", "Path(`/`)"), ("service", "noop@internal")]
+        .map(|(name, value)| json!({"key": format!("traefik/http/routers/admin/{name}"), "value": value}));
+    for agent in agents.iter().cycle().take(100) {
+        assert_eq!(import(agent, &json!({"keys": route}).to_string(), &[]).exit_code, Some(0));
+        wait_for_status(401);
+        thread::scope(|scope| {
+            scope
+                .spawn(|| assert_eq!(kv_status(agent, "DELETE", "traefik/http/routers/admin/?recurse"), 200));
+            wait_for_status(404);
+        });
+    }
+}
+
+/// Starts Traefik, which keeps each configuration for long enough that a polling client sees it.
+fn start_traefik(consul: &str) -> (Process, SocketAddr) {
+    let web = reserve_address();
+    let mut traefik = Command::new("traefik");
+    traefik
+        .args([format!("--providers.consul.endpoints={consul}"), format!("--entrypoints.web.address={web}")]);
+    traefik.args(["--global.checknewversion=false", "--providers.providersthrottleduration=100ms"]);
+    (start_server(&mut traefik, web), web)
 }
 
 #[test]
 #[ignore = "needs traefik and consul-template"]
 fn real_consul_clients_never_see_an_empty_configuration_while_agents_restart() {
-    let [consul, web] = [(); 2].map(|()| reserve_address());
-    let consul = consul.to_string();
+    let consul = reserve_address().to_string();
     let flags = ["--consul", &consul, "--consul-kv", "on"];
     let mut writer = Agent::start("a", &[]);
     let mut agent = Agent::start_with_seed("b", &writer, &flags);
@@ -91,13 +258,7 @@ fn real_consul_clients_never_see_an_empty_configuration_while_agents_restart() {
     writer.run_cli_ok(&["shared", "set", "traefik/http/routers/r/service", "noop@internal"]);
     set_rule(&writer, "/first");
 
-    let mut traefik = Command::new("traefik");
-    traefik
-        .args([format!("--providers.consul.endpoints={consul}"), format!("--entrypoints.web.address={web}")]);
-    let _traefik = start_server(
-        traefik.args(["--global.checknewversion=false", "--providers.providersthrottleduration=1ms"]),
-        web,
-    );
+    let (_traefik, web) = start_traefik(&consul);
     let (dir, _) = write_temp_file("in", "{{ range tree \"traefik\" }}{{ .Value }} {{ end }}\n");
     let args = ["-consul-addr", &consul, "-template", "in:out:cat out >>history"];
     let _template = Process::spawn(Command::new("consul-template").args(args).current_dir(&dir));

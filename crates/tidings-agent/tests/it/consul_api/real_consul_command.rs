@@ -10,7 +10,7 @@ use super::{CONSUL_FLAGS, consul_get};
 use crate::harness::Agent;
 use crate::harness::process::Process;
 
-fn consul_command(agent: &Agent, args: &[&str]) -> Command {
+pub(super) fn consul_command(agent: &Agent, args: &[&str]) -> Command {
     let address = agent.consul_address.expect("it serves Consul's API");
     let mut command = Command::new("consul");
     command.args(args).env("CONSUL_HTTP_ADDR", address.to_string());

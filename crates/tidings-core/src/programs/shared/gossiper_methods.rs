@@ -1,10 +1,14 @@
 //! The public methods for shared keys, and the step that runs their rules after each call.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::keeper::KEEPER_COUNT;
+use super::map::UNWRITTEN_INDEX;
 use super::readiness::awaited_nodes;
 use super::survey::Survey;
 use super::{
-    Circumstances, Participant, SharedError, SharedRecord, SharedState, SharedStatus, SharedWriteState,
+    Circumstances, Participant, SharedError, SharedRecord, SharedState, SharedStatus, SharedUpdate,
+    SharedWriteState,
 };
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
@@ -37,8 +41,8 @@ impl Gossiper {
     /// Checks that this node has the cluster's shared keys.
     ///
     /// # Errors
-    /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`], [`SharedError::Founding`] or
-    /// [`SharedError::NotReady`].
+    /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`], [`SharedError::Founding`],
+    /// [`SharedError::Overgrown`] or [`SharedError::NotReady`].
     pub fn check_shared_ready(&self) -> Result<(), SharedError> {
         let participant = self.shared_state().ok_or(SharedError::Disabled)?;
         if participant.readiness.is_ready() {
@@ -49,6 +53,9 @@ impl Gossiper {
         }
         if self.join_stage() != JoinStage::Synced && participant.readiness.founder_waits_until.is_some() {
             return Err(SharedError::Founding);
+        }
+        if participant.map.is_overgrown() {
+            return Err(SharedError::Overgrown);
         }
         let mut awaited = self.names_of(awaited_nodes(&self.survey(participant)));
         if awaited.is_empty() {
@@ -69,21 +76,56 @@ impl Gossiper {
         value: Option<&[u8]>,
         flags: u64,
     ) -> Result<Option<SharedRecord>, SharedError> {
-        SharedRecord::validate(name, value.unwrap_or_default())?;
-        let key = SharedRecord::key_of(name)?;
+        Ok(self.write_shared_batch(now, [(name, value, flags)])?.pop())
+    }
+
+    /// Makes several writes, each with the name, value and flags of [`write_shared`](Self::write_shared). This node
+    /// saves and applies them in one step. If a name occurs twice, its last write counts. The records are sorted.
+    ///
+    /// # Errors
+    /// Fails with any [`SharedError`], and then changes nothing.
+    pub fn write_shared_batch<'a>(
+        &mut self,
+        now: Time,
+        writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
+    ) -> Result<Vec<SharedRecord>, SharedError> {
+        let mut by_key = BTreeMap::new();
+        for (name, value, flags) in writes {
+            SharedRecord::validate(name, value.unwrap_or_default())?;
+            by_key.insert(SharedRecord::key_of(name)?, (value, flags));
+        }
         self.check_shared_ready()?;
         self.run_program::<SharedState, _>(now, |kernel| {
             kernel.check_writable().map_err(|_| SharedError::Leaving)?;
             let ProgramContext { cluster, state, .. } = kernel.context();
             let participant = state.as_mut().filter(|state| !state.is_leaving).ok_or(SharedError::Leaving)?;
-            let previous = participant.newest(&key);
-            if previous.is_none() && value.is_none() {
-                return Ok(None);
+            let writer = cluster.own_endpoint().name();
+            let mut records = Vec::new();
+            for (key, (value, flags)) in by_key {
+                let previous = participant.newest(&key);
+                if previous.is_some() || value.is_some() {
+                    records.push(SharedRecord::new(key, value, flags, writer, previous, now.wall));
+                }
             }
-            let record =
-                SharedRecord::new(key, value, flags, cluster.own_endpoint().name(), previous, now.wall);
-            participant.write(&record).map(|()| Some(record))
+            participant.write(&records).map(|()| records)
         })
+    }
+
+    /// Deletes the shared keys under `prefix` as [one batch](Self::write_shared_batch), including those that are
+    /// still being saved.
+    ///
+    /// # Errors
+    /// Fails with any [`SharedError`], and then changes nothing.
+    pub fn delete_shared_prefix(
+        &mut self,
+        now: Time,
+        prefix: &str,
+    ) -> Result<Vec<SharedRecord>, SharedError> {
+        let staged = self.shared_state().ok_or(SharedError::Disabled)?.saves.staged.values();
+        let staged = staged.filter(|record| record.name().starts_with(prefix));
+        let existing = self.shared_records(prefix).filter(|record| !record.is_deleted());
+        let names: BTreeSet<_> = existing.chain(staged).map(|record| record.name().to_owned()).collect();
+        self.write_shared_batch(now, names.iter().map(|name| (name.as_str(), None, 0)))
     }
 
     /// Returns how far this node's write of `record` has come.
@@ -111,10 +153,24 @@ impl Gossiper {
         records.into_iter().flatten().map(|(record, _)| record)
     }
 
-    /// Returns a number that rises whenever a record under `prefix` changes. Each node counts for itself.
+    /// Returns a number that rises whenever a key under `prefix` is created or deleted, or gets another value or
+    /// other flags. It is 1 while no such key has a record. Each node counts for itself.
     #[must_use]
     pub fn shared_index(&self, prefix: &str) -> u64 {
         self.shared_state().map_or(0, |state| state.map.index_of_prefix(prefix))
+    }
+
+    /// Returns the [index](Self::shared_index) of the single key `name`.
+    #[must_use]
+    pub fn shared_key_index(&self, name: &str) -> u64 {
+        let key = SharedRecord::key_of(name).ok();
+        key.and_then(|key| self.shared_state()?.map.index_of_key(&key)).unwrap_or(UNWRITTEN_INDEX)
+    }
+
+    /// Returns whether this run of the node can have issued the [index](Self::shared_index) `index`.
+    #[must_use]
+    pub fn is_own_shared_index(&self, index: u64) -> bool {
+        self.shared_state().is_some_and(|state| state.map.has_issued(index))
     }
 
     /// Returns the state of the shared keys, or `None` if this node does not take part.
@@ -131,7 +187,7 @@ impl Gossiper {
         Some(SharedStatus {
             not_ready: self.check_shared_ready().err(),
             is_holder: participant.readiness.is_holder(),
-            index: participant.map.index(),
+            index: self.shared_index(""),
             missing_copies: wanted_count.saturating_sub(keepers.len()),
             keepers: self.names_of(keepers),
             has_peers: participant.peers.values().any(|peer| peer.header.is_some()),
@@ -147,6 +203,16 @@ impl Gossiper {
     pub fn poll_shared_change(&mut self) -> bool {
         let state = self.program_context::<SharedState>().state;
         state.as_mut().is_some_and(|state| std::mem::take(&mut state.has_news))
+    }
+
+    /// Returns the keys that have got a new record since the last call, so that a driver can wake only their readers.
+    pub fn poll_shared_updates(&mut self) -> Vec<SharedUpdate> {
+        let Some(participant) = self.program_context::<SharedState>().state else { return Vec::new() };
+        let updates = std::mem::take(&mut participant.map.updates);
+        let to_update = |(key, is_content_changed)| {
+            Some(SharedUpdate { record: participant.map.get(&key)?.clone(), is_content_changed })
+        };
+        updates.into_iter().filter_map(to_update).collect()
     }
 
     /// Returns records to save, if [`Config::durable`](crate::Config::durable) is set. Keep the greatest record of

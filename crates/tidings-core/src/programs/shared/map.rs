@@ -13,6 +13,8 @@ use crate::types::time::WallClock;
 const MAX_PUBLISHED_MAPS: usize = 3;
 /// The number of full maps that a node stores at most, which is as much as one replica may hold.
 const MAX_STORED_MAPS: usize = 16;
+/// The index that readers see for names that have no record. It is the same on every node and in every run.
+pub(super) const UNWRITTEN_INDEX: u64 = 1;
 
 #[derive(Debug)]
 pub(super) struct SharedMap {
@@ -25,13 +27,17 @@ pub(super) struct SharedMap {
     pub has_overflowed: bool,
     first_index: u64,
     index: u64,
+    /// The highest `content_index` of any slot.
+    content_index: u64,
+    /// The keys with new records that the driver has not polled, and whether their content has changed.
+    pub updates: BTreeMap<Key, bool>,
 }
 
 #[derive(Debug)]
 struct Slot {
     record: SharedRecord,
-    /// The map's index after the last change of this key.
-    index: u64,
+    /// The map's index after the last record that changed this key's content. Readers see only this index.
+    content_index: u64,
     /// The newest record that a keeper may publish. It lags while `record` is being saved.
     released: Option<SharedRecord>,
 }
@@ -48,6 +54,8 @@ impl SharedMap {
             has_overflowed: false,
             first_index: index,
             index,
+            content_index: UNWRITTEN_INDEX,
+            updates: BTreeMap::new(),
         }
     }
 
@@ -71,19 +79,30 @@ impl SharedMap {
     pub(super) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&SharedRecord, u64)> + use<'_> {
         let prefix = [Key::SHARED_RECORD_PREFIX, prefix].concat();
         let slots = self.slots.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        slots.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, slot)| (&slot.record, slot.index))
+        slots
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(_, slot)| (&slot.record, slot.content_index))
     }
 
-    /// Returns a local number that rises with each change.
+    /// Returns a local number that rises with each new record, and so tracks saving and sealing.
     pub(super) fn index(&self) -> u64 {
         self.index
     }
 
     pub(super) fn index_of_prefix(&self, prefix: &str) -> u64 {
         if prefix.is_empty() {
-            return self.index;
+            return self.content_index;
         }
-        self.with_prefix(prefix).map(|(_, index)| index).fold(self.first_index, u64::max)
+        self.with_prefix(prefix).map(|(_, index)| index).fold(UNWRITTEN_INDEX, u64::max)
+    }
+
+    pub(super) fn index_of_key(&self, key: &Key) -> Option<u64> {
+        self.slots.get(key).map(|slot| slot.content_index)
+    }
+
+    /// Returns whether a reader can have got `index` from this map.
+    pub(super) fn has_issued(&self, index: u64) -> bool {
+        index == UNWRITTEN_INDEX || self.first_index < index && index <= self.content_index
     }
 
     /// Stores `record` if it beats the key's current one, and returns whether it did (SK2).
@@ -97,11 +116,15 @@ impl SharedMap {
             self.has_overflowed = true;
             return false;
         }
+        let is_changed = !previous.is_some_and(|previous| previous.has_same_content(record));
         self.checksum = self.checksum - previous.map_or(0, SharedRecord::checksum) + record.checksum();
         self.size = size;
         self.index += 1;
+        let content_index = self.index_of_key(record.key()).filter(|_| !is_changed).unwrap_or(self.index);
+        self.content_index = self.content_index.max(content_index);
+        *self.updates.entry(record.key().clone()).or_default() |= is_changed;
         let released = self.released(record.key()).cloned();
-        self.slots.insert(record.key().clone(), Slot { record: record.clone(), index: self.index, released });
+        self.slots.insert(record.key().clone(), Slot { record: record.clone(), content_index, released });
         true
     }
 
@@ -111,16 +134,18 @@ impl SharedMap {
         }
     }
 
-    /// Fails if `record` would enlarge the map beyond its limit, once the `staged` writes are saved.
+    /// Fails if `records`, whose names are distinct, would enlarge the map beyond its limit, once the `staged` writes
+    /// are saved.
     pub(super) fn check_capacity(
         &self,
-        record: &SharedRecord,
+        records: &[SharedRecord],
         staged: &BTreeMap<Key, SharedRecord>,
     ) -> Result<(), SharedError> {
         let before =
             staged.iter().fold(self.size, |size, (key, staged)| size_after(size, self.get(key), staged));
-        let previous = staged.get(record.key()).or(self.get(record.key()));
-        let after = size_after(before, previous, record);
+        let after = records.iter().fold(before, |size, record| {
+            size_after(size, staged.get(record.key()).or(self.get(record.key())), record)
+        });
         if after.bytes > self.limit.bytes.max(before.bytes) || after.keys > self.limit.keys.max(before.keys) {
             return Err(SharedError::Full { max_keys: self.limit.keys, max_bytes: self.limit.bytes });
         }

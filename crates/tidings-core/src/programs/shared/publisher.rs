@@ -11,13 +11,15 @@ use super::record::{entry_checksum, published_value};
 use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
 use crate::types::key_value::{Entry, Key, Lifetime, Value};
-use crate::types::state_size::StateSize;
+use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::Moment;
 
 /// The pace of publishing, at which a full map of the default size takes about half a second.
 const BYTES_PER_MICROSECOND: usize = 2;
 /// What each record adds to its size for pacing.
 const RECORD_COST_BYTES: usize = 128;
+/// The size up to which queued records share a version, and so reach each peer together.
+const MAX_VERSION_BYTES: usize = 64 << 10;
 /// How far publishing may run ahead of its pace.
 const MAX_BURST: Duration = Duration::from_millis(100);
 /// The time for which a node whose state was too full for a record does not volunteer.
@@ -93,11 +95,11 @@ impl Publisher {
         (self.stage >= CopyStage::Sealed).then(|| seal.encode())
     }
 
-    fn pop(&mut self) -> Option<Key> {
-        let key = self.queue.pop_front()?;
-        self.queued.remove(&key);
-        self.keys_before_seal = self.keys_before_seal.map(|count| count.saturating_sub(1));
-        Some(key)
+    fn pop(&mut self) {
+        if let Some(key) = self.queue.pop_front() {
+            self.queued.remove(&key);
+            self.keys_before_seal = self.keys_before_seal.map(|count| count.saturating_sub(1));
+        }
     }
 
     /// Accounts for replacing `old` with `new`. Returns `false` if the records would grow beyond `allowance`.
@@ -140,7 +142,7 @@ impl Participant {
         changed.map(|(key, value)| entry(Key::new_reserved(key), value, now)).collect()
     }
 
-    /// Returns the next write of a record, together with the new seal, if one is due. A leaving node has no time
+    /// Returns the next write of records, together with the new seal, if one is due. A leaving node has no time
     /// for pacing.
     pub(super) fn next_record_write(&mut self, own: &Replica, now: Moment) -> Option<WriteBatch> {
         let publisher = &mut self.publisher;
@@ -152,25 +154,44 @@ impl Participant {
         let is_keeper = self.role.is_keeper();
         let is_complete = self.readiness.complete_at.is_some_and(|index| self.saves.has_saved(index));
         loop {
+            let publisher = &mut self.publisher;
             // A leaving node's copy may lack the records that made the node ready.
             if is_keeper && !publisher.is_blocked(now) && !self.is_leaving {
                 publisher.advance_stage(if is_complete { CopyStage::Ready } else { CopyStage::Sealed });
             }
-            if publisher.next_write_at > now && !self.is_leaving {
+            if publisher.queue.is_empty() || publisher.next_write_at > now && !self.is_leaving {
                 return None;
             }
-            let key = publisher.pop()?;
-            let record = if is_keeper { self.map.released(&key) } else { self.offers.get(&key) };
-            let new = record.map(|record| record.encode().1);
-            let old = published_value(own, key.as_str());
-            if old != new.as_ref()
-                && publisher.try_replace(&key, old, new.as_ref(), self.map.allowance(), now)
-            {
+            let records = self.take_queued_records(own, now);
+            if !records.is_empty() {
                 self.unsettled_at = now;
-                let seal = publisher.seal().map(|seal| entry(Key::new_reserved(SEAL_KEY), Some(seal), now));
-                return Some(seal.into_iter().chain([entry(key, new, now)]).collect());
+                let seal =
+                    self.publisher.seal().map(|seal| entry(Key::new_reserved(SEAL_KEY), Some(seal), now));
+                return Some(seal.into_iter().chain(records).collect());
             }
         }
+    }
+
+    /// Takes as many keys from the queue as fit into one version, and returns the entries that `own` lacks (SK4).
+    fn take_queued_records(&mut self, own: &Replica, now: Moment) -> WriteBatch {
+        let mut write = WriteBatch::new();
+        let mut write_bytes = 0;
+        while let Some(key) = self.publisher.queue.front().cloned() {
+            let record = if self.role.is_keeper() { self.map.released(&key) } else { self.offers.get(&key) };
+            let new = record.map(|record| record.encode().1);
+            let old = published_value(own, key.as_str());
+            if old != new.as_ref() {
+                write_bytes += key_value_bytes(&key, new.as_ref());
+                if write_bytes > MAX_VERSION_BYTES && !write.is_empty() {
+                    break;
+                }
+                if self.publisher.try_replace(&key, old, new.as_ref(), self.map.allowance(), now) {
+                    write.push(entry(key, new, now));
+                }
+            }
+            self.publisher.pop();
+        }
+        write
     }
 }
 

@@ -138,6 +138,11 @@ impl SharedRecord {
         &self.key
     }
 
+    /// Returns whether both records give the key the same value and flags, or both delete it.
+    pub(super) fn has_same_content(&self, other: &Self) -> bool {
+        (self.is_deleted(), self.flags(), self.value()) == (other.is_deleted(), other.flags(), other.value())
+    }
+
     /// Returns the size with the longest writer's name, so that a map fits whichever node writes it.
     pub(super) fn published_len(&self) -> usize {
         self.key.len() + WRITER_OFFSET + NodeName::MAX_LEN + self.value().len()

@@ -1,5 +1,6 @@
 //! What a participant reports about the shared map and about its writes.
 
+use super::SharedRecord;
 use crate::types::node_name::NodeName;
 use crate::types::state_size::StateSize;
 
@@ -32,6 +33,16 @@ pub struct SharedStatus {
     pub is_overgrown: bool,
     /// Whether saving the map fails or hangs.
     pub is_disk_failing: bool,
+}
+
+/// A record that has entered this node's map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SharedUpdate {
+    /// The key's newest record.
+    pub record: SharedRecord,
+    /// Whether the key's value, flags or existence have changed, and not only its stamp.
+    pub is_content_changed: bool,
 }
 
 /// How far a write of a shared key has come.
@@ -89,6 +100,9 @@ pub enum SharedError {
         /// The nodes that have the keys, or may have them.
         awaited: Vec<NodeName>,
     },
+    /// The node is not ready, and its limits are too low for it to become a keeper.
+    #[error("the shared keys are unavailable, because they are too large for this node's limits")]
+    Overgrown,
     /// The node cannot save shared keys.
     #[error("cannot save the shared keys to the data directory")]
     Disk,

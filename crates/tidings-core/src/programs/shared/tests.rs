@@ -98,6 +98,17 @@ fn claim_comes_before_the_copy_and_the_seal_after_it() {
 }
 
 #[test]
+fn queued_records_share_versions_of_up_to_64_kib() {
+    let mut node = participant(&[]);
+    // Each record has 256 bytes.
+    let records: Vec<_> = (0..300).map(|index| record(&format!("{index:0211}"))).collect();
+    node.write(&records).unwrap();
+    let later = NOW.moment + Duration::from_secs(1);
+    let writes = std::iter::from_fn(|| node.next_record_write(&replica(&[]), later));
+    assert_eq!(writes.map(|write| write.len()).collect::<Vec<_>>(), [256, 44]);
+}
+
+#[test]
 fn map_stays_bounded_and_admits_that_it_is_incomplete() {
     let mut node = Participant::new(&Config { max_keys: 8, ..Config::new("test") }, Some(Vec::new()), NOW);
     for index in 0..100 {

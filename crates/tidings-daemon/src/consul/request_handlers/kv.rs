@@ -1,12 +1,11 @@
 //! Serves the shared keys as Consul's KV store.
 
-use std::time::Duration;
-
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use tidings_consul::KvRequest;
+use tidings::shared::{SavedMap, SharedScope};
+use tidings_consul::{KvRequest, ReadRequest};
 
-use super::json_response;
+use super::{json_response, kv_path};
 use crate::consul::ConsulApi;
 use crate::http::consul_server::plain_text_error_response;
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -16,12 +15,20 @@ impl ConsulApi {
     pub(super) async fn handle_kv_request(
         &self,
         method: &Method,
+        uri: &Uri,
         request: &KvRequest,
         body: &[u8],
     ) -> Response {
         let result = match *method {
-            Method::GET => self.read_kv(request).await,
+            Method::GET => self.read_kv(request, uri).await,
             Method::PUT => self.write_kv(request, Some(body)).await,
+            _ if request.is_recursive && kv_path::is_only_extra_slashes(&request.key, uri) => {
+                Err(Problem::new(
+                    ProblemKind::BadRequest,
+                    "the prefix consists only of slashes, so nothing was deleted",
+                    "check for an empty variable in the path, or use /v1/kv/?recurse to delete every key",
+                ))
+            }
             _ => self.write_kv(request, None).await,
         };
         let mut response = result.unwrap_or_else(plain_text_error_response);
@@ -32,22 +39,69 @@ impl ConsulApi {
         response
     }
 
-    async fn read_kv(&self, request: &KvRequest) -> Result<Response, Problem> {
-        let state = &self.app_state;
-        let is_holder = async || Ok::<_, Problem>(state.node.shared()?.status().await?.is_holder);
-        // Clients take 404 for an empty configuration, but this node may not have heard of the real one yet.
-        if !is_holder().await? {
-            state.read_shared(&request.key, 0, Duration::ZERO).await?;
-            if !is_holder().await? {
+    /// Answers a read without `consul_kv` as an empty store would, unless that would deny an existing key.
+    pub(super) async fn read_disabled_kv(
+        &self,
+        request: &KvRequest,
+        read_request: &ReadRequest,
+    ) -> Result<Response, Response> {
+        self.refuse_if_held(request).await.map_err(plain_text_error_response)?;
+        let response = self.handle_read_request(read_request).await?;
+        // The key may have been written during a blocking query.
+        self.refuse_if_held(request).await.map_err(plain_text_error_response)?;
+        Ok(response)
+    }
+
+    async fn refuse_if_held(&self, request: &KvRequest) -> Result<(), Problem> {
+        for key in [request.key.clone()].into_iter().chain(kv_path::clean_key(&request.key)) {
+            if !self.app_state.node.shared()?.peek(scope_of(request, key)).await?.records.is_empty() {
                 let detail =
-                    "this node knows of no shared key, so it cannot tell a new cluster from a lost store";
+                    "a Consul client asked for shared keys that this agent has, but does not serve to it";
+                let fix = "turn on the agent's `consul_kv` setting";
+                self.warn_once(&format!("{detail}: {fix}"));
+                return Err(Problem::new(ProblemKind::WriteRefused, detail, fix));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads `scope`. Clients take 404 for an empty configuration, so a store that was never written is an error
+    /// unless the data directory shows that this node never had keys.
+    async fn read_unless_lost(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
+        let read = self.app_state.read_shared(scope).await?;
+        if read.listing.is_never_written {
+            if self.app_state.node.shared()?.saved_map()? != SavedMap::Absent {
+                let detail = "this node knows of no shared key, and has no data directory or one with an unusable \
+                              map, so it cannot tell a new cluster from a lost store";
                 let fix = "write any key once with `consul kv put`, or start a node that has the keys";
                 return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, fix));
             }
+            self.warn_once(
+                "Consul clients are told that the KV store is empty, because no known node has ever had a shared \
+                 key: that is normal in a new cluster, but if every disk was lost, import a backup",
+            );
         }
-        let SharedRead { mut listing, warning } =
-            state.read_shared(&request.key, request.index, request.wait).await?;
-        listing.records.retain(|record| request.is_recursive || record.name() == request.key);
+        Ok(read)
+    }
+
+    async fn read_kv(&self, request: &KvRequest, uri: &Uri) -> Result<Response, Problem> {
+        let scope = scope_of(request, request.key.clone());
+        let mut read = self.read_unless_lost(&scope).await?;
+        if read.listing.records.is_empty()
+            && let Some(redirect) = kv_path::redirect_if_unclean(&request.key, uri)
+        {
+            return Ok(redirect);
+        }
+        if request.index > 0 {
+            // A client may send a key's `ModifyIndex`, which is its stamp, in place of the index.
+            let has_current_stamp = !request.is_recursive
+                && read.listing.records.iter().any(|record| record.stamp() == request.index);
+            let known_index = if has_current_stamp { read.listing.index } else { request.index };
+            drop(read);
+            self.app_state.wait_for_shared_change(&scope, known_index, request.wait).await?;
+            read = self.read_unless_lost(&scope).await?;
+        }
+        let SharedRead { listing, warning } = read;
         let response = if request.is_raw {
             let headers =
                 [(header::CONTENT_TYPE, "text/plain"), (header::CONTENT_SECURITY_POLICY, "sandbox")];
@@ -85,4 +139,8 @@ impl ConsulApi {
         }
         Ok(json_response("true".to_owned(), false))
     }
+}
+
+fn scope_of(request: &KvRequest, key: String) -> SharedScope {
+    if request.is_recursive { SharedScope::Prefix(key) } else { SharedScope::Key(key) }
 }

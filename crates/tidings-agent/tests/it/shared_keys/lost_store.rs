@@ -1,0 +1,69 @@
+//! A store that was never written is not passed off as an empty configuration.
+
+use std::fs::{self, File};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::process::Process;
+use crate::harness::{Agent, reserve_address, tidings_command, wait_for_log};
+
+#[test]
+fn listing_tells_a_new_store_from_an_emptied_one() {
+    let agent = Agent::start("ann", &[]);
+    for command in ["list", "export"] {
+        let output = agent.run_cli(&["shared", command]);
+        assert!(output.exit_code == Some(0) && output.stderr.contains("new or lost"), "{}", output.stderr);
+    }
+    let index = agent.get_json("/v1/shared")["index"].clone();
+    assert_eq!(agent.get_json(&format!("/v1/shared?index={index}&wait=1ms"))["never_written"], true);
+    agent.run_cli_ok(&["shared", "set", "color", "red"]);
+    agent.run_cli_ok(&["shared", "delete", "color"]);
+    let listing = agent.get_json("/v1/shared");
+    assert_eq!([&listing["keys"], &listing["never_written"]], [&json!([]), &Value::Null]);
+}
+
+#[test]
+fn watchers_keep_their_keys_when_the_store_is_lost() {
+    let api = reserve_address().to_string();
+    let agent = Agent::start_with_api_address("ann", &api);
+    agent.run_cli_ok(&["shared", "set", "color", "red"]);
+    let dir = TempDir::new().unwrap();
+    let log = dir.path().join("log");
+    let args = ["shared", "watch", "--exec", "cat", "--api", &api];
+    let watch = Process::spawn_reading(tidings_command().args(args).stderr(File::create(&log).unwrap()));
+    let index = watch.next_json()["index"].clone();
+    drop(agent);
+
+    let agent = Agent::start_with_api_address("ann", &api);
+    wait_for_log(&log, &["the agent has lost the shared keys"]);
+    agent
+        .request("GET", &format!("/v1/shared?index={index}"), b"")
+        .assert_problem_json(503, "shared-unknown");
+    agent.run_cli_ok(&["shared", "set", "color", "green"]);
+    assert_eq!(watch.next_json()["keys"][0]["value"], "green");
+}
+
+#[test]
+fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
+    let dir = TempDir::new().unwrap();
+    let start =
+        |cluster| Agent::start("ann", &["--data-dir", dir.path().to_str().unwrap(), "--cluster", cluster]);
+    let agent = start("export-staging");
+    for key in ["in-slot", "in-journal"] {
+        agent.run_cli_ok(&["shared", "set", key, "1"]);
+    }
+    drop(agent);
+    start("export-production").run_cli(&["shared", "export"]).assert_failed(1, "another name");
+
+    let map =
+        fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
+    fs::remove_file(map.join("journal")).unwrap();
+    start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "damaged");
+    for slot in ["state-0", "state-1"] {
+        fs::write(map.join(slot), "garbage").unwrap();
+    }
+    // The first start replaces the damaged files.
+    drop(start("export-staging"));
+    start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "none is left");
+}

@@ -1,0 +1,48 @@
+//! Reads the input of `tidings shared import`: an export of Tidings or Consul, or a saved map.
+
+use std::path::Path;
+
+use serde::Deserialize;
+use tidings::shared::{SharedRecord, read_saved_records};
+use tidings_api::json_bodies::ValueBody;
+use tidings_api::shared_keys::{ImportedKeyBody, SharedImportBody, SharedKeyBody};
+use tidings_api::user_input::{decode_text_file, read_file, read_limited};
+
+/// An item of `consul kv export`. Exactly these fields are required, because the plain values in a similar list
+/// could pass for base64.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConsulEntry {
+    key: String,
+    flags: u64,
+    value: String,
+}
+
+pub(super) fn read(path: &Path) -> Result<SharedImportBody, String> {
+    if path.is_dir() {
+        return read_directory(path);
+    }
+    let bytes = if path == Path::new("-") { read_limited(std::io::stdin()) } else { read_file(path) };
+    let text = decode_text_file(bytes.map_err(|error| error.to_string())?)?;
+    let text = text.trim_start_matches('\u{feff}');
+    let describe = |error| format!("it is not an export ({error})");
+    if !text.trim_start().starts_with('[') {
+        return serde_json::from_str(text).map_err(describe);
+    }
+    let entries: Vec<ConsulEntry> = serde_json::from_str(text).map_err(describe)?;
+    let convert = |ConsulEntry { key, flags, value }| {
+        let value = ValueBody::Base64(value);
+        value.to_bytes().map_err(|_| format!("{key:?} needs base64 in `value`, as in Consul's exports"))?;
+        Ok(ImportedKeyBody { key, value: Some(value), flags })
+    };
+    Ok(SharedImportBody { keys: entries.into_iter().map(convert).collect::<Result<_, String>>()? })
+}
+
+fn read_directory(dir: &Path) -> Result<SharedImportBody, String> {
+    let records = read_saved_records(dir).map_err(|error| error.to_string())?;
+    let convert = |record: &SharedRecord| {
+        let SharedKeyBody { key, value, .. } = record.into();
+        ImportedKeyBody { key, value: Some(value), flags: record.flags() }
+    };
+    Ok(SharedImportBody { keys: records.iter().filter(|record| !record.is_deleted()).map(convert).collect() })
+}

@@ -1,0 +1,58 @@
+//! Explains answers about shared keys that are correct, but probably not what the user wanted.
+
+use tidings::shared::{SavedMap, SharedListing, SharedScope, default_cluster_warning};
+use tidings_api::likely_mistakes::describe_shared_namesake;
+use tidings_api::text_format::shell_quote;
+
+use crate::http::app_state::AppState;
+
+pub(super) const NEVER_WRITTEN: &str =
+    "this agent has never seen a shared key, so the store is either new or lost";
+pub(super) const NOTHING_DELETED: &str =
+    "this agent has never seen that name: if it was just set at another agent, delete it there";
+
+impl AppState {
+    /// Points to the shared key `name` if it exists, for a request about an owned key.
+    pub(super) async fn shared_namesake_hint(&self, name: &str, command: &str) -> Option<String> {
+        let listing = self.node.shared().ok()?.peek(SharedScope::Key(name.to_owned())).await.ok()?;
+        (!listing.records.is_empty()).then(|| describe_shared_namesake(name, command))
+    }
+
+    /// Points to a node that owns a key `name`, for a request about a shared key.
+    pub(super) async fn owned_namesake_hint(&self, name: &str) -> Option<String> {
+        let snapshot = self.node.snapshot_with_prefix(name).await.ok()?;
+        let owner = &snapshot.nodes.iter().find(|node| node.entries.contains_key(name))?.member.name;
+        let name = shell_quote(name);
+        Some(format!(
+            "node {owner} owns a separate key of the same name: to use that one, leave out `shared`, as in \
+             `tidings get {owner} {name}`"
+        ))
+    }
+
+    /// Warns of the default cluster name before the first write, when another name costs least.
+    pub(super) async fn first_write_hint(&self) -> Option<String> {
+        let warning = default_cluster_warning(self.node.cluster())?;
+        (!self.node.shared().ok()?.status().await.ok()?.is_holder).then(|| warning.to_owned())
+    }
+}
+
+pub(super) fn listing_hint(prefix: &str, listing: &SharedListing) -> Option<&'static str> {
+    if prefix.starts_with('/') {
+        return Some("no shared key can begin with a slash: remove it from the prefix");
+    }
+    listing.is_never_written.then_some(NEVER_WRITTEN)
+}
+
+/// Returns why keys that were on this agent's disk may be missing from `listing`.
+pub(super) fn describe_unusable_map(saved_map: SavedMap, listing: &SharedListing) -> Option<&'static str> {
+    match saved_map {
+        SavedMap::Damaged => Some("this agent found its saved shared keys damaged when it started"),
+        SavedMap::Present if listing.is_never_written => {
+            Some("this agent's saved shared keys were damaged, and none is left")
+        }
+        SavedMap::OtherCluster if listing.is_never_written => {
+            Some("this agent's only saved shared keys belong to a cluster with another name")
+        }
+        SavedMap::NoDataDir | SavedMap::Absent | SavedMap::Present | SavedMap::OtherCluster => None,
+    }
+}

@@ -96,9 +96,12 @@ fn kv_store_responds_as_consul_does() {
                 [&consul.before, &consul.write, &consul.after],
                 "seed {seed}: {step:?}"
             );
-            // Consul also wakes some queries whose answer is the same, such as those for a missing key.
-            let is_needless = consul.has_woken && consul.before == consul.after;
-            assert!(tidings.has_woken == consul.has_woken || is_needless, "seed {seed}: {step:?}");
+            // Consul wakes some queries whose answer is the same, and can miss the deletion of a parent folder.
+            if consul.before == consul.after {
+                assert!(consul.has_woken || !tidings.has_woken, "seed {seed} woke needlessly: {step:?}");
+            } else {
+                assert!(tidings.has_woken, "seed {seed} did not wake: {step:?}");
+            }
         }
     }
     assert_eq!(both.map(|cluster| cluster.send_kv(0, "DELETE", "/?recurse", "").0.status), [301, 400]);

@@ -91,7 +91,11 @@ impl SharedStore {
         if disk.save_changes(&SavedChanges { state: to_state(&changes), dropped: Vec::new() }).is_err() {
             let mut all_records = self.records.clone();
             all_records.extend(changes.clone());
-            disk.save(&to_state(&all_records))?;
+            if let Err(error) = disk.save(&to_state(&all_records)) {
+                // One of the two copies may be complete, and would apply the refused writes at the next start.
+                let _ = disk.save(&to_state(&self.records));
+                return Err(error);
+            }
         }
         self.records.extend(changes);
         Ok(())

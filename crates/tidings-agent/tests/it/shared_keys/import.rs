@@ -1,6 +1,9 @@
 //! An import is one change.
 
+use std::fs;
+
 use serde_json::{Value, json};
+use tidings::shared::read_saved_records;
 
 use super::start_pair;
 use crate::harness::process::Process;
@@ -49,6 +52,26 @@ fn import_that_cannot_fit_writes_nothing() {
     agent.request("POST", "/v1/shared", invalid).assert_problem_json(400, "bad-request");
     assert_eq!(agent.get_json("/v1/status")["shared"]["keys"], 1);
     assert_eq!(import(&agent, &export(2_047, 0), &["--wait", "0s"]).exit_code, Some(0));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn import_that_a_full_disk_refuses_is_not_on_that_disk() {
+    let (dir, pid_file) = write_temp_file("pid", "");
+    let data_dir = format!("{}/data", dir.path().display());
+    // The disk has room for one of the two copies of the import. The long interval delays the next save.
+    let script = format!(
+        r#"echo $$ >{pid_file}; mkdir {data_dir}
+        exec unshare -m sh -c 'mount -t tmpfs -o size=2m tmpfs {data_dir} && exec "$0" "$@"' "$0" "$@""#
+    );
+    let agent = Agent::start_via_shell(&script, "ann", &["--data-dir", &data_dir, "--interval", "10s"]);
+    agent.run_cli_ok(&["shared", "set", "color", "red"]);
+    import(&agent, &export(300, 0).replace("old", &"x".repeat(3_000)), &[]).assert_failed(1, "cannot save");
+
+    let disk = format!("/proc/{}/root{data_dir}", fs::read_to_string(pid_file).unwrap().trim());
+    let map =
+        fs::read_dir(disk).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
+    assert_eq!(read_saved_records(&map).unwrap().len(), 1);
 }
 
 #[test]

@@ -8,6 +8,10 @@ use tidings::{NodeName, Value};
 use crate::json_bodies::ValueBody;
 use crate::timestamps::format_timestamp;
 
+/// The `index` of a prefix under which an agent has never seen a key. A deletion leaves a higher one, so a reader
+/// that had keys and then gets this index knows that they were lost.
+pub const UNWRITTEN_INDEX: u64 = 1;
+
 /// A key that belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SharedKeyBody {
@@ -32,7 +36,8 @@ pub struct SharedKeyBody {
 /// The shared keys under a prefix.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SharedListBody {
-    /// Send this number to the same agent as `index` to wait for the next change.
+    /// Send this number to the same agent as `index` to wait for the next change. It is 1 if the agent has never seen
+    /// a key under the prefix, not even a deleted one.
     pub index: u64,
     /// The keys, sorted by name.
     pub keys: Vec<SharedKeyBody>,

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_api::likely_mistakes::print_warning;
-use tidings_api::shared_keys::SharedListBody;
+use tidings_api::shared_keys::{SharedListBody, UNWRITTEN_INDEX};
 
 use super::{FetchError, Snapshot, WatchSource};
 use crate::client::AgentClient;
@@ -19,12 +19,13 @@ pub(super) struct SharedSource {
     path: String,
     /// The index of the last list, or 0 before the first.
     index: Cell<u64>,
-    has_seen_keys: Cell<bool>,
+    /// Whether the last list had any keys.
+    had_keys: Cell<bool>,
 }
 
 impl SharedSource {
     pub(super) fn new(path: String) -> Self {
-        Self { path, index: Cell::new(0), has_seen_keys: Cell::new(false) }
+        Self { path, index: Cell::new(0), had_keys: Cell::new(false) }
     }
 }
 
@@ -32,14 +33,15 @@ impl WatchSource for SharedSource {
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
         let json = client.get(&self.path)?;
         let list: SharedListBody = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
-        if list.never_written && self.has_seen_keys.get() {
+        if list.index == UNWRITTEN_INDEX && self.had_keys.get() {
             return Err(FetchError::Incomplete(
                 "the agent has lost the shared keys; start a node that has them, or run `tidings shared import`",
             ));
         }
-        self.has_seen_keys.set(self.has_seen_keys.get() || !list.keys.is_empty());
-        let is_first = self.index.replace(list.index) == 0;
-        for warning in list.warning.iter().chain(list.hint.iter().filter(|_| is_first)) {
+        self.had_keys.set(!list.keys.is_empty());
+        let is_new = self.index.replace(list.index) != list.index;
+        let hint = list.unusable_map.or(list.hint).filter(|_| is_new);
+        for warning in list.warning.iter().chain(&hint) {
             print_warning(warning);
         }
         // The index also changes when the agent restarts, and a stamp when the same value is written again.

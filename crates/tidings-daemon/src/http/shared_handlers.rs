@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tidings::Value;
 use tidings::shared::{SharedRecord, SharedScope, SharedWrite};
 use tidings_api::shared_keys::{
-    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody,
+    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
 };
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::user_input::decode_text_file;
@@ -79,10 +79,11 @@ pub(super) async fn list_shared_keys(
     let scope = SharedScope::Prefix(prefix.clone());
     state.wait_for_shared_change(&scope, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
     let SharedRead { listing, warning } = state.read_shared(&scope).await?;
-    // A store that was never written has the lowest index, so this client has seen keys.
-    if listing.is_never_written && index > listing.index {
-        let fix = "keep the previous keys, and start a node that has them or import a backup";
-        return Err(Problem::new(ProblemKind::SharedKeysUnknown, NEVER_WRITTEN, fix));
+    if listing.index == UNWRITTEN_INDEX && index > 0 && !state.node.shared()?.is_own_index(index).await? {
+        let detail = "this agent has never seen the keys that were read with that index, so they may be lost";
+        let fix = "keep those keys, and start a node that has them or import a backup; to start over, \
+                   send the index 0";
+        return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, fix));
     }
     let body = SharedListBody {
         index: listing.index,

@@ -8,8 +8,8 @@ use crate::http::app_state::AppState;
 
 pub(super) const NEVER_WRITTEN: &str =
     "this agent has never seen a shared key, so the store is either new or lost";
-pub(super) const NOTHING_DELETED: &str =
-    "this agent has never seen that name: if it was just set at another agent, delete it there";
+pub(super) const NOTHING_DELETED: &str = "this agent has never seen that name: give a whole name, not a prefix, and if the \
+    key was just set at another agent, delete it there";
 
 impl AppState {
     /// Points to the shared key `name` if it exists, for a request about an owned key.
@@ -48,11 +48,11 @@ pub(super) fn describe_unusable_map(saved_map: SavedMap, listing: &SharedListing
     match saved_map {
         SavedMap::Damaged => Some("this agent found its saved shared keys damaged when it started"),
         SavedMap::Present if listing.is_never_written => {
-            Some("this agent's saved shared keys were damaged, and none is left")
+            Some("this agent has saved shared keys before, but none is left on its disk")
         }
-        SavedMap::OtherCluster if listing.is_never_written => {
-            Some("this agent's only saved shared keys belong to a cluster with another name")
+        SavedMap::OtherCluster => {
+            Some("this agent found the shared keys of a cluster with another name when it started")
         }
-        SavedMap::NoDataDir | SavedMap::Absent | SavedMap::Present | SavedMap::OtherCluster => None,
+        SavedMap::NoDataDir | SavedMap::Absent | SavedMap::Present => None,
     }
 }

@@ -22,6 +22,10 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
             "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \
              seeds and run `tidings reload`, and `tidings remove` each that is missing"
         }
+        SharedError::NotReady { awaited } if awaited.is_empty() => {
+            "try again later, or start a node that has them; if this node found the only copy damaged, restart it, \
+             and import a backup"
+        }
         SharedError::NotReady { .. } => {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \
              `tidings remove`; if they are running, their `tidings status` has the reason"
@@ -38,7 +42,7 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
 pub fn default_cluster_warning(cluster: &str) -> Option<&'static str> {
     (cluster == DEFAULT_CLUSTER).then_some(
         "shared keys are used under the default cluster name, so a machine from another such cluster would overwrite \
-         them: export the keys, set `cluster` to a name such as shop-production on all nodes, and import them",
+         them: set `cluster` to a name such as shop-production, as the manual describes under \"Start a new store\"",
     )
 }
 

@@ -123,6 +123,7 @@ fn unclean_paths_neither_deny_nor_delete_keys() {
     for prefix in ["/", "//", "%2F"] {
         assert_eq!(kv_status(&agent, "DELETE", &format!("{prefix}?recurse")), 400);
     }
+    assert_eq!(consul_request(&agent, "DELETE", "kv?recurse", &Value::Null).status, 400);
     for key in ["app//db", "app/%2Fdb", "app/./db", "x/../app/db"] {
         assert_eq!(kv_status(&agent, "GET", key), 301);
         assert_eq!(kv_header(&agent, &format!("{key}?index=1"), "location"), "/v1/kv/app/db?index=1");

@@ -30,15 +30,16 @@ fn watchers_keep_their_keys_when_the_store_is_lost() {
     agent.run_cli_ok(&["shared", "set", "color", "red"]);
     let dir = TempDir::new().unwrap();
     let log = dir.path().join("log");
-    let args = ["shared", "watch", "--exec", "cat", "--api", &api];
+    let args = ["shared", "watch", "color", "--exec", "cat", "--api", &api];
     let watch = Process::spawn_reading(tidings_command().args(args).stderr(File::create(&log).unwrap()));
     let index = watch.next_json()["index"].clone();
     drop(agent);
 
     let agent = Agent::start_with_api_address("ann", &api);
     wait_for_log(&log, &["the agent has lost the shared keys"]);
+    agent.run_cli_ok(&["shared", "set", "unrelated", "1"]);
     agent
-        .request("GET", &format!("/v1/shared?index={index}"), b"")
+        .request("GET", &format!("/v1/shared?prefix=color&index={index}"), b"")
         .assert_problem_json(503, "shared-unknown");
     agent.run_cli_ok(&["shared", "set", "color", "green"]);
     assert_eq!(watch.next_json()["keys"][0]["value"], "green");
@@ -54,7 +55,6 @@ fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
         agent.run_cli_ok(&["shared", "set", key, "1"]);
     }
     drop(agent);
-    start("export-production").run_cli(&["shared", "export"]).assert_failed(1, "another name");
 
     let map =
         fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
@@ -66,4 +66,9 @@ fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
     // The first start replaces the damaged files.
     drop(start("export-staging"));
     start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "none is left");
+
+    let renamed = start("export-production");
+    renamed.run_cli(&["shared", "export"]).assert_failed(1, "another name");
+    renamed.run_cli_ok(&["shared", "set", "unrelated", "1"]);
+    renamed.run_cli(&["shared", "export"]).assert_failed(1, "another name");
 }

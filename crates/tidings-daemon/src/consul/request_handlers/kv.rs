@@ -22,13 +22,11 @@ impl ConsulApi {
         let result = match *method {
             Method::GET => self.read_kv(request, uri).await,
             Method::PUT => self.write_kv(request, Some(body)).await,
-            _ if request.is_recursive && kv_path::is_only_extra_slashes(&request.key, uri) => {
-                Err(Problem::new(
-                    ProblemKind::BadRequest,
-                    "the prefix consists only of slashes, so nothing was deleted",
-                    "check for an empty variable in the path, or use /v1/kv/?recurse to delete every key",
-                ))
-            }
+            _ if request.is_recursive && kv_path::is_mistyped_root(&request.key, uri) => Err(Problem::new(
+                ProblemKind::BadRequest,
+                "the prefix is missing or only slashes, so nothing was deleted",
+                "check for an empty variable in the path, or use /v1/kv/?recurse to delete every key",
+            )),
             _ => self.write_kv(request, None).await,
         };
         let mut response = result.unwrap_or_else(plain_text_error_response);
@@ -73,7 +71,8 @@ impl ConsulApi {
             if self.app_state.node.shared()?.saved_map()? != SavedMap::Absent {
                 let detail = "this node knows of no shared key, and has no data directory or one with an unusable \
                               map, so it cannot tell a new cluster from a lost store";
-                let fix = "write any key once with `consul kv put`, or start a node that has the keys";
+                let fix = "start a node that has the keys, or import a backup; only if the cluster is new, \
+                           write any key once with `consul kv put`";
                 return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, fix));
             }
             self.warn_once(

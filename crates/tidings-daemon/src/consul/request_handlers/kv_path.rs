@@ -27,9 +27,10 @@ pub(super) fn clean_key(key: &str) -> Option<String> {
     clean_path(key).strip_prefix(KV_PATH).map(str::to_owned)
 }
 
-/// Returns whether only extra slashes follow `kv/`. Unless they were escaped, they are no longer in `key`.
-pub(super) fn is_only_extra_slashes(key: &str, uri: &Uri) -> bool {
-    key.bytes().all(|byte| byte == b'/') && (!key.is_empty() || uri.path().ends_with("//"))
+/// Returns whether `kv` is followed by nothing, or only by extra slashes, as an empty shell variable leaves it.
+/// Unless those slashes were escaped, they are no longer in `key`.
+pub(super) fn is_mistyped_root(key: &str, uri: &Uri) -> bool {
+    key.bytes().all(|byte| byte == b'/') && (!key.is_empty() || !uri.path().ends_with("/kv/"))
 }
 
 fn clean_path(key: &str) -> String {

@@ -176,6 +176,7 @@ fn exercise_key_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     client.request(ann, 200, "GET /v1/kv/ann/a%2Fb?raw=true&wait=1s", b"");
     client.request(ann, 200, "PUT /v1/shared/a%2Fb?flags=1", b"text");
     client.request(ann, 200, "GET /v1/shared/a%2Fb", b"");
+    client.request(ann, 200, "POST /v1/shared", br#"{"keys": [{"key": "a", "value": "text"}]}"#);
     client.request(ann, 200, "GET /v1/shared?prefix=a", b"");
     client.request(ann, 200, "DELETE /v1/shared/a%2Fb", b"");
     client.request(ann, 404, "GET /v1/shared/a%2Fb", b"");

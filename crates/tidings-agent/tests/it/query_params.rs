@@ -42,6 +42,7 @@ const ROUTES: &str = "
     PUT /v1/kv/{owner}/{key} | wait ttl ephemeral | ALL
     DELETE /v1/kv/{owner}/{key} | wait | ALL
     GET /v1/shared | prefix index wait | FILTERS after
+    POST /v1/shared | wait | ALL
     GET /v1/shared/{key} | after wait raw | node owner key prefix recurse index
     PUT /v1/shared/{key} | wait flags | ALL
     DELETE /v1/shared/{key} | wait | ALL

@@ -118,12 +118,7 @@ impl Cluster {
     fn remove_writer(&mut self) -> Result<()> {
         self.write_until_confirmed(0)?;
         self.agents[0].stop(Signal::KILL)?;
-        let path = format!("/v1/members/{}", self.agents[0].name);
-        // After a partition, flap damping (D7) can keep the writer live for a minute, which is as long as `send`
-        // tries. That wait therefore begins only once the peer has noticed the silence.
-        let is_silent = || self.agents[1].get(&path).is_ok_and(|member| member["answers"] != true);
-        wait_for("a peer to notice that the writer is gone", is_silent)?;
-        self.agents[1].send("DELETE", &path, "")?;
+        self.agents[1].send("DELETE", &format!("/v1/members/{}", self.agents[0].name), "")?;
         self.agents[0] = self.start_agent(self.agents[0].machine(), true)?;
         Ok(())
     }

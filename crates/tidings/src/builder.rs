@@ -30,6 +30,7 @@ use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
+use crate::DEFAULT_CLUSTER;
 use crate::change_request_handler::ChangeRequestHandler;
 use crate::error::Error;
 use crate::key_file::KeySource;
@@ -39,8 +40,6 @@ use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Ud
 use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
 use crate::{cluster_queries, net, seeds};
-
-pub(crate) const DEFAULT_CLUSTER: &str = "tidings";
 
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).
 ///

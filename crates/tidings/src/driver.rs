@@ -56,7 +56,7 @@ use crate::port_check::are_ports_closed;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::join_status::SeedWarningLogThrottle;
 use crate::seeds::{ContactPoints, ResolvedSeeds};
-use crate::shared::SharedLink;
+use crate::shared::link::SharedLink;
 use crate::socket::{DatagramSocket, Sockets, StreamListener};
 use crate::status_builder::{DriverStateView, DriverStats};
 use crate::topics::Subscriptions;

@@ -143,3 +143,6 @@ pub use state_watch::Watch;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// The cluster name of a node that is given none.
+const DEFAULT_CLUSTER: &str = "tidings";

@@ -50,7 +50,7 @@ use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::RateLimitRegistry;
-use crate::shared::SharedLink;
+use crate::shared::link::SharedLink;
 use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.

@@ -21,26 +21,29 @@
 //! # }
 //! ```
 
+pub(crate) mod link;
 mod scope;
 pub(crate) mod store;
 pub(crate) mod warnings;
 pub(crate) mod watchers;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{Gossiper, SharedWriteState, Time, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
 use tokio::sync::watch;
 
+use self::link::{WriteFn, WriteResult};
+pub use self::scope::SharedListing;
 #[doc(hidden)]
 pub use self::scope::SharedScope;
 #[doc(hidden)]
 pub use self::store::{SavedMap, read_saved_records};
 #[doc(hidden)]
 pub use self::warnings::default_cluster_warning;
-use self::watchers::{SharedWatchers, Subscription};
+use self::watchers::Subscription;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
@@ -48,10 +51,6 @@ use crate::reader_as_stream::impl_into_stream;
 
 /// How long a read or a write waits for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A write that the driver runs on its core. It runs again if the node was not ready at first.
-pub(crate) type WriteFn = Arc<dyn Fn(&mut Gossiper, Time) -> WriteResult + Send + Sync>;
-pub(crate) type WriteResult = Result<Vec<SharedRecord>, SharedError>;
 
 /// A handle to the cluster's shared keys, from [`Node::shared`]. It keeps the node running.
 ///
@@ -63,15 +62,6 @@ pub struct SharedKeys {
     node: Node,
 }
 
-/// What the handles get from the driver when the node starts.
-#[derive(Debug)]
-pub(crate) struct SharedLink {
-    /// Signals that the node's readiness, or the state of some write, may have changed.
-    pub(crate) progress: watch::Receiver<()>,
-    pub(crate) watchers: Weak<SharedWatchers>,
-    pub(crate) saved_map: SavedMap,
-}
-
 /// A write that has taken effect on this node, and is on its disk if it has one.
 #[derive(Debug, Clone)]
 pub struct SharedWrite {
@@ -79,20 +69,6 @@ pub struct SharedWrite {
     record: Option<SharedRecord>,
     /// Whether the record was already in the map, so that this process may not have followed its confirmation.
     is_earlier_write: bool,
-}
-
-/// The shared keys under a prefix, at one moment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct SharedListing {
-    /// The keys, sorted by name. Deleted ones are left out.
-    pub records: Vec<SharedRecord>,
-    /// A number that rises whenever one of these keys changes. Each node counts for itself. Writing the same value and
-    /// flags again is no change.
-    pub index: u64,
-    /// Whether the node has never seen any shared key, under any prefix. The cluster is then either new or has lost
-    /// its keys, so do not replace a configuration or a backup with this listing.
-    pub is_never_written: bool,
 }
 
 /// Follows the shared keys under a prefix. See [`SharedKeys::watch`].
@@ -330,6 +306,29 @@ impl SharedKeys {
             }
             changes.changed().await.map_err(|_| Error::Stopped)?;
         }
+    }
+}
+
+#[doc(hidden)]
+impl SharedKeys {
+    /// Like [`list`](Self::list).
+    pub async fn list_scope(&self, scope: SharedScope) -> Result<SharedListing, Error> {
+        self.read(move |core| scope.read(core)).await
+    }
+
+    /// Returns whatever the node has in `scope`, even if it is not ready.
+    pub async fn peek(&self, scope: SharedScope) -> Result<SharedListing, Error> {
+        self.node.inspect_state(move |view| scope.read(view.core)).await
+    }
+
+    /// Like [`changed`](Self::changed).
+    pub async fn scope_changed(&self, scope: SharedScope, index: u64) -> Result<(), Error> {
+        self.wait_in(&scope.clone(), move |core| (scope.index(core) != index).then_some(())).await
+    }
+
+    /// Returns whether this run of the node can have issued `index`.
+    pub async fn is_own_index(&self, index: u64) -> Result<bool, Error> {
+        self.node.inspect_state(move |view| view.core.is_own_shared_index(index)).await
     }
 }
 

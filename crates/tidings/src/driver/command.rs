@@ -20,7 +20,7 @@ use crate::gossip_exchange_log::Exchange;
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
 use crate::seeds::{self, Seed};
-use crate::shared::{WriteFn, WriteResult};
+use crate::shared::link::{WriteFn, WriteResult};
 use crate::status_builder::DriverStateView;
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};
 

@@ -8,9 +8,10 @@ use tidings_core::{Gossiper, Time};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::shared::store::SharedStore;
+use crate::shared::link::SharedLink;
+use crate::shared::store::{SavedMap, SharedStore};
+use crate::shared::warnings::default_cluster_warning;
 use crate::shared::watchers::SharedWatchers;
-use crate::shared::{SavedMap, SharedLink, default_cluster_warning};
 use crate::status_builder::DriverStats;
 
 type SaveResult = (SharedStore, io::Result<()>);

@@ -4,7 +4,8 @@ use tidings_core::SharedError;
 
 use super::Node;
 use crate::error::Error;
-use crate::shared::{SharedKeys, SharedLink};
+use crate::shared::SharedKeys;
+use crate::shared::link::SharedLink;
 
 /// # Shared keys
 impl Node {

@@ -1,9 +1,6 @@
-//! Reads of one key or of a prefix. The public methods build on these, and the agent serves them over HTTP.
+//! Reads of one key or of a prefix.
 
 use tidings_core::{Gossiper, SharedRecord};
-
-use super::{SharedKeys, SharedListing};
-use crate::error::Error;
 
 /// The shared keys that a read concerns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +27,7 @@ impl SharedScope {
         SharedListing { records, index: self.index(core), is_never_written }
     }
 
-    fn index(&self, core: &Gossiper) -> u64 {
+    pub(super) fn index(&self, core: &Gossiper) -> u64 {
         match self {
             Self::Key(name) => core.shared_key_index(name),
             Self::Prefix(prefix) => core.shared_index(prefix),
@@ -38,25 +35,16 @@ impl SharedScope {
     }
 }
 
-#[doc(hidden)]
-impl SharedKeys {
-    /// Like [`list`](Self::list).
-    pub async fn list_scope(&self, scope: SharedScope) -> Result<SharedListing, Error> {
-        self.read(move |core| scope.read(core)).await
-    }
-
-    /// Returns whatever the node has in `scope`, even if it is not ready.
-    pub async fn peek(&self, scope: SharedScope) -> Result<SharedListing, Error> {
-        self.node.inspect_state(move |view| scope.read(view.core)).await
-    }
-
-    /// Like [`changed`](Self::changed).
-    pub async fn scope_changed(&self, scope: SharedScope, index: u64) -> Result<(), Error> {
-        self.wait_in(&scope.clone(), move |core| (scope.index(core) != index).then_some(())).await
-    }
-
-    /// Returns whether this run of the node can have issued `index`.
-    pub async fn is_own_index(&self, index: u64) -> Result<bool, Error> {
-        self.node.inspect_state(move |view| view.core.is_own_shared_index(index)).await
-    }
+/// The shared keys under a prefix, at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SharedListing {
+    /// The keys, sorted by name. Deleted ones are left out.
+    pub records: Vec<SharedRecord>,
+    /// A number that rises whenever one of these keys changes. Each node counts for itself. Writing the same value and
+    /// flags again is no change.
+    pub index: u64,
+    /// Whether the node has never seen any shared key, under any prefix. The cluster is then either new or has lost
+    /// its keys, so do not replace a configuration or a backup with this listing.
+    pub is_never_written: bool,
 }

@@ -2,7 +2,7 @@
 
 use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus};
 
-use crate::builder::DEFAULT_CLUSTER;
+use crate::DEFAULT_CLUSTER;
 
 /// The gossip rounds that a new keeper or a new node gets before its state causes a warning.
 const GRACE_ROUNDS: u64 = 10;

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use tidings_core::SharedUpdate;
 use tokio::sync::watch;
 
-use super::SharedScope;
+use super::scope::SharedScope;
 use crate::error::Error;
 
 /// The waiting readers. Only the driver holds a strong reference, so all waits end when the node stops.

@@ -79,7 +79,12 @@ pub(super) async fn list_shared_keys(
     let scope = SharedScope::Prefix(prefix.clone());
     state.wait_for_shared_change(&scope, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
     let SharedRead { listing, warning } = state.read_shared(&scope).await?;
-    if listing.index == UNWRITTEN_INDEX && index > 0 && !state.node.shared()?.is_own_index(index).await? {
+    // A first request has the index 0, and release 0.1.3 gave a multiple of 1,000 for a prefix without records.
+    let may_have_seen_keys = !index.is_multiple_of(1_000);
+    if listing.index == UNWRITTEN_INDEX
+        && may_have_seen_keys
+        && !state.node.shared()?.is_own_index(index).await?
+    {
         let detail = "this agent has never seen the keys that were read with that index, so they may be lost";
         let fix = "keep those keys, and start a node that has them or import a backup; to start over, \
                    send the index 0";

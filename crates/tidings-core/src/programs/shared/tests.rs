@@ -109,6 +109,15 @@ fn queued_records_share_versions_of_up_to_64_kib() {
 }
 
 #[test]
+fn index_of_a_record_is_no_multiple_of_1000() {
+    let mut map = participant(&[]).map;
+    for name in 0..2_000 {
+        assert!(map.merge(&record(&name.to_string())));
+        assert_ne!(map.index_of_prefix("") % 1_000, 0);
+    }
+}
+
+#[test]
 fn map_stays_bounded_and_admits_that_it_is_incomplete() {
     let mut node = Participant::new(&Config { max_keys: 8, ..Config::new("test") }, Some(Vec::new()), NOW);
     for index in 0..100 {

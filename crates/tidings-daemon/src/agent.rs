@@ -162,8 +162,9 @@ async fn handle_restart(
     reloader: &ConfigReloader<'_>,
 ) -> Option<StopCause> {
     let prepare = async {
+        let version = restart_check::check_executable(reloader.program).await?;
         reloader.check_restart().await?;
-        if restart_check::unblocks_signals(reloader.program).await {
+        if restart_check::unblocks_signals(&version) {
             // This is the main thread, which makes the `exec`.
             NonFatalSignals::block();
         }

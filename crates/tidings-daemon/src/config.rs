@@ -20,7 +20,7 @@ use crate::log::LogFormat;
 use crate::services::LocalInstance;
 
 pub(crate) use consul_definitions::ConsulDefinitions;
-pub(crate) use gossip_address::AdvertiseAddress;
+pub(crate) use gossip_address::{AdvertiseAddress, DEFAULT_GOSSIP_PORT};
 pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 
 #[cfg(feature = "cassandra")]

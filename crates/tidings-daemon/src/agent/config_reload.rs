@@ -117,7 +117,7 @@ impl ConfigReloader<'_> {
 
     /// Fails if a restart would lose the node's state, or if the agent could not start with its current files.
     pub(super) async fn check_restart(&self) -> Result<(), CliError> {
-        restart_check::check_files(self.program, self.flags)?;
+        restart_check::check_config_file(self.flags)?;
         let next_config = read_config_files(self.flags.clone()).await?.settings.config;
         restart_check::check_settings(self.node, &self.running_config, next_config).await?;
         restart_check::check_disk(self.node, &self.registry, &self.running_config).await

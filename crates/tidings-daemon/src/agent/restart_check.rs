@@ -1,41 +1,55 @@
 //! Finds out whether the agent would come back from a requested restart, while it can still refuse.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
+use std::{fs, io};
 
-use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use tidings::shared::SharedScope;
 use tidings::{DiskHealth, Node};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::listen_address::ApiAddress;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::{node_error_to_cli_error, unresolved_node_builder};
-use crate::config::{AgentConfig, AgentFlags};
+use crate::config::{AgentConfig, AgentFlags, DEFAULT_GOSSIP_PORT};
+use crate::http::{BindError, Listeners};
 use crate::services::ServiceRegistry;
 
 /// The releases that never unblock signals. After a downgrade to one, a blocked SIGHUP would disable reloads.
 const RELEASES_WITHOUT_UNBLOCKING: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
-/// How long the executable may take to print its version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the executable may take to print its version. Its disk may be cold.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The free bytes that a restart needs besides two snapshots of the keys, for the services and the other files.
 const SPARE_DISK_BYTES: u64 = 1 << 20;
 
-/// Returns `false` if `program` is known to be a release that would leave blocked signals blocked.
-pub(super) async fn unblocks_signals(program: &Path) -> bool {
-    let mut command = Command::new(program);
-    let output = command.arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
-    let Ok(Ok(output)) = timeout(VERSION_TIMEOUT, output).await else { return true };
-    let version = String::from_utf8_lossy(&output.stdout);
+/// Returns `false` if `version` is a release that would leave blocked signals blocked.
+pub(super) fn unblocks_signals(version: &str) -> bool {
     !version.split_whitespace().any(|word| RELEASES_WITHOUT_UNBLOCKING.contains(&word))
 }
 
-/// Fails unless the executable can be run again, and the configuration file read again.
-pub(super) fn check_files(program: &Path, flags: &AgentFlags) -> Result<(), CliError> {
-    if let Err(error) = access(program, Access::EXEC_OK) {
-        return refuse(format!("cannot run {}: {error}", program.display()), "install the program again");
-    }
+/// Runs `program` and returns its version. Only that shows that the file is complete, and suits this machine.
+pub(super) async fn check_executable(program: &Path) -> Result<String, CliError> {
+    let mut command = Command::new(program);
+    let output = command.arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let problem = match timeout(VERSION_TIMEOUT, output).await {
+        Err(_) => format!("`--version` did not finish within {VERSION_TIMEOUT:?}"),
+        Ok(Err(error)) => error.to_string(),
+        Ok(Ok(output)) if !output.status.success() => format!("`--version` failed with {}", output.status),
+        Ok(Ok(output)) => match String::from_utf8_lossy(&output.stdout).split_once("tidings ") {
+            Some((_, version)) => return Ok(version.to_owned()),
+            None => "`--version` printed no version of Tidings".to_owned(),
+        },
+    };
+    let fix = "install the program again, from a build for this machine, and try it with `--version`";
+    refuse(format!("cannot run {}: {problem}", program.display()), fix)
+}
+
+/// Fails unless the configuration file can be read again.
+pub(super) fn check_config_file(flags: &AgentFlags) -> Result<(), CliError> {
     if let Some(path) = flags.config_file.as_ref().filter(|path| !path.is_file()) {
         let message = format!("{} is missing, or is not a regular file", path.display());
         return refuse(message, "restore the configuration file, or stop the agent and start it again");
@@ -51,6 +65,7 @@ pub(super) async fn check_settings(
 ) -> Result<(), CliError> {
     check_state_is_kept(node, running, &next).await?;
     check_ports(node, running, &next)?;
+    check_unix_socket(&running.api_address, &next.api_address).await?;
     // Without seeds, a diagnosis sends nothing. It checks the keys and the node's addresses.
     let listen_ip = next.gossip_listen_address.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
     let advertised = match &next.advertise_address {
@@ -112,6 +127,15 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
         let message = format!("its name has changed, but its data directory belongs to {name}");
         return refuse(message, "set `name` or `renamed_from` to the old name");
     }
+    if next.cluster_name != running.cluster_name
+        && has_shared_keys(node).await.map_err(|error| node_error_to_cli_error(&error))?
+    {
+        let message =
+            format!("`cluster` has changed, but its shared keys belong to {}", running.cluster_name);
+        let fix = "restore the old name; to rename the cluster, run `tidings shared export`, stop all agents, start \
+                   them with the new name, and run `tidings shared import`";
+        return refuse(message, fix);
+    }
     let size = node.status().await.map_err(|error| node_error_to_cli_error(&error))?.own_state;
     if next.max_keys_per_node < size.keys.min(running.max_keys_per_node)
         || next.max_state_bytes_per_node < size.bytes.min(running.max_state_bytes_per_node)
@@ -122,21 +146,42 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
     Ok(())
 }
 
-/// Binds the TCP ports that have changed, all at once so that they cannot clash with each other.
+async fn has_shared_keys(node: &Node) -> Result<bool, tidings::Error> {
+    Ok(!node.shared()?.peek(SharedScope::Prefix(String::new())).await?.records.is_empty())
+}
+
+/// Binds the ports that have changed, all at once so that they cannot clash with each other.
 fn check_ports(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
+    let wildcard = |port| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
+    let chosen =
+        if running.advertise_address.is_some() { wildcard(node.address().port()) } else { node.address() };
+    // If `listen` has been removed, the node may choose any IP address.
+    let next_listen =
+        next.gossip_listen_address.or(running.gossip_listen_address.map(|_| wildcard(DEFAULT_GOSSIP_PORT)));
     let mut listeners = Vec::new();
     for (setting, current, next) in [
-        ("listen", running.gossip_listen_address.or(Some(node.address())), next.gossip_listen_address),
+        ("listen", running.gossip_listen_address.or(Some(chosen)), next_listen),
         ("api", running.api_address.tcp_address, next.api_address.tcp_address),
         ("dns", running.dns_address, next.dns_address),
         #[cfg(feature = "consul")]
         ("consul", running.consul_address, next.consul_address),
     ] {
         let Some(address) = next else { continue };
-        let is_port_held = current.is_some_and(|current| current.port() == address.port());
+        let is_port_held = current.is_some_and(|current| {
+            let has_wildcard = current.ip().is_unspecified() || address.ip().is_unspecified();
+            current.port() == address.port() && (has_wildcard || current.ip() == address.ip())
+        });
         let mut tested = address;
         tested.set_port(if is_port_held { 0 } else { address.port() });
-        match TcpListener::bind(tested) {
+        let is_widened = is_port_held && address.ip().is_unspecified() && current != next;
+        let result = if is_widened && has_several_listeners(address.port()) {
+            Err(io::ErrorKind::AddrInUse.into())
+        } else if matches!(setting, "listen" | "dns") {
+            UdpSocket::bind(tested).and_then(|_| TcpListener::bind(tested))
+        } else {
+            TcpListener::bind(tested)
+        };
+        match result {
             Ok(listener) => listeners.push(listener),
             Err(error) => {
                 let message = format!("cannot listen on {address} (the `{setting}` setting): {error}");
@@ -147,13 +192,42 @@ fn check_ports(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result
     Ok(())
 }
 
-fn refuse(message: impl Into<String>, fix: &str) -> Result<(), CliError> {
+/// Returns whether Linux lists more than one IPv4 listener on the TCP `port`. Binding the wildcard address cannot show
+/// that while the agent itself is one of them.
+fn has_several_listeners(port: u16) -> bool {
+    // The local port is followed by the remote address and the state, in hexadecimal.
+    let listener = format!(":{port:04X} 00000000:0000 0A");
+    fs::read_to_string("/proc/net/tcp").is_ok_and(|sockets| sockets.matches(&listener).count() > 1)
+}
+
+async fn check_unix_socket(running: &ApiAddress, next: &ApiAddress) -> Result<(), CliError> {
+    let existing_path = |address: &ApiAddress| address.unix_socket.as_ref()?.canonicalize().ok();
+    let is_held = existing_path(next).is_some_and(|path| Some(path) == existing_path(running));
+    let tested = ApiAddress { tcp_address: None, ..next.clone() };
+    if !is_held && let Err(BindError { address, error }) = Listeners::bind(&tested).await {
+        let message = format!("cannot listen on {address} (the `api` setting): {error}");
+        return refuse(message, "choose an unused path in a directory that the agent may write to");
+    }
+    Ok(())
+}
+
+fn refuse<T>(message: impl Into<String>, fix: &str) -> Result<T, CliError> {
     Err(CliError::new(ExitKind::Failed, message.into(), fix))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn listener_at_another_ip_address_is_found() {
+        let own = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = own.local_addr().unwrap().port();
+        let _other = TcpListener::bind(("127.0.77.53", port)).unwrap();
+        assert!(has_several_listeners(port));
+        assert!(!has_several_listeners(0));
+    }
 
     #[test]
     fn restart_needs_a_data_directory_with_enough_space() {

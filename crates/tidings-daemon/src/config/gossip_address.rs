@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 /// The gossip port to use if `listen` has none.
-const DEFAULT_GOSSIP_PORT: u16 = 8434;
+pub(crate) const DEFAULT_GOSSIP_PORT: u16 = 8434;
 
 /// The value of the `advertise` setting: the address at which other nodes reach this node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,9 @@
 //! The ways to restart an agent other than by a signal and a new start.
 
 use super::*;
-use crate::harness::process::isolated_command;
+use crate::harness::process::{Process, isolated_command};
+use crate::harness::tidings_command;
+use crate::harness::wait::wait_until;
 
 #[test]
 fn command_restarts_the_agent_unless_it_could_not_come_back() {
@@ -28,12 +30,14 @@ fn command_restarts_the_agent_unless_it_could_not_come_back() {
     for index in 0..100 {
         agent.request("PUT", &format!("/v1/kv/@self/{index}"), b"");
     }
+    let busy_socket = std::net::UdpSocket::bind(reserve_address()).unwrap();
     for (setting, reason) in [
         ("seed = [", "the agent does not restart"),
         ("key_file = 'absent'", "absent"),
         ("advertise = '0.0.0.0'", "0.0.0.0"),
         ("dns = '192.0.2.1:53'", "the `dns` setting"),
         (&format!("consul = '{api}'"), "the `consul` setting"),
+        (&format!("dns = '{}'", busy_socket.local_addr().unwrap()), "the `dns` setting"),
         ("max_keys = 99", "exceed the new limits"),
     ] {
         fs::write(&config, setting).unwrap();
@@ -59,6 +63,64 @@ fn command_refuses_to_lose_unsaved_changes() {
     assert_eq!(agent.get_json(OWN_WEB)[0]["live"], true);
 }
 
+fn install(program: &std::path::Path, content: &str) {
+    // A file that this process wrote could still be open in another test's child, and then not be executed.
+    let script = r#"rm "$0" && printf %s "$1" >"$0" && chmod +x "$0""#;
+    assert!(
+        isolated_command("sh").args(["-c", script]).arg(program).arg(content).status().unwrap().success()
+    );
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn command_refuses_an_executable_that_cannot_run() {
+    let machine = Machine::new();
+    let program = machine.dir.path().join("tidings");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_tidings"), &program).unwrap();
+    let start = format!("exec {} \"$@\"", program.display());
+    let agent =
+        Agent::start_via_shell(&start, "api-1", &["--data-dir", machine.dir.path().to_str().unwrap()]);
+    for content in ["", "\x7fELF", "#!/bin/sh\nexit 0", "#!/bin/sh\necho tidings 0.1.4\nexit 1"] {
+        install(&program, content);
+        agent.run_cli(&["restart"]).assert_failed(1, "install the program again");
+    }
+    stop(agent, "TERM");
+}
+
+#[test]
+fn command_refuses_an_unusable_socket_and_a_cluster_name_that_hides_shared_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("agent.toml");
+    let api = reserve_address();
+    let configure = |cluster: &str, socket: &str| {
+        let dir = dir.path().display();
+        let text = format!(
+            "name = 'ann'\nlisten = '127.0.0.1:0'\ndata_dir = '{dir}/data'\ncluster = '{cluster}'\n\
+             api = ['{api}', 'unix:{dir}/{socket}']"
+        );
+        fs::write(&config, text).unwrap();
+    };
+    configure("first", "api.sock");
+    let _agent = Process::spawn_reading(
+        tidings_command().env_remove("TIDINGS_CLUSTER").args(["agent", "--config"]).arg(&config),
+    );
+    let run =
+        |args: &[&str]| tidings_command().args(args).args(["--api", &api.to_string()]).output().unwrap();
+    wait_until("the agent is ready", || run(&["wait", "--ready"]).status.success());
+    configure("second", "api.sock");
+    assert!(run(&["restart"]).status.success());
+    wait_until("a key is shared", || run(&["shared", "set", "color", "green"]).status.success());
+
+    for (cluster, socket, reason) in
+        [("third", "api.sock", "shared export"), ("second", "absent/api.sock", "the `api` setting")]
+    {
+        configure(cluster, socket);
+        let stderr = String::from_utf8(run(&["restart"]).stderr).unwrap();
+        assert!(stderr.contains(reason), "{stderr}");
+    }
+    assert!(run(&["shared", "get", "color"]).status.success());
+}
+
 /// The agent's executable is replaced by a script that runs between the old agent and the new one.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
@@ -74,11 +136,7 @@ fn signals_during_the_restart_wait_for_the_new_agent() {
     let agent = Agent::start_via_shell(&start, "api-1", &args);
     let script =
         format!("#!/bin/bash\n[ $1 = agent ] && kill -HUP $$ && kill -USR1 $$\nexec {real_program} \"$@\"\n");
-    // A file that this process wrote could still be open in another test's child, and then not be executed.
-    let install = r#"rm "$0" && printf %s "$1" >"$0" && chmod +x "$0""#;
-    assert!(
-        isolated_command("sh").args(["-c", install]).arg(&program).arg(script).status().unwrap().success()
-    );
+    install(&program, &script);
 
     agent.run_cli_ok(&["restart"]);
     wait_for_log(&log, &["reloaded the configuration"]);

@@ -195,6 +195,11 @@ impl<'a> FileParser<'a> {
             })?;
             (document, warnings)
         };
+        if text.trim().is_empty() {
+            warnings.push(
+                "the file is empty, so any services and checks that it had are gone: restore or delete it",
+            );
+        }
         let Value::Object(document) = document else {
             return Err(self.error("the file is not a JSON object", layout_fix));
         };
@@ -523,6 +528,14 @@ mod tests {
             let Definitions { instances, warnings } = parse_file(name, text);
             assert_eq!(Vec::from_iter(instances.iter().map(Instance::id)), ["b"], "{text}");
             assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{text}: {warnings:?}");
+        }
+    }
+
+    #[test]
+    fn empty_file_loads_with_a_warning() {
+        for (file, text) in [("a.json", ""), ("a.hcl", "\u{feff} \r\n")] {
+            let warnings = parse_file(file, text).warnings;
+            assert!(matches!(&warnings[..], [only] if only.contains("is empty")), "{warnings:?}");
         }
     }
 

@@ -475,6 +475,9 @@ pub struct StatusBody {
     /// The members from before the agent's restart whose state has not arrived since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// The milliseconds since the agent started. Absent in releases before 0.1.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime_ms: Option<u64>,
     /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not
     /// affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -711,6 +714,7 @@ impl StatusBody {
             seeds,
             unanswered: Vec::new(),
             missing: Vec::new(),
+            uptime_ms: None,
             loopback: None,
             shared: None,
             maintenance: false,

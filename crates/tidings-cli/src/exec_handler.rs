@@ -4,6 +4,7 @@
 //! between runs, so runs cannot overlap, and nothing queues up behind a slow handler.
 
 use std::thread::sleep;
+use std::time::Duration;
 
 use tidings_api::error::CliError;
 use tidings_api::json_bodies::StatusBody;
@@ -14,11 +15,13 @@ use crate::output;
 use crate::watch_command::{KeyFilter, RECONNECT_DELAY};
 
 mod join_tracker;
+mod missing_members;
 mod process;
 mod shared_source;
 mod sources;
 
 use join_tracker::JoinTracker;
+use missing_members::MissingMembers;
 use shared_source::SharedSource;
 use sources::{InstanceSource, KeySource};
 
@@ -40,6 +43,8 @@ struct Snapshot {
     json: String,
     /// Identifies the list's contents, ignoring fields that change by themselves, such as a remaining TTL.
     fingerprint: String,
+    /// The members whose keys are listed.
+    members: Vec<String>,
 }
 
 /// The reason why there is no list to give to the handler.
@@ -109,10 +114,12 @@ fn follow(
         Err(error) => return Err(error.into()),
     }
     let mut join_tracker = JoinTracker::default();
+    let mut missing_members = MissingMembers::default();
     let mut last_fingerprint = None;
     loop {
-        let Snapshot { json, fingerprint } =
-            wait_for_complete_list(purpose, client, source, &mut join_tracker)?;
+        let Snapshot { json, fingerprint, members } =
+            wait_for_complete_list(purpose, client, source, &mut join_tracker, &mut missing_members)?;
+        missing_members.delivered = members;
         if last_fingerprint.as_ref() != Some(&fingerprint) {
             handle(&json)?;
         }
@@ -127,10 +134,11 @@ fn wait_for_complete_list(
     client: &AgentClient,
     source: &impl WatchSource,
     join_tracker: &mut JoinTracker,
+    missing_members: &mut MissingMembers,
 ) -> Result<Snapshot, CliError> {
     let mut last_reason = String::new();
     loop {
-        let reason = match fetch_complete_list(client, source, join_tracker) {
+        let reason = match fetch_complete_list(client, source, join_tracker, missing_members) {
             Ok(snapshot) => return Ok(snapshot),
             Err(FetchError::Incomplete(reason)) => reason.to_owned(),
             Err(FetchError::Request(error)) => describe_transient_error(&error).ok_or(error)?,
@@ -148,14 +156,15 @@ fn fetch_complete_list(
     client: &AgentClient,
     source: &impl WatchSource,
     join_tracker: &mut JoinTracker,
+    missing_members: &mut MissingMembers,
 ) -> Result<Snapshot, FetchError> {
-    let status = fetch_status_if_ready(client)?;
+    let mut status = fetch_status_if_ready(client)?;
     join_tracker.check(&status).map_err(FetchError::Incomplete)?;
-    if status.missing.iter().any(|name| source.includes_absent_member(name)) {
-        return Err(FetchError::Incomplete(
-            "a member has been missing since the agent restarted, so its keys are unknown; run `tidings status` \
-             to see which, and start or remove it",
-        ));
+    status.missing.retain(|name| source.includes_absent_member(name));
+    // Earlier releases report only their rounds, which take a second by default.
+    let uptime = status.uptime_ms.map_or(Duration::from_secs(status.rounds), Duration::from_millis);
+    if let Some(warning) = missing_members.check(&status.missing, uptime).map_err(FetchError::Incomplete)? {
+        print_warning(&warning);
     }
     let snapshot = source.fetch(client)?;
     // The agent may have restarted, or begun to leave, between the two requests.

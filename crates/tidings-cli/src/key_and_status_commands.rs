@@ -560,10 +560,9 @@ mod tests {
         assert_eq!(format_seed_contact(&seed, other_address), "seed:8434: no reply after 3 attempts");
     }
 
-    #[test]
-    fn status_table_starts_with_the_health_summary() {
+    fn healthy_status() -> StatusBody {
         let traffic = TrafficBody { datagrams: 10, datagram_bytes: 1280, streams: 0, stream_bytes: 0 };
-        let mut status = StatusBody {
+        StatusBody {
             name: "api-1".to_owned(),
             cluster: "tidings".to_owned(),
             version: "0.1.0".to_owned(),
@@ -599,11 +598,17 @@ mod tests {
             notes: vec![],
             seeds: vec![],
             missing: Vec::new(),
+            uptime_ms: None,
             unanswered: vec![],
             loopback: None,
             shared: None,
             maintenance: false,
-        };
+        }
+    }
+
+    #[test]
+    fn status_table_starts_with_the_health_summary() {
+        let mut status = healthy_status();
         let healthy_table = format_status_table(&status, "none registered", false);
         assert_eq!(healthy_table.lines().next(), Some("this node is healthy"));
         status.warnings.push("something is odd: mend it".to_owned());

@@ -176,6 +176,7 @@ fn status_reports_all_documented_fields() {
         "shared",
         "silent",
         "unreachable",
+        "uptime_ms",
         "version",
         "warnings",
         "watched",

@@ -46,7 +46,7 @@ impl WatchSource for SharedSource {
         }
         // The index also changes when the agent restarts, and a stamp when the same value is written again.
         let content: Vec<_> = list.keys.iter().map(|entry| (&entry.key, &entry.value, entry.flags)).collect();
-        Ok(Snapshot { json, fingerprint: serde_json::json!(content).to_string() })
+        Ok(Snapshot { json, fingerprint: serde_json::json!(content).to_string(), members: Vec::new() })
     }
 
     fn includes_absent_member(&self, _: &str) -> bool {

@@ -25,7 +25,7 @@ impl WatchSource for InstanceSource {
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
         let response = client.get_if_changed(&self.path, None)?;
         let (json, fingerprint) = response.ok_or(FetchError::Incomplete("the agent sent no list"))?;
-        Ok(Snapshot { json, fingerprint })
+        Ok(Snapshot { json, fingerprint, members: Vec::new() })
     }
 
     fn includes_absent_member(&self, _name: &str) -> bool {
@@ -84,7 +84,8 @@ impl WatchSource for KeySource {
                 (&entry.key, entry.value.to_bytes().ok(), version).hash(&mut hasher);
             }
         }
-        Ok(Snapshot { json, fingerprint: hasher.finish().to_string() })
+        let members = nodes.into_iter().map(|node| node.name).collect();
+        Ok(Snapshot { json, fingerprint: hasher.finish().to_string(), members })
     }
 
     fn includes_absent_member(&self, name: &str) -> bool {

@@ -40,6 +40,7 @@ pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
         maintenance: maintenance.maintenance,
         unanswered: one_way_nodes,
         missing: state.catalog.state_gaps().await?.missing,
+        uptime_ms: Some(tidings_api::timestamps::saturating_millis(state.started_at.elapsed())),
         loopback: state.loopback_notice(),
         shared: Some(SharedStatusBody::new(&shared, state.accepts_shared_writes)),
         ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)

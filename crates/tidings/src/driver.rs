@@ -500,7 +500,7 @@ impl Driver {
         self.sync_maintenance_if_due();
         let now = self.clock.now();
         self.update_snapshot_addresses();
-        self.subscriptions.notify_subscribers(&mut self.core);
+        self.subscriptions.notify_subscribers(&mut self.core, now);
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
         self.pending_queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();

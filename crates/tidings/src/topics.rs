@@ -206,6 +206,22 @@ impl SubscriptionInbox {
         }
     }
 
+    /// Records that `publisher` has something new. The reader takes its place before a publisher's first message at
+    /// once, because a restart or a removal may erase all trace of that message before the caller reads.
+    fn on_update(&mut self, core: &Gossiper, now: Time, publisher: NodeId) {
+        self.publishers_to_fetch.insert(publisher);
+        if self.fetched_cursor.follows(publisher) {
+            return;
+        }
+        for delivery in core.read_topic(now, &mut self.fetched_cursor, publisher) {
+            if let CoreDelivery::Message(message) = &delivery {
+                self.fetched_cursor.rewind_to(message);
+                break;
+            }
+            self.buffered_deliveries.push_back(delivery);
+        }
+    }
+
     /// Copies unread topic messages from the protocol core into this inbox, one publisher at a time, until
     /// the inbox's buffer is full.
     fn refill(&mut self, core: &Gossiper, now: Time) {
@@ -282,7 +298,7 @@ impl Subscriptions {
     }
 
     /// Wakes the subscriptions for which the core has new messages, and forgets those that were dropped.
-    pub(crate) fn notify_subscribers(&mut self, core: &mut Gossiper) {
+    pub(crate) fn notify_subscribers(&mut self, core: &mut Gossiper, now: Time) {
         while let Some((publisher, topic)) = core.poll_topic_update() {
             let is_affected =
                 |subscribed_topic: &Topic| topic.as_ref().is_none_or(|topic| topic == subscribed_topic);
@@ -291,7 +307,7 @@ impl Subscriptions {
             {
                 subscribers.retain(|subscriber| !subscriber.wakeup.is_closed());
                 for Subscriber { inbox, wakeup } in subscribers.iter() {
-                    lock_inbox(inbox).publishers_to_fetch.insert(publisher);
+                    lock_inbox(inbox).on_update(core, now, publisher);
                     // A full channel means that a wakeup is already pending.
                     let _ = wakeup.try_send(());
                 }

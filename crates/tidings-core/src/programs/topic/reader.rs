@@ -151,6 +151,21 @@ impl TopicReader {
         self.publishers.insert(node.id(), PublisherProgress { cursor, ..PublisherProgress::default() });
     }
 
+    /// Returns whether this reader has a place in the messages of `publisher`, without which it notices no loss.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn follows(&self, publisher: NodeId) -> bool {
+        self.publishers.get(&publisher).is_some_and(|progress| !progress.is_first_read)
+    }
+
+    /// Moves this reader back to just before `message`.
+    #[doc(hidden)]
+    pub fn rewind_to(&mut self, message: &Publication) {
+        let cursor = TopicCursor { last_read_seq: message.seq - 1, ..message.cursor.0 };
+        self.publishers
+            .insert(message.node.id(), PublisherProgress { cursor, ..PublisherProgress::default() });
+    }
+
     /// Creates a reader that continues from an encoded [`position`](Self::position).
     pub(crate) fn resume(
         topic: Topic,
@@ -192,11 +207,14 @@ impl TopicReader {
     /// Sets the starting cursor for a node that is already known when the reader is created. Nodes must be
     /// added in ascending order of id.
     pub(crate) fn add_initial_publisher(&mut self, id: NodeId, replica: &Replica) {
+        let publications = self.publications_after(replica, Version(0));
         let Some(SequenceRange { first, last }) = self.sequence_range(replica) else {
-            Arc::make_mut(&mut self.initial_non_publishers).push(id);
+            // After a crash, a publisher has its messages but no range. The first read judges those by their age.
+            if publications.is_empty() {
+                Arc::make_mut(&mut self.initial_non_publishers).push(id);
+            }
             return;
         };
-        let publications = self.publications_after(replica, Version(0));
         let first_replayed = publications.iter().find(|(_, published_at)| *published_at >= self.replay_from);
         let (first, last) = first_replayed
             .map_or((first, last), |(publication, _)| (publication.first_seq, publication.seq - 1));
@@ -405,7 +423,7 @@ impl DeliveryCollector<'_> {
     /// Starts reading just after `last_read_seq`, in the range that begins at `range_start`. Reports a gap if
     /// earlier messages may have been published and lost since this reader was created.
     fn init_cursor(&mut self, range_start: u64, last_read_seq: u64, may_have_expired: bool) {
-        let may_have_missed = (may_have_expired && self.cursor.last_read_seq == 0)
+        let may_have_missed = (may_have_expired && self.cursor.range_start_seq != range_start)
             || (self.has_dropped_early && last_read_seq > self.cursor.last_read_seq);
         if last_read_seq >= range_start && may_have_missed {
             self.report_unknown_size_gap();

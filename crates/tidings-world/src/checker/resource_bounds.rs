@@ -126,7 +126,7 @@ const MAX_PENDING_EXCHANGES: usize = 256;
 /// configured neighbours.
 const RUMOR_BURST_ALLOWANCE: u32 = 64;
 /// The maximum number of outgoing streams that a node may have open at once.
-const MAX_OUTGOING_STREAMS: usize = 4;
+const MAX_OUTGOING_STREAMS: usize = 16;
 /// The maximum number of incoming streams that a node may serve at once.
 const MAX_INCOMING_STREAMS: usize = 16;
 /// The maximum number of peers with which a node may have watch connections: its successor on the ring, and

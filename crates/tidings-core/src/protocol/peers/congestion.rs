@@ -92,7 +92,7 @@ impl Congestion {
         self.rumor_bytes = self.rumor_bytes.saturating_add(len);
     }
 
-    /// Ends a round in which fetches have brought `fetched_bytes`, or `None` if no fetch is running.
+    /// Ends a round in which fetches have brought `fetched_bytes`, or `None` if they cannot be starved.
     pub(crate) fn begin_round(&mut self, fetched_bytes: Option<usize>) {
         let rumor_bytes = std::mem::take(&mut self.rumor_bytes);
         let is_starved = fetched_bytes.is_some_and(|bytes| rumor_bytes > bytes.max(MIN_STARVING_BYTES));

@@ -19,19 +19,18 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::transfer_section::{FetchId, Progress};
 
-/// The maximum number of concurrent fetches on each transport. The last place is only for trials.
-const MAX_FETCHES: usize = 4;
+/// The maximum number of concurrent races.
+const MAX_LEADERS: usize = 14;
+/// The maximum number of concurrent trials, each of which duplicates a leader's data.
+const MAX_CHALLENGERS: usize = 2;
 /// The maximum number of races that one route leads, so that one slow peer cannot take all the places.
-const MAX_LEADERS_PER_ROUTE: usize = 2;
+const MAX_LEADERS_PER_ROUTE: usize = 3;
 /// The maximum number of routes whose last defeat is remembered.
 const MAX_DEFEATS: usize = 64;
 /// If even the best source of a new race was defeated within this time, the race begins with a search for
 /// others. Sources that fail at once would otherwise end every race before its first search. This is also
 /// the minimum time between two such searches.
 const RECENT_DEFEAT: Duration = Duration::from_secs(2);
-
-/// The time after which a subject that has lost its place to faster ones gets another trial.
-const RETRIAL_WAIT: Duration = Duration::from_secs(8);
 
 /// The state that a fetch requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,10 +134,9 @@ pub(crate) struct Scheduler {
     interrupted_peer: Option<NodeId>,
     /// Until when each peer has told this node not to ask for a subject.
     postponed_until: BTreeMap<(NodeId, Subject), Moment>,
-    /// Until when each subject that has lost its place must not take the place for trials.
-    displaced_until: BTreeMap<Subject, Moment>,
     last_early_search_at: Option<Moment>,
     fetched_bytes: usize,
+    has_completed_fetch: bool,
     actions: Vec<Action>,
     next_plan_at: Option<Moment>,
 }
@@ -163,9 +161,11 @@ impl Scheduler {
             || self.postponed_until.keys().any(|(other, _)| *other == peer)
     }
 
-    /// Returns the bytes that have arrived since the last call, or `None` if no fetch is running.
+    /// Returns the bytes that have arrived since the last call. Returns `None` if no fetch is running or one has
+    /// completed meanwhile, because a series of small fetches brings few bytes without being starved.
     pub(crate) fn take_fetched_bytes(&mut self) -> Option<usize> {
-        Some(std::mem::take(&mut self.fetched_bytes)).filter(|_| !self.is_idle())
+        let has_completed_fetch = std::mem::take(&mut self.has_completed_fetch);
+        Some(std::mem::take(&mut self.fetched_bytes)).filter(|_| !self.is_idle() && !has_completed_fetch)
     }
 
     /// Records that `len` bytes have arrived for a fetch.
@@ -236,7 +236,7 @@ impl Scheduler {
             }
         }
         match end {
-            FetchEnd::Complete => {}
+            FetchEnd::Complete => self.has_completed_fetch = true,
             FetchEnd::Interrupted => self.interrupted_peer = Some(fetch.route.peer),
             FetchEnd::Failed => self.record_defeat(fetch.route, now),
         }
@@ -246,14 +246,10 @@ impl Scheduler {
     /// Decides the races that are due, starts and challenges fetches, and returns what the node has to do.
     pub(crate) fn plan(&mut self, now: Moment, demand: &Demand) -> Vec<Action> {
         self.postponed_until.retain(|_, until| *until > now);
-        self.displaced_until.retain(|_, until| *until > now);
-        self.next_plan_at = self.postponed_until.values().chain(self.displaced_until.values()).min().copied();
+        self.next_plan_at = self.postponed_until.values().min().copied();
         let demand = &self.without_postponed_routes(demand);
         for index in (0..self.races.len()).rev() {
             self.judge_race(index, now, demand);
-        }
-        for transport in [Transport::Stream, Transport::Pieces] {
-            self.free_place_for_trials(transport, now);
         }
         self.start_races(now, demand);
         // The race that has waited longest gets the place that is reserved for a challenger.
@@ -271,26 +267,6 @@ impl Scheduler {
             routes.retain(|route| !self.postponed_until.contains_key(&(route.peer, subject)));
         }
         demand
-    }
-
-    /// Ends the trial of a race that has taken the last place on `transport`. Most such races are over by then.
-    /// Otherwise the race is closed, unless it is fast enough to displace another.
-    fn free_place_for_trials(&mut self, transport: Transport, now: Moment) {
-        let mut races: Vec<_> = self.races.iter().enumerate().collect();
-        races.retain(|(_, race)| race.leader.fetch.route.transport == transport);
-        races.sort_by_key(|(_, race)| race.leader.fetch.id);
-        let Some((newest_index, newest)) = races.pop().filter(|_| races.len() + 1 >= MAX_FETCHES) else {
-            return;
-        };
-        let slower = races.iter().rfind(|(_, race)| newest.leader.can_displace(&race.leader, now));
-        let loser_index = slower.map_or(newest_index, |(index, _)| *index);
-        if self.is_due(newest.first_trial_ends_at(), now) {
-            let loser = self.races[loser_index].leader.fetch.clone();
-            self.displaced_until.extend(loser.subjects.iter().map(|&subject| (subject, now + RETRIAL_WAIT)));
-            self.wake_at(now + RETRIAL_WAIT);
-            self.record_defeat(loser.route, now);
-            self.close_race(loser_index, None);
-        }
     }
 
     fn judge_race(&mut self, index: usize, now: Moment, demand: &Demand) {
@@ -318,7 +294,7 @@ impl Scheduler {
             demand.routes.keys().copied().filter(|&subject| !self.is_fetching(subject)).collect();
         while let Some(&subject) = waiting.first() {
             let is_usable = |route: &Route| {
-                self.can_lead(subject, *route) && !self.is_covered_by_full_fetch(subject, *route, demand)
+                self.can_lead(*route) && !self.is_covered_by_full_fetch(subject, *route, demand)
             };
             if let Some(route) = self.best_route(demand.routes_to(subject).filter(is_usable)) {
                 let mut subjects = demand.available_over(route, &waiting);
@@ -335,11 +311,7 @@ impl Scheduler {
                     self.close_races_covered_by(route, demand);
                 }
                 let leader = self.start_fetch(route, subjects, demand, now);
-                let race = Race::new(leader, demand.round_trip_time, now);
-                if self.races.len() + 1 >= MAX_FETCHES {
-                    self.wake_at(race.first_trial_ends_at());
-                }
-                self.races.push(race);
+                self.races.push(Race::new(leader, demand.round_trip_time, now));
                 if self.last_defeat(route).is_some_and(|at| now.since(at) < RECENT_DEFEAT) {
                     self.search_early(subject, now);
                 }
@@ -414,7 +386,7 @@ impl Scheduler {
         }
         if let Some(route) = route
             && self.is_due(challenge_at, now)
-            && self.has_capacity(route.transport)
+            && self.races.iter().filter(|race| race.challenger.is_some()).count() < MAX_CHALLENGERS
             && !planted!(NeverChallengesSlowFetch)
         {
             let challenger = self.start_fetch(route, demand.available_over(route, &subjects), demand, now);
@@ -449,16 +421,9 @@ impl Scheduler {
         }
     }
 
-    fn has_capacity(&self, transport: Transport) -> bool {
-        self.fetches().filter(|fetch| fetch.route.transport == transport).count() < MAX_FETCHES
-    }
-
-    fn can_lead(&self, subject: Subject, route: Route) -> bool {
-        let max_leaders = MAX_FETCHES - usize::from(self.displaced_until.contains_key(&subject));
-        let leading_routes = self.races.iter().map(|race| race.leader.fetch.route);
-        self.has_capacity(route.transport)
-            && leading_routes.clone().filter(|other| other.transport == route.transport).count() < max_leaders
-            && leading_routes.filter(|other| *other == route).count() < MAX_LEADERS_PER_ROUTE
+    fn can_lead(&self, route: Route) -> bool {
+        let races_on_route = self.races.iter().filter(|race| race.leader.fetch.route == route);
+        self.races.len() < MAX_LEADERS && races_on_route.count() < MAX_LEADERS_PER_ROUTE
     }
 
     fn start_fetch(

@@ -107,13 +107,6 @@ impl Contender {
         Action::Report(self.fetch.route.address, progress)
     }
 
-    /// Returns whether this fetch is much faster than `other`, and has received more than closing that would lose.
-    pub(super) fn can_displace(&self, other: &Self, now: Moment) -> bool {
-        let age = |contender: &Self| now.since(contender.started_at).as_micros();
-        self.total_bytes > other.unapplied_bytes.max(MAX_SILENT_BYTES)
-            && self.total_bytes as u128 * age(other) > WINNING_SPEEDUP * other.total_bytes as u128 * age(self)
-    }
-
     pub(super) fn on_applied(&mut self, has_updates: bool, now: Moment) {
         self.unapplied_bytes = 0;
         if has_updates {
@@ -200,11 +193,6 @@ impl Race {
             self.next_search_at = self.next_search_at + startup_time - self.startup_time;
             self.startup_time = startup_time;
         }
-    }
-
-    /// Returns until when this race may keep the place that is reserved for trials.
-    pub(super) fn first_trial_ends_at(&self) -> Moment {
-        self.started_at + 2 * MIN_TRIAL + self.startup_time
     }
 
     pub(super) fn is_leader_silent(&self) -> bool {

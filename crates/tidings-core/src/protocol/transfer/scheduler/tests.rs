@@ -88,7 +88,7 @@ impl World {
         self.planned_routes = demand.routes;
         assert!(self.scheduler.next_deadline().is_none_or(|at| at > now), "the timer spins: {self:#?}");
         assert_eq!(self.transfers.len(), self.scheduler.fetches().count(), "a loser is open: {self:#?}");
-        assert!(self.transfers.len() <= MAX_FETCHES, "{self:#?}");
+        assert!(self.transfers.len() <= self.scheduler.races.len() + MAX_CHALLENGERS, "{self:#?}");
     }
 
     fn advance(&mut self) {
@@ -237,7 +237,7 @@ fn a_short_response_does_not_discard_a_long_transfer() {
 fn a_slow_peer_cannot_take_all_streams() {
     let mut scheduler = Scheduler::default();
     let mut demand = Demand::default();
-    for owner in 0..8 {
+    for owner in 20..40 {
         demand.routes.insert(Subject::Owner(NodeId(owner)), vec![route(1, Transport::Stream)]);
         scheduler.plan(Moment::default(), &demand);
     }

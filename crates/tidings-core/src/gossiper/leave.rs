@@ -149,6 +149,10 @@ impl Gossiper {
             && let Some(leave) = &mut self.leave_state
         {
             leave.is_confirmed = true;
+            // A peer that is leaving too may still wait for this node, unless it learns of this departure.
+            for address in self.leave_handler().recently_departed_addresses() {
+                self.send_push(now, address, None, self.config.datagram);
+            }
         }
         for (address, expected_peer) in targets {
             self.begin_exchange(now, address, expected_peer);
@@ -252,11 +256,6 @@ impl LeaveHandler<'_> {
     /// Returns whether this node is leaving and `syn` lists every recently departed node. If the SYN omits a
     /// departed node, the ACK cannot show whether the peer knows of that node's departure.
     pub(super) fn lists_recent_departures(&self, syn: &Syn) -> bool {
-        let propagation_rounds = recent_changes::propagation_rounds(self.cluster.endpoints().len());
-        let changes = self.cluster.recent_changes().newest_first();
-        let mut recent_departures = changes
-            .take_while(|change| change.last_change_round + propagation_rounds > self.cluster.round())
-            .filter(|change| self.cluster.member_state(change.id) == Some(MemberState::Departed));
         let has_fingerprint = |change: &RecentChange| {
             change.is_new_owner() && syn.marks.as_ref().is_some_and(|fingerprints| fingerprints.is_whole)
         };
@@ -265,6 +264,19 @@ impl LeaveHandler<'_> {
                 || has_fingerprint(change)
                 || syn.lines.iter().any(|digest_entry| digest_entry.id == change.id)
         };
-        self.leave_state.is_some() && recent_departures.all(is_listed)
+        self.leave_state.is_some() && self.recent_departures().all(is_listed)
+    }
+
+    fn recently_departed_addresses(&self) -> Vec<SocketAddr> {
+        let peers = self.recent_departures().filter(|change| self.address_book.can_gossip_with(change.id));
+        peers.filter_map(|change| self.routes.sendable_address(change.id)).take(LEAVE_FANOUT).collect()
+    }
+
+    fn recent_departures(&self) -> impl Iterator<Item = &RecentChange> {
+        let propagation_rounds = recent_changes::propagation_rounds(self.cluster.endpoints().len());
+        let changes = self.cluster.recent_changes().newest_first();
+        changes
+            .take_while(move |change| change.last_change_round + propagation_rounds > self.cluster.round())
+            .filter(|change| self.cluster.member_state(change.id) == Some(MemberState::Departed))
     }
 }

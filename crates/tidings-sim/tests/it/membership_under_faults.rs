@@ -519,3 +519,20 @@ fn ttl_expires_while_a_machine_is_suspended() {
     sim.run(SECOND);
     assert_eq!(state_change_counts(&sim, &nodes[..1], &nodes[1..], started_at).into_iter().max(), Some(0));
 }
+
+#[test]
+fn four_nodes_that_leave_together_stop_promptly() {
+    let is_slow = |&seed: &u64| {
+        let mut sim = Simulation::new(crate::offset_seed(seed));
+        let nodes = crate::start_cluster(&mut sim, 4, &config());
+        sim.run(10 * SECOND);
+        for &node in &nodes {
+            sim.leave(node);
+            sim.run(Duration::from_millis(seed % 5));
+        }
+        sim.run_until(SECOND * 45 / 100, |sim| nodes.iter().all(|&node| sim.core(node).has_left())).is_none()
+    };
+    let slow_count = (0..200).filter(is_slow).count();
+    println!("{slow_count} of 200 runs were slow");
+    assert!(slow_count <= 10);
+}

@@ -5,11 +5,32 @@
 
 use tidings_sim::scenario::ScenarioFile;
 
+use crate::offset_seed;
+use crate::sample::{Sample, sampled_test};
+
 fn assert_no_violation(scenario_toml: &str) {
     let file = ScenarioFile::parse(scenario_toml).expect("a scenario that was written by a program");
     let outcome = file.run_unmeasured();
     assert_eq!(outcome.broken, None, "{}", file.scenario.name);
 }
+
+/// A leaving node asks only four peers at a time, so in about 8 % of the runs, one of the 48 runs out of time before a
+/// staying node confirms its departure. The limits are about three standard deviations above that rate.
+fn leave_is_confirmed_when_almost_all_nodes_leave(sample: Sample) {
+    let text = include_str!("regressions/leave-is-confirmed-when-almost-all-nodes-leave.toml");
+    let mut file = ScenarioFile::parse(text).unwrap();
+    let (run_count, max_unconfirmed) = sample.pick((10, 3), (100, 16));
+    let mut unconfirmed_count = 0;
+    for seed in 0..run_count {
+        file.scenario.seed = offset_seed(seed);
+        if let Some(violation) = file.run_unmeasured().broken {
+            assert!(violation.what.contains("departed without a confirmation"), "seed {seed}: {violation:?}");
+            unconfirmed_count += 1;
+        }
+    }
+    assert!(unconfirmed_count <= max_unconfirmed, "{unconfirmed_count} of {run_count}");
+}
+sampled_test!(leave_is_confirmed_when_almost_all_nodes_leave);
 
 macro_rules! regression_tests {
     ($($(#[$attribute:meta])* $name:ident: $file:literal;)*) => {$(
@@ -49,7 +70,6 @@ regression_tests! {
     ended_later_incarnation_does_not_revive_a_node: "ended-later-incarnation-does-not-revive-a-node";
     state_arriving_by_datagram_does_not_fail_its_stream_fetch: "state-arriving-by-datagram-does-not-fail-its-stream-fetch";
     name_conflict_winner_is_contacted_at_its_own_address: "name-conflict-winner-is-contacted-at-its-own-address";
-    leave_is_confirmed_when_almost_all_nodes_leave: "leave-is-confirmed-when-almost-all-nodes-leave";
     evidence_expires_on_high_latency_links: "evidence-expires-on-high-latency-links";
     resumed_nodes_do_not_revive_a_dead_node_from_an_old_heartbeat: "resumed-nodes-do-not-revive-a-dead-node-from-an-old-heartbeat";
     old_heartbeat_does_not_get_a_newly_met_node_convicted: "old-heartbeat-does-not-get-a-newly-met-node-convicted";

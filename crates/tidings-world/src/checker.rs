@@ -31,7 +31,7 @@
 //! | L6 | overload ends | ten intervals after the cause of a host's overload is gone, its nodes use at most twice their idle CPU time (once any shared keys have spread), and consider each other live |
 //! | F1 | completeness (D1) | if all nodes probe each other, a node with working links drops a dead or hung peer from lookups and marks it as unreachable within thirty intervals, even during its own short stalls; that takes fifteen intervals without such stalls if no more than two nodes are down or paused, whatever other nodes' faults, and sixty on a busy host; in other clusters, the deadline follows from their size and shape |
 //! | F2 | accuracy | a node that has run for twelve intervals is not marked as unreachable if the network only loses, duplicates or delays a few messages; it is neither marked nor dropped from lookups by a node that has run as long, if the links of both have no worse faults; the crash watch convicts only an incarnation that has ended, whatever the faults; no node forgets a node that it considers live |
-//! | F3 | a local pause (D3) | a node that was paused for two intervals or more marks no node as unreachable during the next two |
+//! | F3 | a local pause (D3) | a node that was paused for two intervals or more marks no node as unreachable during the next two, and its pause never makes it forget a node early |
 //! | F4 | no flapping (D7) | no node marks the same incarnation of another node as unreachable twice within forty-five intervals, unless the crash watch has seen it end |
 //! | F5 | evidence (D1, D7) | an unreachable node is live again only after a newer heartbeat, a direct message, or its reply to some node, and only if it has run since the verdict; the same holds for a node that was dropped from lookups; no relayed heartbeat is ahead of its owner's; a new node never considers a node live that all others have marked as unreachable |
 //! | F6 | departures (D4) | when a node's departure is confirmed, some running node knows of that departure and of all departures that the leaving node knew of; at the end of the convergence phase, all nodes do; if a reachable node remains, it has confirmed the departure |
@@ -53,6 +53,7 @@ mod crash_detection;
 mod departures;
 mod disk_bypassing_writes;
 mod event_replay;
+mod forgetting;
 mod ground_truth;
 mod health_changes;
 mod heartbeat_and_generation;
@@ -68,7 +69,7 @@ mod resource_bounds;
 mod shared_keys;
 mod topic_delivery;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -156,6 +157,8 @@ pub(crate) struct Checker {
     node_faults: node_fault_history::NodeFaultHistory,
     /// When lookups and member states were last compared with the truth.
     detection_judged_at: Moment,
+    /// The nodes that an operator has tried to remove.
+    removed_nodes: BTreeSet<NodeId>,
     shared: shared_keys::SharedOracle,
     topic_oracle: topic_delivery::TopicOracle,
     /// Maps the exchange number of a SYN to its sender, for SYNs from nodes that had not joined yet.

@@ -372,6 +372,9 @@ impl Simulation {
     /// If the node is down.
     pub fn remove(&mut self, node_index: NodeIndex, subject: NodeIndex) -> Result<RemovedNode, RemoveError> {
         let name = self.name(subject).clone();
+        if let Some(checker) = &mut self.checker {
+            checker.on_removal(name.id());
+        }
         self.drive_core(node_index, |core, now| core.remove(now, &name))
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tidings_core::{Event, EventKind, Gossiper, Member, Moment, NodeName, NodeState};
 use tidings_services::{Directory, Label, Registration};
@@ -33,6 +33,8 @@ pub(crate) struct SharedDirectory {
 struct State {
     directory: Arc<Directory>,
     refreshed_at: Option<Instant>,
+    /// The same time by the wall clock, which also runs while the machine is suspended.
+    refreshed_at_wall_time: Option<SystemTime>,
     changes: PendingChanges,
     subscribers: BTreeMap<Scope, Subscribers>,
     has_refresh_task: bool,
@@ -125,7 +127,8 @@ impl SharedDirectory {
         // No event reports that the node has joined, so the directory is refreshed every time until then.
         let is_current = state.changes.count == 0
             && state.directory.has_joined()
-            && state.refreshed_at?.elapsed() < MAX_DIRECTORY_AGE;
+            && state.refreshed_at?.elapsed() < MAX_DIRECTORY_AGE
+            && state.refreshed_at_wall_time?.elapsed().is_ok_and(|age| age < MAX_DIRECTORY_AGE);
         is_current.then(|| Arc::clone(&state.directory))
     }
 
@@ -162,6 +165,7 @@ impl SharedDirectory {
         let mut state = self.lock();
         state.directory = Arc::clone(&directory);
         state.refreshed_at = Some(Instant::now());
+        state.refreshed_at_wall_time = Some(SystemTime::now());
         state.changes = PendingChanges::default();
         let senders = state.senders_to_wake(&previous, affected);
         drop(state);

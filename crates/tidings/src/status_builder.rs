@@ -391,6 +391,9 @@ impl DriverStateView<'_> {
 
     /// Returns the members from before this node's restart of which it has learned nothing since.
     pub(crate) fn missing_members(&self) -> Vec<NodeName> {
+        if self.core.knows_all_recent_members() {
+            return Vec::new();
+        }
         let remembered = self.stats.missing_previous_members.iter();
         let mut missing: BTreeSet<_> =
             remembered.filter(|name| self.core.address_and_generation(name).is_none()).collect();

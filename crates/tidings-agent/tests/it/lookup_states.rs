@@ -6,6 +6,8 @@
 mod answers;
 mod backlog;
 
+use std::io::{Write as _, read_to_string};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
@@ -138,6 +140,24 @@ fn cut_off_agent_keeps_what_it_knew_until_contact_resumes() {
     // The verdicts on the peers come later, and change nothing.
     agent.wait_for_live_members(1);
     wait_for_answers(&agent, ANSWERS, "cut off");
+    Agent::signal_all(&peers, "CONT");
+    wait_for_answers(&agent, ANSWERS, "normal");
+}
+
+#[test]
+fn agent_that_wakes_is_cut_off_from_the_first_request_on() {
+    let (agent, peers) = start_cluster(["b", "c"]);
+    agent.signal("STOP");
+    peers[0].poll_json_until("/v1/members/a", |member| member["last_contact_ms"].as_u64() > Some(3_500));
+    Agent::signal_all(&peers, "STOP");
+    // The Consul API has a view of its own, and this request is already waiting when the agent wakes.
+    let mut stream = TcpStream::connect(agent.consul_address.unwrap()).unwrap();
+    stream.write_all(b"GET /v1/health/service/db?passing HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    agent.signal("CONT");
+    assert_eq!(read_to_string(stream).unwrap().split(' ').nth(1), Some("500"));
+    for (question, expected) in table_column(ANSWERS, "cut off") {
+        assert_eq!(ask(&agent, question), expected, "{question}");
+    }
     Agent::signal_all(&peers, "CONT");
     wait_for_answers(&agent, ANSWERS, "normal");
 }

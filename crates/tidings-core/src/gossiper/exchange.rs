@@ -233,14 +233,14 @@ impl Gossiper {
         }
         // The space reserved for the message header is an upper bound, which leaves enough for the next
         // two sections.
-        ack.newcomer = self.join_tracker().join_status_for_ack(now);
+        ack.newcomer = self.newcomer_section(now);
         ack.accepts_watch = self.is_crash_watch_active() && self.watches.has_capacity_for(sender.id);
         ack.outdated = outdated;
         if is_trusted_peer {
             self.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
         let first_deltas = preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas);
-        self.record_deltas_sent(now, sender.id, first_deltas);
+        self.record_deltas_sent(now, sender, first_deltas);
         self.round_budget.extra_datagrams -= preceding_batches.len();
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
@@ -267,6 +267,7 @@ impl Gossiper {
         self.cluster.record_summary_comparison(id, is_in_sync);
         self.has_caught_up |= is_in_sync;
         self.join_progress.is_unsynced_founder &= !is_in_sync;
+        self.join_progress.has_matched_long_running_peer |= is_in_sync && self.has_run_for_forget_after(id);
         is_in_sync
     }
 
@@ -353,6 +354,7 @@ impl Gossiper {
             "a response that matches no pending request"
         );
         let exchange = pending_exchange.ok_or(RejectedMessageError::Unsolicited)?;
+        self.confirm_long_absences(sender.id, &ack.lines);
         ack.lines.extend(digest::resolve_missing_fingerprints(&self.cluster, exchange.summary, ack));
         // Knowing the exchange id proves that the peer received the SYN at that address, even if it responds
         // from another one.
@@ -494,12 +496,12 @@ impl Gossiper {
         }
     }
 
-    /// Records for path MTU discovery that `deltas` are being sent to node `id`. If the node lacks the same
+    /// Records for path MTU discovery that `deltas` are being sent to `peer`. If the peer lacks the same
     /// updates at the next exchange, the datagram was lost. Of several datagrams, pass the first: only that one
     /// starts at the same version each time.
-    pub(super) fn record_deltas_sent(&mut self, now: Time, id: NodeId, deltas: &[Delta]) {
+    pub(super) fn record_deltas_sent(&mut self, now: Time, peer: Sender, deltas: &[Delta]) {
         let min_spacing = self.rtt_estimator.smoothed_rtt().unwrap_or_default() * 2;
-        self.path_mtus.on_deltas_sent(id, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
+        self.path_mtus.on_deltas_sent(peer, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
     }
 
     /// Checks whether the digest entries and deltas in `ack` fully explain why its sender's summary (digest
@@ -555,7 +557,7 @@ impl Gossiper {
         let (batches, is_peer_lagging) =
             digest::build_ack2s(&self.cluster, digest_entries, now.moment, max_bytes, 1 + extra_datagrams);
         if let Some(first_batch) = batches.first() {
-            self.record_deltas_sent(now, peer_id, &first_batch.deltas);
+            self.record_deltas_sent(now, received.sender, &first_batch.deltas);
         }
         self.flow_control.record_delivery(peer_id, is_peer_lagging);
         self.round_budget.extra_datagrams =

@@ -49,6 +49,10 @@ impl Gossiper {
     /// shows a stall, and one that comes long after the next exchange was due shows a pause.
     pub(super) fn detect_local_pause(&mut self, now: Time) {
         let time_since_last_call = now.moment.since(self.schedule.now);
+        // This is the only sign that a virtual machine was restored. It proves nothing, because clocks are also set.
+        if now.wall.since(self.schedule.wall) > time_since_last_call + self.config.sleep_threshold() {
+            self.detection_handler(now).probe_live_nodes();
+        }
         self.advance_clock(now);
         if planted!(IgnoresLocalPause) {
             return;
@@ -78,8 +82,7 @@ impl Gossiper {
             if now.moment < drained_at {
                 return;
             }
-            self.detector.local_stalls.finish_drain();
-            self.detector.local_health.record_delay_after_stall(now.moment.since(drained_at));
+            self.detection_handler(now).on_socket_drained(now.moment.since(drained_at));
         }
         // This comes first, so that the failed probe of a crashed node starts no indirect probes.
         self.detection_handler(now).convict_crashed_nodes();
@@ -222,6 +225,7 @@ impl Gossiper {
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
         if !self.detection_handler(now).record_probe_reporter(sender.id, suspect_id) {
+            self.detection_handler(now).on_absence_report(suspect_id, evidence.since);
             return;
         }
         if evidence.accusers.is_empty() {

@@ -5,10 +5,12 @@
 //! This module applies the rules of [`JoinProgress`] to rounds and ACKs.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
 use super::over_limit_owners::is_replica_behind;
+use crate::protocol::failure::detection_rules::ISOLATION_TIMEOUT_INTERVALS;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::join_progress::{JoinProgress, JoinStage, seeds_per_round};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
@@ -21,6 +23,7 @@ use crate::types::config::Config;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
+use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
@@ -43,6 +46,23 @@ impl Gossiper {
         } else {
             JoinStage::Joining
         }
+    }
+
+    /// Returns the section of an ACK that keeps a new node from taking this node's state for current. That is needed
+    /// until this node has joined, and while it doubts a peer after waking.
+    pub(super) fn newcomer_section(&mut self, now: Time) -> Option<JoinStatus> {
+        if let Some(status) = self.join_tracker().join_status_for_ack(now) {
+            return Some(status);
+        }
+        let rules = self.detection_rules(now.moment);
+        let is_doubted = |id: &NodeId| {
+            self.cluster.member_state(*id) == Some(MemberState::Live)
+                && (rules.outage(*id).is_some() || self.needs.is_doubted(*id))
+        };
+        let has_just_woken =
+            now.moment.since(self.detector.woke_at) < ISOLATION_TIMEOUT_INTERVALS * self.config.interval;
+        (has_just_woken && self.detector.may_have_run_until.keys().any(is_doubted))
+            .then_some(JoinStatus { informed_ago: Some(Duration::ZERO) })
     }
 
     /// Returns the handler that tracks this node's progress in joining.

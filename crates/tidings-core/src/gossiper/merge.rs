@@ -198,7 +198,6 @@ impl Gossiper {
         let id = delta.owner;
         let previous_digest_entry = self.cluster.digest_entry(id);
         let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
-        let was_live = self.cluster.member_state(id) == Some(MemberState::Live);
         let result = if self.introduces_expired_node(delta) {
             MergeResult::Rejected("forgotten")
         } else {
@@ -239,6 +238,9 @@ impl Gossiper {
                     self.emit_event(now, id, EventKind::Restarted);
                 }
                 self.address_tracker().reset_addresses_on_restart(id);
+                if let Some(address) = self.routes().stream_address(id) {
+                    self.streams.on_peer_restarted(address);
+                }
                 self.detection_handler(now).evaluate_restarted_node(id, is_unreachable);
                 self.notify_programs_of_incarnation(id, delta.max);
                 changes
@@ -252,9 +254,6 @@ impl Gossiper {
                 return;
             }
         };
-        if !was_live {
-            self.verify_introduction(now, id);
-        }
         self.streams.on_owner_updated(id);
         self.rejection_tracker().on_progress(now, id);
         if delta.through < delta.max && !self.has_joined() {

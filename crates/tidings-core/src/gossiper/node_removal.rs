@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::Gossiper;
 use crate::programs::topic::state::TopicsState;
+use crate::protocol::failure::detector_state::DetectorState;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox;
@@ -68,7 +69,7 @@ pub enum RemoveError {
 impl Gossiper {
     /// Returns the rules for forgetting nodes.
     pub(super) fn retention_rules(&self) -> RetentionRules<'_> {
-        RetentionRules { config: &self.config, cluster: &self.cluster }
+        RetentionRules { config: &self.config, cluster: &self.cluster, detector: &self.detector }
     }
 
     /// Forgets the node `name` on an operator's command, unless it is live, unknown or this node itself.
@@ -107,10 +108,6 @@ impl Gossiper {
 
     /// Forgets the nodes that have been unreachable or departed for longer than the retention time.
     pub(super) fn forget_expired_nodes(&mut self, now: Time) {
-        // After a pause, this node must first catch up on what happened in the meantime.
-        if self.detector.are_verdicts_suspended(now.moment) {
-            return;
-        }
         for id in self.retention_rules().nodes_expiring_within(Duration::ZERO, now.moment) {
             if let Some(certificate) = self.retention_rules().new_death_certificate(id, now.moment) {
                 self.forget_node(now, id, certificate);
@@ -128,6 +125,31 @@ impl Gossiper {
         ids.truncate(self.detector.local_health.scale_budget(MAX_HEARTBEAT_REQUESTS).max(1) as usize);
         for id in ids {
             self.detection_handler(now).request_later_heartbeat(id);
+        }
+    }
+
+    /// Returns whether the node `id` has run for `forget_after`, so that any node unknown to it is long gone.
+    pub(super) fn has_run_for_forget_after(&self, id: NodeId) -> bool {
+        let rounds = self.heartbeat_state(id).unwrap_or_default().heartbeat.0;
+        let run_time = self.config.interval.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        run_time >= self.config.effective_forget_after()
+    }
+
+    /// Returns whether any former member that this node does not know has been gone for `forget_after`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn knows_all_recent_members(&self) -> bool {
+        self.join_progress.has_matched_long_running_peer
+            || self.has_joined() && self.has_run_for_forget_after(self.cluster.local_id())
+    }
+
+    /// Lets this node's sleep count towards forgetting the nodes that a long-running `peer` lists as unknown. Their
+    /// death certificates have expired, so nothing else would remove them here.
+    pub(super) fn confirm_long_absences(&mut self, peer: NodeId, digest_entries: &[DigestEntry]) {
+        for entry in digest_entries.iter().filter(|entry| entry.known_revision().is_none()) {
+            if self.has_run_for_forget_after(peer) {
+                self.detector.may_have_run_until.remove(&entry.id);
+            }
         }
     }
 
@@ -251,6 +273,7 @@ impl DeathCertificate {
 pub(super) struct RetentionRules<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
+    detector: &'a DetectorState,
 }
 
 impl RetentionRules<'_> {
@@ -265,14 +288,9 @@ impl RetentionRules<'_> {
     /// Returns the time until node `id` is forgotten, unless a newer heartbeat arrives. Returns `None` if the
     /// node is live or unknown.
     pub(super) fn time_until_forgotten(&self, id: NodeId, now: Moment) -> Option<Duration> {
-        let endpoint = self.cluster.endpoint(id)?;
-        let is_absent = matches!(
-            endpoint.member_list_position.member_state(),
-            Some(MemberState::Unreachable | MemberState::Departed)
-        );
-        is_absent.then(|| {
-            self.config.effective_forget_after().saturating_sub(now.since(endpoint.heartbeat_authored_at))
-        })
+        self.cluster.member_state(id).filter(|state| *state != MemberState::Live)?;
+        let absence = now.since(self.detector.absent_since(self.cluster, id)?);
+        Some(self.config.effective_forget_after().saturating_sub(absence))
     }
 
     /// Returns how long a death certificate lasts. This is long enough for peers with stale state to forget

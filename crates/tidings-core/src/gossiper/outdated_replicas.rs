@@ -173,18 +173,6 @@ impl Gossiper {
         }
     }
 
-    /// Doubts and probes the node `id`, which has just been introduced as live, if its heartbeat is old (rule O1).
-    /// The peer that introduced it may have been paused while the node died.
-    pub(super) fn verify_introduction(&mut self, now: Time, id: NodeId) {
-        // A joining node cannot judge the age, because it does not know the size of the cluster yet.
-        if self.has_joined() && self.detection_rules(now.moment).is_heartbeat_stale(id) {
-            self.detection_handler(now).owe_probe(id, now.moment);
-            if !self.needs.is_doubted(id) {
-                self.outbox.reconnected_nodes.push(id);
-            }
-        }
-    }
-
     /// Marks the replicas of nodes with which contact has just resumed as possibly out of date.
     pub(super) fn mark_reconnected_replicas_stale(&mut self, now: Time) {
         for id in std::mem::take(&mut self.outbox.reconnected_nodes) {

@@ -189,7 +189,7 @@ impl Gossiper {
             self.count_drop("rumor_budget");
             return;
         }
-        self.record_deltas_sent(now, sender.id, &batch.deltas);
+        self.record_deltas_sent(now, sender, &batch.deltas);
         for delta in &batch.deltas {
             self.rumors.record_informed_peer(delta.owner, sender.id);
         }

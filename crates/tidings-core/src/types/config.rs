@@ -352,6 +352,11 @@ impl Config {
         (self.interval / 2).max(Duration::from_millis(100))
     }
 
+    /// Returns the length above which a pause counts as sleep, after which the node doubts all its peers.
+    pub(crate) fn sleep_threshold(&self) -> Duration {
+        (5 * self.interval).max(Duration::from_secs(1))
+    }
+
     /// Returns how long an unanswered exchange is remembered, so that a late response can still be used.
     pub(crate) fn exchange_lifetime(&self) -> Duration {
         10 * self.interval.max(Duration::from_millis(100))

@@ -18,8 +18,7 @@ impl DnsCatalog {
     /// Returns whether the catalog covers the whole cluster. Call this before reading, because the node may
     /// join between the two calls.
     pub(crate) async fn is_complete(&self) -> bool {
-        self.0.catalog.directory_if_joined().await.is_ok()
-            && self.0.catalog_view.resync_once_after_join().await
+        self.0.catalog.directory_if_joined().await.is_ok() && self.0.catalog_view.resync_if_outdated().await
     }
 
     /// Returns all instances of `service`, whatever their health.

@@ -204,7 +204,7 @@ impl ConsulApi {
     /// Fails with Consul's "No cluster leader" error if the node is not yet ready to answer lookups.
     async fn is_catalog_complete(&self) -> Result<bool, Response> {
         let directory = self.catalog.directory_if_ready().await.map_err(not_ready_response)?;
-        Ok(directory.has_joined() && self.catalog_view.resync_once_after_join().await)
+        Ok(directory.has_joined() && self.catalog_view.resync_if_outdated().await)
     }
 
     /// Returns whether the agent names itself as the leader, which tells clients that the cluster is usable.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use tidings::services::{Label, Registration};
@@ -35,6 +35,8 @@ pub(super) struct CatalogView {
 
 struct CatalogViewState {
     directory: Directory,
+    /// When the nodes' liveness was last read, by the wall clock, which also runs while the machine is suspended.
+    liveness_read_at: SystemTime,
     /// The channels that wake blocking queries, keyed by the part of the catalog that the queries watch.
     waiters: BTreeMap<WatchScope, watch::Sender<()>>,
 }
@@ -82,7 +84,11 @@ const OWN_WRITE_VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 impl CatalogView {
     pub(super) fn new(node: Node, datacenter: &str) -> Self {
         let directory = Directory::new(node.name().as_str(), datacenter, unix_time_ms());
-        let state = Mutex::new(CatalogViewState { directory, waiters: BTreeMap::new() });
+        let state = Mutex::new(CatalogViewState {
+            directory,
+            liveness_read_at: SystemTime::now(),
+            waiters: BTreeMap::new(),
+        });
         let resync_requested_seq = watch::Sender::new(0);
         let resync_completed_seq = watch::Sender::new(0);
         Self {
@@ -203,9 +209,9 @@ impl CatalogView {
     }
 
     /// Makes [`run_sync_loop`] reload the catalog once after the node has joined its cluster, because the
-    /// state from before the join may be incomplete. Returns `true` when the reload is done, and `false` if
-    /// the node has stopped.
-    pub(super) async fn resync_once_after_join(&self) -> bool {
+    /// state from before the join may be incomplete. Does so again if the loop has missed a poll, because the
+    /// machine may have slept. Returns `true` when the reload is done, and `false` if the node has stopped.
+    pub(super) async fn resync_if_outdated(&self) -> bool {
         let request_resync = || async {
             let mut request_seq = 0;
             self.resync_requested_seq.send_modify(|requested_seq| {
@@ -218,6 +224,10 @@ impl CatalogView {
                 () = self.node.stopped() => Err(()),
             }
         };
+        let liveness_age = self.lock().liveness_read_at.elapsed().unwrap_or_default();
+        if liveness_age > 2 * NODE_LIVENESS_POLL_INTERVAL && request_resync().await.is_err() {
+            return false;
+        }
         self.synced_after_join.get_or_try_init(request_resync).await.is_ok()
     }
 
@@ -242,6 +252,7 @@ impl CatalogView {
     async fn refresh_node_liveness(&self, watch: &mut Watch) -> Result<(), tidings::Error> {
         let mut events = Vec::new();
         let mut read_count = 0;
+        let read_at = SystemTime::now();
         let membership = loop {
             let membership = self.node.membership().await?;
             read_count += 1;
@@ -271,6 +282,7 @@ impl CatalogView {
             directory.set_hosts(hosts, now_ms);
             directory.set_hosts_lost_in_isolation(lost_hosts);
         });
+        self.lock().liveness_read_at = read_at;
         Ok(())
     }
 }

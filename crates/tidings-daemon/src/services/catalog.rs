@@ -7,7 +7,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tidings::services::{
     Balancer, BalancingStrategy, Directory, DirectoryReader, DirectorySubscription, Instance, Label,
@@ -95,7 +95,8 @@ pub struct ServiceCatalog {
     is_leaving: watch::Sender<bool>,
     /// Whether the [`StateGaps`] of the start have closed.
     is_complete: AtomicBool,
-    in_contact_at: Mutex<Option<Instant>>,
+    /// This is wall-clock time, because an `Instant` stands still while the machine is suspended.
+    in_contact_at: Mutex<Option<SystemTime>>,
     reader: OnceCell<DirectoryReader>,
     balancers: Mutex<BalancerCache<(ServiceName, BalancingStrategy, InstanceFilter), Balancer>>,
 }
@@ -155,9 +156,10 @@ impl ServiceCatalog {
     /// Returns whether the node has not joined its cluster, or has lost contact with all its peers.
     pub(crate) async fn is_cut_off(&self) -> Result<bool, Error> {
         let mut in_contact_at = self.in_contact_at.lock().await;
-        if in_contact_at.is_none_or(|at| at.elapsed() >= CONTACT_CACHE_TIME) {
+        if in_contact_at.and_then(|at| at.elapsed().ok()).is_none_or(|age| age >= CONTACT_CACHE_TIME) {
             let state = self.node.membership().await?.state();
-            *in_contact_at = matches!(state, LookupState::Normal | LookupState::Stopping).then(Instant::now);
+            *in_contact_at =
+                matches!(state, LookupState::Normal | LookupState::Stopping).then(SystemTime::now);
         }
         Ok(in_contact_at.is_none())
     }

@@ -52,7 +52,7 @@ fn assert_sample_within(
     measure: impl Fn(&mut Simulation) -> Option<Duration>,
 ) {
     let measure_run = |seed| {
-        let mut sim = Simulation::new(seed);
+        let mut sim = Simulation::new(crate::offset_seed(seed));
         sim.network.latency = (SECOND / 1_000, SECOND / 200);
         measure(&mut sim).expect("the transfer finishes")
     };

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
 use tidings_sim::checker::Violation;
-use tidings_sim::{DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
+use tidings_sim::{
+    DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast,
+};
 
 use crate::sample::{Sample, sampled_test};
 use crate::{
@@ -509,4 +511,33 @@ sampled_test!(restart_storm_converges);
 fn restart_storm_of_4500_nodes_converges() {
     let elapsed = measure_restart_storm_recovery(4_500, 450);
     println!("each saw each {:.1} intervals after the last restart", elapsed.as_secs_f64());
+}
+
+#[test]
+fn restarts_are_not_mistaken_for_a_narrow_path() {
+    let mut sim = Simulation::new(1);
+    let nodes = start_cluster(&mut sim, 3, &durable_config());
+    for &node in &nodes {
+        sim.set(node, "service", &ballast(0, 600));
+    }
+    for _ in 0..30 {
+        sim.run(3 * SECOND);
+        assert!(nodes.iter().all(|&node| sim.core(node).reduced_path_mtus(sim.moment()).is_empty()));
+        sim.crash(nodes[2]);
+        sim.restart(nodes[2], DiskAfterCrash::Kept);
+    }
+}
+
+#[test]
+fn restart_clears_the_refusal_of_a_stream() {
+    let mut sim = Simulation::new(1);
+    let nodes = start_cluster(&mut sim, 2, &config());
+    sim.network.streams = StreamFault::Refused;
+    sim.set(nodes[1], "large", &ballast(0, 5_000));
+    sim.run(3 * SECOND);
+    assert_eq!(sim.core(nodes[0]).blocked_streams(sim.moment()).len(), 1);
+    sim.crash(nodes[1]);
+    sim.restart(nodes[1], DiskAfterCrash::Kept);
+    sim.run(3 * SECOND);
+    assert_eq!(sim.core(nodes[0]).blocked_streams(sim.moment()), []);
 }

@@ -56,6 +56,7 @@ pub(super) struct IncarnationHistory {
     scanned_up_to_version: Version,
     /// The highest heartbeat that this incarnation reached.
     pub max_heartbeat: Heartbeat,
+    pub last_heartbeat_at: Moment,
     /// The writes whose values are ephemeral or have a time to live.
     expiring_values: BTreeMap<(Version, Key), ExpiringValue>,
     /// Whether this incarnation ended by leaving the cluster.
@@ -666,7 +667,10 @@ impl Checker {
         }
         let Some(history) = self.owner_histories.get_mut(&id) else { return };
         let Some(incarnation) = history.incarnations.get_mut(&heartbeat.generation) else { return };
-        incarnation.max_heartbeat = incarnation.max_heartbeat.max(heartbeat.heartbeat);
+        if heartbeat.heartbeat > incarnation.max_heartbeat {
+            incarnation.max_heartbeat = heartbeat.heartbeat;
+            incarnation.last_heartbeat_at = now;
+        }
         if !core.has_started() && core.name_conflict().is_none() {
             incarnation.initial_version = max_version;
         }

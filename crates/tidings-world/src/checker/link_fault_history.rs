@@ -57,6 +57,7 @@ pub(super) struct LinkFaultRecord {
     network_rule: RuleId,
     links: Links,
     effect: LinkEffect,
+    started_at: Moment,
     ended_at: Option<Moment>,
 }
 
@@ -72,16 +73,34 @@ impl LinkFaultRecord {
 
 impl Checker {
     /// Records that network rule `rule` has started to affect `links`.
-    pub(crate) fn on_link_fault_started(&mut self, rule: RuleId, links: Links, effect: LinkEffect) {
-        self.link_faults.push(LinkFaultRecord { network_rule: rule, links, effect, ended_at: None });
+    pub(crate) fn on_link_fault_started(
+        &mut self,
+        now: Moment,
+        rule: RuleId,
+        links: Links,
+        effect: LinkEffect,
+    ) {
+        self.link_faults.push(LinkFaultRecord {
+            network_rule: rule,
+            links,
+            effect,
+            started_at: now,
+            ended_at: None,
+        });
     }
 
     /// Records a link fault that the scenario's assumptions did not account for, because they hold until it starts.
-    pub(crate) fn on_link_limit_started(&mut self, rule: RuleId, links: Links, effect: LinkEffect) {
+    pub(crate) fn on_link_limit_started(
+        &mut self,
+        now: Moment,
+        rule: RuleId,
+        links: Links,
+        effect: LinkEffect,
+    ) {
         self.assumptions.no_false_conviction &= !effect.is_harmful();
         self.assumptions.is_heard = false;
         self.assumptions.is_prompt = false;
-        self.on_link_fault_started(rule, links, effect);
+        self.on_link_fault_started(now, rule, links, effect);
     }
 
     /// Records that the fault of `rule` has ended, or that all link faults have ended if `rule` is `None`.
@@ -110,6 +129,11 @@ impl Checker {
             .map(LinkFaultRecord::active_until)
             .max()
             .unwrap_or_default()
+    }
+
+    /// Returns the sum of the durations of all harmful link faults so far.
+    pub(super) fn total_link_fault_time(&self, now: Moment) -> Duration {
+        self.harmful_link_faults().map(|fault| fault.active_until().min(now).since(fault.started_at)).sum()
     }
 
     fn harmful_link_faults(&self) -> impl Iterator<Item = &LinkFaultRecord> {

@@ -58,6 +58,7 @@ impl Checker {
             }
             EventKind::StreamFailed { .. } => self.increment_coverage_counter("streams given up"),
             EventKind::Forgotten { remembered_for } => {
+                self.check_forgetting_time(now, node_index, core, event);
                 self.on_member_forgotten(now, node_index, core, id, now + *remembered_for);
             }
             EventKind::Joined => self.check_no_resurrection(now, node_index, core, id),

@@ -23,6 +23,7 @@ impl ScenarioRunner<'_> {
             let rule_id = self.sim.network.add_rule(rule);
             if let Some(checker) = &mut self.sim.checker {
                 checker.on_link_fault_started(
+                    self.sim.now,
                     rule_id,
                     links,
                     step.action.link_effect(self.scenario.interval / 5),

@@ -68,7 +68,7 @@ impl ScenarioRunner<'_> {
         for (name, rule, effect) in bottleneck.into_iter().chain(black_hole) {
             *self.action_counts.entry(name).or_default() += 1;
             if let Some(checker) = &mut self.sim.checker {
-                checker.on_link_limit_started(rule, limit.links(), effect);
+                checker.on_link_limit_started(self.sim.now, rule, limit.links(), effect);
             }
             self.schedule_after(limit.lasts, ScheduledTask::RemoveNetworkRule(rule));
         }

@@ -326,7 +326,7 @@ impl StateSaver<'_> {
         self.stats
             .missing_previous_members
             .retain(|name| members.binary_search(name).is_err() && !gone_names.contains(name));
-        if self.core.has_joined() && has_outlasted_absent_members(self.core) {
+        if self.core.knows_all_recent_members() {
             self.stats.missing_previous_members.clear();
         }
         members.extend(self.stats.missing_previous_members.iter().cloned());
@@ -380,10 +380,4 @@ impl StateSaver<'_> {
             );
         }
     }
-}
-
-/// Returns whether the node has run for so long that it would have forgotten a member that was absent all along.
-fn has_outlasted_absent_members(core: &Gossiper) -> bool {
-    let rounds = u32::try_from(core.heartbeat().0).unwrap_or(u32::MAX);
-    core.config().interval.saturating_mul(rounds) >= core.config().effective_forget_after()
 }

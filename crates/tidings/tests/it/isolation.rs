@@ -188,3 +188,17 @@ async fn node_that_loses_a_peer_while_two_others_cannot_receive_is_never_cut_off
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_wakes_is_cut_off_from_its_first_answer_on() {
+    let mut cluster = Cluster::start(4, 0).await;
+    cluster.cut_off(0);
+    let pause = cluster.nodes[0].pause().await.unwrap();
+    sleep(Duration::from_secs(14)).await;
+    drop(pause);
+    let directory = cluster.services.directory().await.unwrap();
+    assert_eq!(directory.membership().state(), LookupState::CutOff);
+    assert_eq!(cluster.observe(15).await, [observation(LookupState::CutOff, 4)]);
+    cluster.network.heal();
+    assert_eq!(cluster.observe(5).await.last(), Some(&observation(LookupState::Normal, 4)));
+}

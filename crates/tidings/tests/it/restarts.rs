@@ -8,6 +8,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidings::membership::LiveNodes;
 use tidings::testing::Network;
+use tidings::topics::Delivery;
 use tidings::{Builder, Node};
 use tokio::time::timeout;
 
@@ -164,4 +165,69 @@ async fn remembered_member_is_missing_until_it_is_forgotten() {
     assert_eq!(bob.missing_members().await.unwrap(), [ann.name().clone()]);
     tokio::time::sleep(2 * MINUTE).await;
     assert!(bob.missing_members().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_a_long_running_peer_does_not_know_is_not_missing() {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let node = |name| builder(name, &network).seeds(["ann"]).forget_after(MINUTE);
+    let _ann = node("ann").start().await.unwrap();
+    let worker = node("worker").start().await.unwrap();
+    let bob = node("bob").data_dir(dir.path()).start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    bob.stop_for_restart().await.unwrap();
+    worker.stop().await;
+    tokio::time::sleep(4 * MINUTE).await;
+
+    let bob = node("bob").data_dir(dir.path()).rng_seed(1).start().await.unwrap();
+    tokio::time::sleep(MINUTE / 10).await;
+    assert!(bob.missing_members().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_subscriber_skips_the_old_messages_of_a_crashed_publisher() {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let ann = builder("ann", &network).start().await.unwrap();
+    let publisher = builder("bob", &network).seeds(["ann"]).data_dir(dir.path());
+    let bob = publisher.clone().start().await.unwrap();
+    bob.publish("news", "old").await.unwrap();
+    // This write also saves the message.
+    bob.set("color", "green").await.unwrap();
+    bob.stop().await;
+    let bob = publisher.rng_seed(1).start().await.unwrap();
+    tokio::time::sleep(MINUTE / 3).await;
+
+    let fresh = ann.subscribe("news").await.unwrap();
+    let recent = ann.subscribe_since("news", MINUTE / 6).await.unwrap();
+    let replaying = ann.subscribe_since("news", MINUTE).await.unwrap();
+    bob.publish("news", "new").await.unwrap();
+    for (mut subscription, expected) in [(fresh, "new"), (recent, "new"), (replaying, "old")] {
+        let Some(Delivery::Message(message)) = subscription.next().await else { panic!("no message") };
+        assert_eq!(message.value.as_str(), Some(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_subscriber_gets_a_gap_for_the_first_messages_of_a_vanished_publisher() {
+    for restarts in [true, false] {
+        let network = Network::new();
+        let ann = builder("ann", &network).start().await.unwrap();
+        let mut subscription = ann.subscribe("news").await.unwrap();
+        let publisher = builder("bob", &network).seeds(["ann"]);
+        let mut bob = publisher.clone().start().await.unwrap();
+        bob.publish("news", "1").await.unwrap();
+        tokio::time::sleep(MINUTE / 20).await;
+        bob.leave().await.unwrap();
+        if restarts {
+            bob = publisher.rng_seed(1).start().await.unwrap();
+            bob.publish("news", "2").await.unwrap();
+        } else {
+            ann.remove("bob").await.unwrap();
+        }
+        tokio::time::sleep(MINUTE / 20).await;
+        let delivery = timeout(MINUTE, subscription.next()).await;
+        assert!(matches!(delivery, Ok(Some(Delivery::Gap(_)))), "{delivery:?}");
+    }
 }

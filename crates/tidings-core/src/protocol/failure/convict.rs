@@ -4,16 +4,12 @@
 //! node holds its verdicts back. If the isolation lasts, it marks all other nodes as unreachable.
 
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
+use crate::protocol::failure::detection_rules::{ISOLATION_TIMEOUT_INTERVALS, SILENCE_THRESHOLD_INTERVALS};
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
 use crate::state::suspicion::MAX_REPORTED_FAILURES;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
-
-/// The number of gossip intervals without any message after which an isolated node marks all other nodes as
-/// unreachable.
-const ISOLATION_TIMEOUT_INTERVALS: u32 = 10;
 
 impl FailureDetection<'_> {
     /// Evaluates every suspected node, and every node that is due to be checked for missing heartbeats. Marks
@@ -106,7 +102,7 @@ impl FailureDetection<'_> {
                 self.rules().suspicion(id).filter(|suspicion| suspicion.own_failed_probes > 0);
             let silent_since = own_suspicion
                 .map_or(last_message_at, |suspicion| suspicion.first_failure_at.min(last_message_at));
-            if self.now.moment.since(silent_since) < timeout {
+            if self.now.moment.since(silent_since.max(self.detector.woke_at)) < timeout {
                 continue;
             }
             if self.rules().is_flap_damped(id, self.last_contact_at(id)) {

@@ -37,6 +37,9 @@ const MASS_FAILURE_MIN_SUSPECTS: usize = 16;
 /// The number of gossip intervals without contact after which a peer counts as silent, or this node as
 /// isolated.
 pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
+/// The number of gossip intervals without any message after which an isolated node marks all other nodes as
+/// unreachable.
+pub(crate) const ISOLATION_TIMEOUT_INTERVALS: u32 = 10;
 /// The gossip intervals of silence during which a peer is preferred as a partner. The range ends because a probe that
 /// cannot be sent is neither answered nor missed.
 const OVERDUE_INTERVALS: Range<u32> = 2..4;
@@ -113,17 +116,6 @@ impl<'a> DetectionRules<'a> {
     /// [`SILENCE_THRESHOLD_INTERVALS`].
     pub(crate) fn has_frequent_heartbeats(&self) -> bool {
         self.min_heartbeat_interval() <= SILENCE_THRESHOLD_INTERVALS * self.config.interval
-    }
-
-    /// Returns whether the node `id` is live, although a failure right after its last contact would have been
-    /// detected by now. In a large cluster, running nodes are often silent for that long.
-    pub(crate) fn is_heartbeat_stale(&self, id: NodeId) -> bool {
-        let max_age = self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval;
-        let last_contact_at =
-            self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
-        self.cluster.member_state(id) == Some(MemberState::Live)
-            && last_contact_at.is_some_and(|contact_at| self.now.since(contact_at) > max_age)
-            && self.has_frequent_heartbeats()
     }
 
     /// Returns whether each round brings the latest heartbeats that its partner has of all live nodes.

@@ -10,6 +10,7 @@ use crate::protocol::failure::local_stalls::LocalStalls;
 use crate::protocol::failure::probe_queue::ProbeQueue;
 use crate::protocol::failure::recent_contacts::RecentContacts;
 use crate::protocol::failure::troubled_peers::TroubledPeers;
+use crate::state::cluster::Cluster;
 use crate::state::phi_accrual::ProbeLossEstimate;
 use crate::state::trouble::Trouble;
 use crate::types::config::Config;
@@ -35,6 +36,10 @@ pub(crate) struct DetectorState {
     /// The newest heartbeat of each live node that has restarted, and when it was produced. It is kept until the
     /// state of that incarnation arrives.
     pub(super) restart_heartbeats: BTreeMap<NodeId, (HeartbeatState, Moment)>,
+    /// When this node started, or last woke from sleep.
+    pub woke_at: Moment,
+    /// For each peer that may have run while this node slept, the time of its last heartbeat plus that sleep.
+    pub may_have_run_until: BTreeMap<NodeId, Moment>,
     /// No node is marked as unreachable before this time.
     pub(super) verdicts_suspended_until: Moment,
     /// The time until which this node probes additional unreachable nodes, because one has recovered.
@@ -77,6 +82,8 @@ impl DetectorState {
             next_broadcast_at: Moment::default(),
             recent_contacts: RecentContacts::new(now),
             restart_heartbeats: BTreeMap::new(),
+            woke_at: now,
+            may_have_run_until: BTreeMap::new(),
             verdicts_suspended_until: now,
             expecting_recoveries_until: now,
             discovering_members_until: now,
@@ -101,6 +108,12 @@ impl DetectorState {
     /// Returns whether marking nodes as unreachable is suspended at `now`, for example after a local pause.
     pub(crate) fn are_verdicts_suspended(&self, now: Moment) -> bool {
         now < self.verdicts_suspended_until
+    }
+
+    /// Returns the time from which `forget_after` counts for the node `id`, or `None` if the node is unknown.
+    pub(crate) fn absent_since(&self, cluster: &Cluster, id: NodeId) -> Option<Moment> {
+        let heartbeat_at = cluster.endpoint(id)?.heartbeat_authored_at;
+        self.may_have_run_until.get(&id).copied().max(Some(heartbeat_at))
     }
 
     /// Adds `count` to the number of heartbeats received in the current round.
@@ -130,5 +143,6 @@ impl DetectorState {
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.troubled.index(id, &Trouble::default(), false);
         self.probe_queue.cancel(id);
+        self.may_have_run_until.remove(&id);
     }
 }

@@ -91,6 +91,12 @@ impl FailureDetection<'_> {
         }
     }
 
+    pub(crate) fn probe_live_nodes(&mut self) {
+        for id in self.cluster.live_members().to_vec() {
+            self.owe_probe(id, self.now.moment);
+        }
+    }
+
     /// Handles the response of the node `id` to `exchange`: updates the overload and packet loss estimates,
     /// and ends any suspicion against that node and any outage that began before the exchange.
     pub(crate) fn on_probe_answered(&mut self, id: NodeId, exchange: &PendingExchange) {

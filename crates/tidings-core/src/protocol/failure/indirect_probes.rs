@@ -86,6 +86,19 @@ impl FailureDetection<'_> {
         }
     }
 
+    /// Handles a peer's report that the node `id` has been absent for `absence`. The peer may have slept while this
+    /// node was not yet awake either, so that neither heard the last heartbeats.
+    pub(crate) fn on_absence_report(&mut self, id: NodeId, absence: Duration) {
+        let absent_since = (self.now.moment - absence).min(self.detector.woke_at);
+        if self
+            .detector
+            .absent_since(self.cluster, id)
+            .is_some_and(|known| known + self.config.sleep_threshold() < absent_since)
+        {
+            self.detector.may_have_run_until.insert(id, absent_since);
+        }
+    }
+
     /// Makes the next failed probes repeat the requests that `helper` has forgotten in its restart.
     pub(super) fn ask_restarted_helper_again(&mut self, helper: NodeId) {
         for id in self.detector.troubled.locally_suspected().clone() {
@@ -113,7 +126,15 @@ impl FailureDetection<'_> {
         };
         if is_gone {
             let reports = vec![(self.cluster.local_id(), MAX_REPORTED_FAILURES)];
-            self.send_probe_report(requester, id, reports, evidence.since);
+            // A request without failed probes asks since when the node has been absent (rule X4).
+            let absent_since =
+                self.detector.absent_since(self.cluster, id).filter(|_| evidence.accusers.is_empty());
+            self.send_probe_report(
+                requester,
+                id,
+                reports,
+                absent_since.map_or(evidence.since, |at| now.since(at)),
+            );
             return true;
         }
         let certificate = self.cluster.death_certificates().get(id);

@@ -39,6 +39,36 @@ impl FailureDetection<'_> {
         }
         self.detector.local_health.record_pause();
         self.detector.local_stalls.record_pause(now, pause_duration);
+        if time_since_last_call > self.config.sleep_threshold() {
+            self.on_wake(time_since_last_call);
+        }
+    }
+
+    /// Doubts every live peer after a `sleep`, and keeps that time from counting towards forgetting any peer.
+    fn on_wake(&mut self, sleep: Duration) {
+        let now = self.now.moment;
+        self.detector.woke_at = now;
+        for id in [self.cluster.live_members(), self.cluster.members_in(MemberState::Unreachable)].concat() {
+            if let Some(absent_since) = self.detector.absent_since(self.cluster, id)
+                && self.rules().outage(id).is_none_or(|outage| outage.crash.is_none())
+            {
+                self.detector.may_have_run_until.insert(id, absent_since + sleep);
+            }
+        }
+        for id in self.cluster.live_members().to_vec() {
+            self.begin_outage(id, self.last_contact_at(id), false);
+        }
+    }
+
+    /// Ends the wait for datagrams after a stall, `delay` later than planned. A node that has just woken probes its
+    /// peers now, unless the delay shows that it is starved, which a burst of probes would make worse.
+    pub(crate) fn on_socket_drained(&mut self, delay: Duration) {
+        self.detector.local_stalls.finish_drain();
+        self.detector.local_health.record_delay_after_stall(delay);
+        let threshold = self.config.pause_detection_threshold();
+        if delay < threshold && self.now.moment.since(self.detector.woke_at) < threshold {
+            self.probe_live_nodes();
+        }
     }
 
     /// Handles a heartbeat that the node `id` produced at `authored_at`. Returns whether the heartbeat was

@@ -11,8 +11,8 @@ use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
-use crate::types::version::Version;
-use crate::wire::message::FetchPieces;
+use crate::types::version::{Generation, Version};
+use crate::wire::message::{FetchPieces, Sender};
 use crate::wire::size;
 
 /// The datagram sizes to fall back to, in bytes: one that every IPv6 network carries, and the smallest that
@@ -26,8 +26,8 @@ const MAX_TRACKED_PATHS: usize = 1_024;
 const REDUCED_MTU_LIFETIME: Duration = Duration::from_secs(600);
 /// The maximum number of owners whose last delta to a peer is remembered.
 const MAX_TRACKED_DELTAS: usize = 8;
-/// The maximum number of requests for pieces of a large delta that are remembered per peer. It equals the
-/// number of deltas that a node reassembles at a time.
+/// The maximum number of requests for pieces of a large delta that are remembered per peer. It covers the
+/// deltas that a node usually fetches from one peer at a time.
 const MAX_TRACKED_PIECE_REQUESTS: usize = 4;
 
 /// The loss history and reduced datagram size for each peer that was sent deltas or pieces (datagram-sized
@@ -37,6 +37,8 @@ pub(crate) struct PathMtus(BTreeMap<NodeId, PathMtuState>);
 
 #[derive(Debug, Default)]
 struct PathMtuState {
+    /// The incarnation of the peer that the loss history is about.
+    generation: Generation,
     /// The last delta of each owner that was sent to the peer, oldest first.
     sent_deltas: Vec<SentDelta>,
     /// When the latest of `sent_deltas` was sent.
@@ -56,6 +58,7 @@ struct PathMtuState {
 #[derive(Debug)]
 struct SentDelta {
     owner: NodeId,
+    generation: Generation,
     base_version: Version,
     /// The version that the peer has once the delta has arrived.
     through: Version,
@@ -80,9 +83,8 @@ impl PathMtuState {
         // If the peer lacks only other owners, the previous message has presumably arrived.
         let previous_len = self.sent_deltas.last().map_or(0, |sent| sent.message_len);
         for delta in deltas {
-            let Some(sent) = self.sent_deltas.extract_if(.., |sent| sent.owner == delta.owner).next() else {
-                continue;
-            };
+            let sent = self.sent_deltas.extract_if(.., |sent| sent.owner == delta.owner).next();
+            let Some(sent) = sent.filter(|sent| sent.generation == delta.generation) else { continue };
             // The peer may have received a part of the lost delta from another node.
             if delta.base_version() == sent.base_version || delta.base_version() < sent.through {
                 lost_len = lost_len.max(Some(sent.message_len));
@@ -127,20 +129,34 @@ impl PathMtus {
         reduced_mtu.filter(|(_, expires_at)| *expires_at > now).map_or(usize::MAX, |(mtu, _)| mtu)
     }
 
-    /// Records that `deltas` are being sent to the node `id`. If one of them overlaps its owner's previous
+    /// Returns the state of the path to `peer`, unless too many are tracked. A restart clears the loss history, because
+    /// the peer then asks for the same data again.
+    fn path_to(&mut self, peer: Sender) -> Option<&mut PathMtuState> {
+        if self.0.len() >= MAX_TRACKED_PATHS && !self.0.contains_key(&peer.id) {
+            return None;
+        }
+        let path = self.0.entry(peer.id).or_default();
+        let generation = peer.head.generation;
+        if path.generation != generation {
+            *path = PathMtuState { generation, reduced_mtu: path.reduced_mtu, ..PathMtuState::default() };
+        }
+        Some(path)
+    }
+
+    /// Records that `deltas` are being sent to `peer`. If one of them overlaps its owner's previous
     /// delta, the earlier message counts as lost. Calls within `min_spacing` of the previous one are ignored,
     /// because that message may still be in transit.
     pub(crate) fn on_deltas_sent(
         &mut self,
-        id: NodeId,
+        peer: Sender,
         deltas: &[Delta],
         now: Moment,
         min_spacing: Duration,
     ) {
-        if deltas.is_empty() || self.0.len() >= MAX_TRACKED_PATHS && !self.0.contains_key(&id) {
+        if deltas.is_empty() {
             return;
         }
-        let path = self.0.entry(id).or_default();
+        let Some(path) = self.path_to(peer) else { return };
         if now.since(path.last_sent_at) < min_spacing && !path.sent_deltas.is_empty() {
             return;
         }
@@ -152,6 +168,7 @@ impl PathMtus {
             }
             path.sent_deltas.push(SentDelta {
                 owner: delta.owner,
+                generation: delta.generation,
                 base_version: delta.base_version(),
                 through: delta.through,
                 message_len,
@@ -160,20 +177,17 @@ impl PathMtus {
         path.last_sent_at = now;
     }
 
-    /// Records a request for pieces (datagram-sized fragments of a large delta) from the node `id`, to be
+    /// Records a request for pieces (datagram-sized fragments of a large delta) from `peer`, to be
     /// answered in datagrams of `datagram_len` bytes. A repeated request for the same offset counts as a loss
     /// of that piece.
     pub(crate) fn on_piece_request(
         &mut self,
-        id: NodeId,
+        peer: Sender,
         new_request: &FetchPieces,
         datagram_len: usize,
         now: Moment,
     ) {
-        if self.0.len() >= MAX_TRACKED_PATHS && !self.0.contains_key(&id) {
-            return;
-        }
-        let path = self.0.entry(id).or_default();
+        let Some(path) = self.path_to(peer) else { return };
         let previous_request = path
             .piece_requests
             .extract_if(.., |request| request.digest_entry.id == new_request.line.id)

@@ -399,6 +399,12 @@ impl Streams {
         self.failures_by_address.remove(&address);
     }
 
+    /// Records that the node at `address` has restarted, which explains a refused stream.
+    pub(crate) fn on_peer_restarted(&mut self, address: SocketAddr) {
+        self.failures_by_address
+            .retain(|other, failures| *other != address || failures.last_failure != StreamEnd::Refused);
+    }
+
     /// Returns whether `address` is blocked for new streams because of recent failures.
     pub(crate) fn is_blocked(&self, address: SocketAddr, now: Moment) -> bool {
         self.failures_by_address.get(&address).is_some_and(|failures| {

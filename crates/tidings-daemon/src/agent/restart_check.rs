@@ -192,12 +192,14 @@ fn check_ports(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result
     Ok(())
 }
 
-/// Returns whether Linux lists more than one IPv4 listener on the TCP `port`. Binding the wildcard address cannot show
+/// Returns whether Linux lists more than one IPv4 listener on `port`. Binding the wildcard address cannot show
 /// that while the agent itself is one of them.
 fn has_several_listeners(port: u16) -> bool {
     // The local port is followed by the remote address and the state, in hexadecimal.
-    let listener = format!(":{port:04X} 00000000:0000 0A");
-    fs::read_to_string("/proc/net/tcp").is_ok_and(|sockets| sockets.matches(&listener).count() > 1)
+    [("/proc/net/tcp", "0A"), ("/proc/net/udp", "07")].into_iter().any(|(table, state)| {
+        let listener = format!(":{port:04X} 00000000:0000 {state}");
+        fs::read_to_string(table).is_ok_and(|sockets| sockets.matches(&listener).count() > 1)
+    })
 }
 
 async fn check_unix_socket(running: &ApiAddress, next: &ApiAddress) -> Result<(), CliError> {
@@ -225,6 +227,10 @@ mod tests {
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = own.local_addr().unwrap().port();
         let _other = TcpListener::bind(("127.0.77.53", port)).unwrap();
+        assert!(has_several_listeners(port));
+        let own = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let port = own.local_addr().unwrap().port();
+        let _other = UdpSocket::bind(("127.0.77.53", port)).unwrap();
         assert!(has_several_listeners(port));
         assert!(!has_several_listeners(0));
     }

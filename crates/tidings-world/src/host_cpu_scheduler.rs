@@ -73,6 +73,13 @@ pub(crate) struct NodeSchedulingState {
     queued_at: Moment,
 }
 
+impl NodeSchedulingState {
+    /// Returns how long the node has been waiting for a processor, if it is.
+    pub(crate) fn wait_time(&self, now: Moment) -> Option<Duration> {
+        self.is_in_run_queue.then(|| now.since(self.queued_at))
+    }
+}
+
 /// The maximum number of datagrams and stream events that a node handles in one time slice.
 const MAX_DATAGRAMS_PER_TIME_SLICE: usize = 64;
 

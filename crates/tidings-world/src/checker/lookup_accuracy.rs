@@ -29,6 +29,11 @@ impl Simulation {
         for (index, node) in self.nodes.iter().enumerate() {
             let Some(core) = &node.core else { continue };
             let node_index = NodeIndex(index);
+            // A wait is otherwise recorded when it ends. A scenario's write needs no processor, however, so the node can
+            // notice sooner that it has slept (D3). Up to one of those five intervals passes before it is queued.
+            if node.cpu_scheduling.wait_time(self.now) > Some(4 * interval) {
+                checker.on_node_delayed(self.now, node_index);
+            }
             if checker.node_observations[index].hindered_until(self.now) == self.now {
                 continue;
             }

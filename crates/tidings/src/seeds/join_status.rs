@@ -127,7 +127,7 @@ impl DriverStateView<'_> {
             _ => "some seeds cannot be reached",
         };
         let last_resort = if live_count <= 1 && !self.has_joined() {
-            ". If all other nodes are gone for good, take them out of the seeds, and reload or restart this node"
+            " (if all other nodes are gone for good, take them out of the seeds, and reload or restart this node)"
         } else {
             ""
         };

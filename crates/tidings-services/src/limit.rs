@@ -111,6 +111,8 @@ pub struct Quota {
     fast_start: Option<FastStartState>,
     demand_estimator: DemandEstimator,
     bucket: TokenBucket,
+    /// For how long the nodes together may save up unused capacity.
+    burst: Duration,
     rng: Rng,
 }
 
@@ -140,6 +142,7 @@ struct NodeShareAndDemand {
 /// The minimum time between two gossiped updates of a node's [`Ledger`], the record of its share of a rate
 /// limit.
 pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
+const DEFAULT_BURST: Duration = Duration::from_millis(50);
 /// How long a part of the rate limit must belong to no node before the nodes take it. This is longer than
 /// gossip needs to spread a change of shares.
 const ACQUIRE_FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
@@ -238,6 +241,7 @@ impl Quota {
             fast_start: None,
             demand_estimator: DemandEstimator::new(now),
             bucket: TokenBucket::new(now),
+            burst: DEFAULT_BURST,
             rng,
         };
         quota.configure_bucket(limit, 1, now);
@@ -254,6 +258,12 @@ impl Quota {
     /// limits, the lowest applies to all.
     pub fn set_limit(&mut self, limit: f64) {
         self.limit = limit;
+    }
+
+    /// Lets the nodes together save up `burst` worth of the limit while it is unused, with effect from the next
+    /// [`update`](Self::update). The default is 50 ms.
+    pub fn set_burst(&mut self, burst: Duration) {
+        self.burst = burst;
     }
 
     /// Tries to admit a request that counts as `cost` requests, and records it as demand.
@@ -323,7 +333,7 @@ impl Quota {
             }
         }
         let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
-        let limit = live_peers.clone().map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
+        let limit = live_peers.map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
         self.advance_fast_start(limit, &active_peers, now);
         self.deduct_shares_of_new_ledgers(limit, &active_peers);
@@ -340,7 +350,7 @@ impl Quota {
             should_publish |= !is_provisional && self.transfer_surplus_capacity(limit, demand, &active_peers);
             should_publish |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
-        self.configure_bucket(limit, 1 + live_peers.count(), now);
+        self.configure_bucket(limit, 1 + active_peers.len(), now);
         if !should_publish {
             return None;
         }
@@ -352,12 +362,12 @@ impl Quota {
 
     /// Sets the token bucket's rate to this node's share of the limit.
     ///
-    /// The burst capacity is the tokens that accrue in 25 ms at the rate `limit / node_count`, plus those
-    /// that accrue in 25 ms at this node's own rate. The burst capacities of all nodes therefore add up to 50
-    /// ms worth of the limit.
+    /// Half of the burst is divided equally, and half by share, so the capacities of all nodes add up to the
+    /// burst. `node_count` includes unreachable nodes, or each side of a partition would take the equal half.
     fn configure_bucket(&mut self, limit: f64, node_count: usize, now: Moment) {
         let share = self.share();
-        self.bucket.set_rate_and_capacity(share, (limit / count_as_f64(node_count) + share) / 40.0, now);
+        let capacity = (limit / count_as_f64(node_count) + share) / 2.0 * self.burst.as_secs_f64();
+        self.bucket.set_rate_and_capacity(share, capacity, now);
     }
 
     /// Stops tracking the rate-limit capacity exchanged with peers whose ledgers (gossiped records of their

@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep};
 
 /// The rate limit that all gateways share.
 const RATE_LIMIT_PER_SECOND: u32 = 500;
+/// How much of the limit the gateways may save up while it is unused.
+const BURST: Duration = Duration::from_secs(1);
 const WORKER_COUNT: u16 = 10;
 /// The number of distinct request prefixes. A prefix is the start of a request, such as a language model's
 /// prompt, for which a worker can cache its work.
@@ -105,7 +107,7 @@ async fn measure_cache_hit_rate(
         let node = start_node(&network, &format!("gateway-{number}")).await?;
         let workers = Arc::clone(&workers);
         tasks.push(tokio::spawn(async move {
-            let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?;
+            let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?.with_burst(BURST);
             let strategy = match routing {
                 RoutingPolicy::LoadBalancer(strategy) => strategy,
                 RoutingPolicy::PrefixHash => BalancingStrategy::default(),
@@ -170,7 +172,7 @@ async fn demonstrate_shared_rate_limit() -> Result<(), Error> {
     let mut gateways = Vec::<(Node, RateLimit)>::new();
     for number in 0..8 {
         let node = start_node(&network, &worker_name(number)).await?;
-        let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?;
+        let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?.with_burst(BURST);
         gateways.push((node, rate_limit));
     }
     println!("\nrequests admitted per second, with a limit of {RATE_LIMIT_PER_SECOND}:");

@@ -38,7 +38,7 @@ mod sync_task;
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
 /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
-/// let limit = node.rate_limit("api", 500.0).await?;
+/// let limit = node.rate_limit("api", 500.0).await?.with_burst(Duration::from_secs(1));
 /// match limit.try_acquire(1) {
 ///     Ok(()) => println!("admitted"),
 ///     Err(delay) => println!("rejected: retry after {delay:?}"),
@@ -108,12 +108,21 @@ const RETRY_DELAY_AFTER_STOP: Duration = Duration::from_secs(1);
 const MAX_NAME_BYTES: usize = 128;
 
 impl RateLimit {
-    /// Returns the limit called `name` on `node` with its rate set to `per_second`, creating it if necessary.
-    pub(crate) async fn get_or_create(node: &Node, name: &str, per_second: f64) -> Result<Self, Error> {
+    /// Checks the arguments of [`Node::rate_limit`] without a node.
+    ///
+    /// # Errors
+    /// Fails if the name or the rate is invalid.
+    pub fn validate(name: &str, per_second: f64) -> Result<(), InvalidLimit> {
         validate_rate(per_second)?;
         if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
-            return Err(InvalidLimit::Name(name.to_owned()).into());
+            return Err(InvalidLimit::Name(name.to_owned()));
         }
+        Ok(())
+    }
+
+    /// Returns the limit called `name` on `node` with its rate set to `per_second`, creating it if necessary.
+    pub(crate) async fn get_or_create(node: &Node, name: &str, per_second: f64) -> Result<Self, Error> {
+        Self::validate(name, per_second)?;
         if let Some(existing) = node.rate_limits().find_and_set_rate(name, per_second) {
             return Ok(existing);
         }
@@ -198,6 +207,24 @@ impl RateLimit {
     #[must_use]
     pub fn share(&self) -> f64 {
         self.0.lock_state().local_quota.as_ref().map_or(0.0, Quota::share)
+    }
+
+    /// Lets the nodes together save up `burst` worth of the limit while it is unused. All nodes should choose the
+    /// same burst.
+    ///
+    /// Choose about a second if requests arrive at random. The default of 50 ms suits only high rates and evenly
+    /// spaced requests: where a node's share is below 20 a second, it rejects a third of random requests at half the
+    /// limit.
+    ///
+    /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
+    /// each. A new limit has nothing saved up, so that restarts cannot add to that bound.
+    #[must_use]
+    pub fn with_burst(self, burst: Duration) -> Self {
+        if let Some(quota) = &mut self.0.lock_state().local_quota {
+            quota.set_burst(burst);
+        }
+        self.0.sync_task_signal.wake.notify_one();
+        self
     }
 
     /// Sets how long this node reserves the share of an unreachable node. The default is one minute.

@@ -29,7 +29,7 @@ const LINGER: Duration = Duration::from_millis(500);
 
 /// Returns the routes of one instance. All instances together admit `per_second` requests a second.
 pub(crate) async fn app(node: &Node, per_second: f64) -> Result<Router, BoxError> {
-    let limit = node.rate_limit(SERVICE, per_second).await?;
+    let limit = node.rate_limit(SERVICE, per_second).await?.with_burst(Duration::from_secs(1));
     // Until the running instances hand over a share of the limit, this one would reject every request.
     let has_share = async {
         while limit.share() == 0.0 {

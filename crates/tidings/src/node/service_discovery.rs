@@ -334,7 +334,8 @@ impl Node {
     /// Returns a limit of `per_second` requests per second, shared by all nodes that use the same `name`. See
     /// [`RateLimit`] for more.
     ///
-    /// In any one second, the cluster exceeds the limit by at most 5 % plus one request per node.
+    /// The cluster exceeds the limit by at most its [burst](RateLimit::with_burst) plus one request per node.
+    /// Choose a burst, because the default rejects many requests that arrive at random.
     ///
     /// A new limit works at once, because each node starts with an equal share of the rate. About a third of
     /// a second later, a node also gets the shares of the nodes that do not use the limit.
@@ -348,7 +349,8 @@ impl Node {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), tidings::Error> {
     /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
-    /// let limit = node.rate_limit("api", 500.0).await?;
+    /// let burst = std::time::Duration::from_secs(1);
+    /// let limit = node.rate_limit("api", 500.0).await?.with_burst(burst);
     /// if let Err(delay) = limit.try_acquire(1) {
     ///     println!("too many requests: retry after {delay:?}");
     /// }

@@ -7,6 +7,7 @@ use tidings::testing::Network;
 use tidings::{Error, Node};
 use tokio::time::sleep;
 
+mod burst;
 mod first_second_admission;
 
 const RATE_LIMIT_PER_SECOND: f64 = 400.0;

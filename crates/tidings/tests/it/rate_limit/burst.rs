@@ -1,0 +1,76 @@
+//! Rate limits with a burst, under requests that arrive at random.
+
+use std::time::Duration;
+
+use tidings::Node;
+use tidings::rate_limit::RateLimit;
+use tidings::testing::Network;
+use tidings_core::Rng;
+use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn start(network: &Network, node_count: usize, per_second: f64) -> Vec<(Node, RateLimit)> {
+    let mut nodes = Vec::new();
+    for index in 0..node_count {
+        let node = Node::builder(format!("n{index}")).network(network).seeds(["n0"]).start().await.unwrap();
+        let limit = node.rate_limit("api", per_second).await.unwrap().with_burst(SECOND);
+        nodes.push((node, limit));
+    }
+    sleep(5 * SECOND).await;
+    nodes
+}
+
+/// Sends requests to random nodes at random moments. Returns how many were sent, and how many admitted.
+async fn offer(nodes: &[(Node, RateLimit)], per_second: usize, seconds: usize, seed: u64) -> (usize, usize) {
+    let mut rng = Rng::new(seed);
+    let mut sent = 0;
+    let mut admitted = 0;
+    for _ in 0..100 * seconds {
+        sleep(Duration::from_millis(10)).await;
+        for _ in 0..100 {
+            if rng.random_ratio(per_second, 10_000) {
+                sent += 1;
+                admitted += usize::from(rng.pick(nodes).unwrap().1.try_acquire(1).is_ok());
+            }
+        }
+    }
+    (sent, admitted)
+}
+
+#[tokio::test(start_paused = true)]
+async fn random_requests_at_half_the_limit_pass() {
+    for (node_count, limit) in [(1, 10_u16), (8, 100)] {
+        for seed in 0..3 {
+            let nodes = start(&Network::new(), node_count, limit.into()).await;
+            let (sent, admitted) = offer(&nodes, usize::from(limit / 2), 120, seed).await;
+            println!("{node_count} nodes rejected {} of {sent}", sent - admitted);
+            assert!(100 * admitted >= 97 * sent, "{node_count} nodes admitted {admitted} of {sent}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overload_gets_the_limit_plus_the_burst() {
+    for (node_count, limit) in [(1, 10_u16), (8, 100)] {
+        let nodes = start(&Network::new(), node_count, limit.into()).await;
+        let limit = usize::from(limit);
+        let (_, admitted) = offer(&nodes, 5 * limit, 60, 1).await;
+        println!("{node_count} nodes admitted {admitted} in a minute");
+        assert!(
+            (57 * limit..=61 * limit + node_count).contains(&admitted),
+            "{admitted} with a limit of {limit}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_does_not_enlarge_the_burst() {
+    let network = Network::new();
+    let nodes = start(&network, 4, 100.0).await;
+    network.cut(["n0", "n1"], ["n2", "n3"]);
+    sleep(30 * SECOND).await;
+    let drain = |(_, limit): &(Node, RateLimit)| (0..200).filter(|_| limit.try_acquire(1).is_ok()).count();
+    let admitted: usize = nodes.iter().map(drain).sum();
+    assert!((96..=104).contains(&admitted), "{admitted}");
+}

@@ -91,6 +91,7 @@ pub struct Builder {
     /// Whether the node must meet another node before it counts as joined.
     expects_other_nodes: bool,
     data_dir: Option<PathBuf>,
+    remembers_peers: bool,
     has_shared_keys: bool,
     renamed_from: Option<String>,
     rng_seed: Option<u64>,
@@ -133,6 +134,7 @@ impl Builder {
             saved_seed_addresses: SavedAnswers::new(),
             expects_other_nodes: false,
             data_dir: None,
+            remembers_peers: true,
             has_shared_keys: false,
             renamed_from: None,
             rng_seed: None,

@@ -228,9 +228,44 @@ impl Disk {
 
     /// Returns the state in `dir` without changing or locking any file. Fails if a write may be missing.
     pub(crate) fn inspect(dir: &Path, node_name: NodeName) -> io::Result<SavedState> {
+        Self::unlocked(dir, node_name).read_intact_state()
+    }
+
+    /// Like [`inspect`](Self::inspect), for a directory whose node may be running, or may have been interrupted in a
+    /// write. Returns `None` if nothing was ever saved there.
+    pub(crate) fn inspect_completed_writes(
+        dir: &Path,
+        node_name: NodeName,
+    ) -> io::Result<Option<SavedState>> {
+        // A save that runs at the same time can look like damage.
+        const MAX_ATTEMPTS: usize = 5;
+        let disk = Self::unlocked(dir, node_name);
+        for _ in 0..MAX_ATTEMPTS {
+            let has_been_used = disk.has_been_used();
+            let Some(NewestStateSlot { snapshot_sequence, saved_state, .. }) =
+                disk.scan_state_slots()?.newest
+            else {
+                if has_been_used {
+                    continue;
+                }
+                return Ok(None);
+            };
+            let journal = disk.files.read(JOURNAL_FILE)?.unwrap_or_default();
+            let (state, integrity) = journal::replay(&*disk.files, &journal, snapshot_sequence, saved_state);
+            let is_newest = disk
+                .scan_state_slots()?
+                .newest
+                .is_some_and(|slot| slot.snapshot_sequence == snapshot_sequence);
+            if is_newest && !matches!(integrity, JournalIntegrity::RecordsLost) {
+                return Ok(Some(state));
+            }
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the saved state is damaged"))
+    }
+
+    fn unlocked(dir: &Path, node_name: NodeName) -> Self {
         let files = Box::new(OsDirectory(dir.to_owned()));
         Self { dir: dir.to_owned(), files, node_name, write_position: Mutex::default(), _lock: None }
-            .read_intact_state()
     }
 
     /// Returns whether a save has ever been completed in this directory.

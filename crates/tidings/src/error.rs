@@ -3,6 +3,8 @@
 //! It wraps the errors of the core and of the services crate, so that every method of a node returns the same
 //! type.
 
+mod kind;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -15,6 +17,8 @@ use tidings_core::{
 };
 use tidings_services::limit::InvalidLimit;
 use tidings_services::{InvalidRegistration, LabelError, LookupError};
+
+pub use self::kind::ErrorKind;
 
 /// The suggested delay before a refused query is repeated. Most queries end long before their timeout.
 const QUERY_RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -133,7 +133,7 @@ pub use builder::starting_node::StartingNode;
 pub use compat::*;
 #[doc(hidden)]
 pub use disk::fsync;
-pub use error::Error;
+pub use error::{Error, ErrorKind};
 pub use event_reader::{Events, Notice};
 pub use key_record::KeyRecord;
 pub use node::Node;

@@ -22,12 +22,14 @@
 //! ```
 
 pub(crate) mod link;
+pub(crate) mod reader;
 mod scope;
 pub(crate) mod store;
 pub(crate) mod warnings;
 pub(crate) mod watchers;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +38,7 @@ pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
 use tokio::sync::watch;
 
 use self::link::{WriteFn, WriteResult};
+pub use self::reader::SharedReader;
 pub use self::scope::SharedListing;
 #[doc(hidden)]
 pub use self::scope::SharedScope;
@@ -48,6 +51,7 @@ use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
 use crate::reader_as_stream::impl_into_stream;
+use crate::snapshot_reader::SnapshotReader;
 
 /// How long a read or a write waits for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -165,6 +169,31 @@ impl SharedKeys {
         let scope = SharedScope::Prefix(prefix.to_owned());
         let read = move |core: &Gossiper| core.shared_status()?.is_holder.then(|| scope.read(core));
         self.node.inspect_state(move |view| read(view.core)).await
+    }
+
+    /// Returns a reader that any thread can use without `await`, for example once per request.
+    pub fn reader(&self) -> Result<SharedReader, Error> {
+        let snapshots = self.node.shared_link()?.snapshots.clone();
+        Ok(SharedReader(SnapshotReader::new(snapshots, self.node.runtime().clone())))
+    }
+
+    /// Merges the keys that another node of this cluster has saved in `data_dir`, and returns their number, including
+    /// deleted ones. The directory stays as it is, and may be in use.
+    ///
+    /// The keys count as if this node had saved them itself. Unlike an import, they keep their stamps, and so lose to
+    /// newer writes. Use this if processes on one machine can take different data directories after a restart.
+    ///
+    /// # Errors
+    /// Fails with [`Error::DataDir`] if the saved keys are unreadable or damaged, and then merges nothing.
+    pub async fn merge_saved(&self, data_dir: impl Into<PathBuf>) -> Result<usize, Error> {
+        let data_dir = data_dir.into();
+        let cluster = self.node.cluster().to_owned();
+        let read = move || store::read_records_of_other_node(&data_dir, &cluster);
+        let read_result = self.node.runtime().run(async { tokio::task::spawn_blocking(read).await }).await?;
+        let records = read_result.map_err(|_| Error::Stopped)??;
+        let count = records.len();
+        self.node.call_driver(|reply| Command::MergeSavedShared(records, reply)).await?;
+        Ok(count)
     }
 
     /// Returns a reader that yields the keys under `prefix` once the node is ready, and again after each change.
@@ -349,6 +378,19 @@ impl SharedWrite {
             return self.keys.wait_for(move |core| core.is_shared_record_kept(&record).then_some(())).await;
         }
         self.keys.wait_while(&[record], SharedWriteState::Unconfirmed).await
+    }
+
+    /// Waits until this write is [confirmed](Self::confirmed), or until no other live node takes part in the shared
+    /// keys. Returns whether it is confirmed. If not, it may exist only on this node.
+    ///
+    /// A peer that has crashed or is cut off counts as live for some seconds, so use a timeout.
+    pub async fn confirmed_or_alone(&self) -> Result<bool, Error> {
+        let check_alone = |core: &Gossiper| (!core.shared_status()?.has_live_peers).then_some(false);
+        tokio::select! {
+            biased;
+            result = self.confirmed() => result.map(|()| true),
+            result = self.keys.wait_for(check_alone) => result,
+        }
     }
 }
 

@@ -498,7 +498,7 @@ impl DriverStateView<'_> {
 
     /// Returns a warning if this node and its peers disagree about encryption: a peer uses a key that this
     /// node lacks, or only one side encrypts.
-    fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
+    pub(crate) fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
         let recent_drop_count = |reason| {
             self.stats
                 .recent_message_drops

@@ -36,8 +36,23 @@ fn is_lone_founder(progress: &JoinProgress, address_book: &AddressBook) -> bool 
 }
 
 impl Gossiper {
+    /// Declares this node the first of its cluster. Unlike [`set_founder`](Self::set_founder), this is final: the
+    /// node [has joined](Self::has_joined), and its shared keys no longer wait for a cluster to contact it.
+    pub fn found(&mut self, now: Time) {
+        self.begin_call(now);
+        if !self.has_joined() {
+            self.join_tracker().mark_joined();
+            self.join_progress.is_unsynced_founder = !self.cluster.live_members().is_empty();
+        }
+        self.join_progress.is_declared_founder = true;
+        self.end_call(now);
+    }
+
     pub(crate) fn join_stage(&self) -> JoinStage {
-        if self.join_progress.is_unsynced_founder {
+        // A declared founder waits to catch up only while there is a peer to catch up with.
+        let is_declared_and_alone =
+            self.join_progress.is_declared_founder && self.cluster.live_members().is_empty();
+        if self.join_progress.is_unsynced_founder && !is_declared_and_alone {
             JoinStage::Contacted
         } else if self.has_joined() {
             JoinStage::Synced

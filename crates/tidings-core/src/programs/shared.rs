@@ -114,19 +114,32 @@ impl Participant {
 
     /// Merges a record that a peer publishes (SK2).
     pub(crate) fn on_record(&mut self, key: Key, value: Value, now: Time) {
-        let Some(record) = SharedRecord::decode(key, value) else { return };
+        if let Some(record) = SharedRecord::decode(key, value) {
+            self.merge(&record, now);
+        }
+    }
+
+    /// Merges the map that another node has saved. Only holders save, so this node becomes one too (SK5).
+    fn merge_saved(&mut self, records: &[SharedRecord], now: Time) {
+        for record in records.iter().filter(|record| record.is_plausible(now.wall)) {
+            self.readiness.on_saved_map();
+            self.merge(record, now);
+        }
+    }
+
+    fn merge(&mut self, record: &SharedRecord, now: Time) {
         self.reviewed_in = None;
         // A repeated deletion may be waiting for a keeper to publish a tombstone that this node already has.
         self.has_news |= record.is_deleted();
         if self.offers.contains_key(record.key()) {
             self.offers_to_check.insert(record.key().clone());
         }
-        if record.is_plausible(now.wall) && self.map.merge(&record) {
+        if record.is_plausible(now.wall) && self.map.merge(record) {
             self.has_news = true;
             // Only a holder saves, because a saved part of the map would pass for all of it after a restart.
             let is_queued = self.saves.queue(record.key());
             if !is_queued || !self.readiness.is_holder() {
-                self.release(&record);
+                self.release(record);
             }
         }
     }
@@ -226,6 +239,7 @@ impl Participant {
             self.publisher.on_role_change(&self.map, now + config.interval / 20);
         }
         self.confirm_offers(survey);
+        self.has_news |= survey.live.is_empty() && self.live_count > 0;
         if std::mem::replace(&mut self.live_count, survey.live.len()) < self.live_count {
             self.unsettled_at = now;
         }

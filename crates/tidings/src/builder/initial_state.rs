@@ -55,6 +55,14 @@ impl Builder {
         self
     }
 
+    /// Sets whether the node looks for the peers that its data directory lists, and reports those that are missing.
+    /// It does by default. Turn this off if the program always knows the current peers, and passes them as seeds.
+    #[must_use]
+    pub fn remember_peers(mut self, is_enabled: bool) -> Self {
+        self.remembers_peers = is_enabled;
+        self
+    }
+
     /// Sets this node's previous name, so that it takes over a data directory that was written under that
     /// name.
     ///

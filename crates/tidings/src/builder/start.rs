@@ -310,9 +310,13 @@ impl Builder {
         let former_name = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let try_open = || std::future::ready(Disk::open(dir, name, former_name.as_ref()));
-        let (disk, recovered) =
+        let (disk, mut recovered) =
             resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
+        if !self.remembers_peers {
+            recovered.peer_addresses.clear();
+            recovered.member_names.clear();
+        }
         Ok((Some(disk), recovered))
     }
 }

@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use tidings_core::{
-    Gossiper, Key, Lifetime, NodeName, QueryId, RemoveError, RemovedNode, Request, Time, Topic,
+    Gossiper, Key, Lifetime, NodeName, QueryId, RemoveError, RemovedNode, Request, SharedRecord, Time, Topic,
     UnresponsiveNodes, Value,
 };
 use tokio::sync::{mpsc, oneshot, watch};
@@ -76,6 +76,8 @@ pub(crate) enum Command {
     RequestHealthReceipts(Vec<NodeName>),
     /// Sets or deletes shared keys. Replies before the write is saved.
     WriteShared(WriteFn, oneshot::Sender<WriteResult>),
+    /// Merges the shared keys that another node has saved.
+    MergeSavedShared(Vec<SharedRecord>, oneshot::Sender<()>),
     /// Prepares the shared keys for leaving. Replies whether the node should wait for its peers.
     BeginSharedHandover(oneshot::Sender<bool>),
     /// Starts a reload of the key file. The reply is `None` if the node has no key file.
@@ -97,6 +99,8 @@ pub(crate) enum Command {
     SendJoinProbe(JoinProbe),
     /// Starts one gossip exchange with the given address.
     Join(SocketAddr),
+    /// Declares the node the first of its cluster.
+    Found(oneshot::Sender<()>),
     /// Replies once the node has joined its cluster.
     WaitUntilJoined(oneshot::Sender<()>),
     /// Saves the addresses of the known nodes. Replies once they are on disk, or the save has failed.
@@ -198,6 +202,7 @@ impl std::fmt::Debug for Command {
             Self::Reconfigure(_) => "Reconfigure",
             Self::RequestHealthReceipts(_) => "RequestHealthReceipts",
             Self::WriteShared(..) => "WriteShared",
+            Self::MergeSavedShared(..) => "MergeSavedShared",
             Self::BeginSharedHandover(_) => "BeginSharedHandover",
             Self::BeginKeyReload(_) => "BeginKeyReload",
             Self::FinishKeyReload(..) => "FinishKeyReload",
@@ -207,6 +212,7 @@ impl std::fmt::Debug for Command {
             Self::HasFixedNeighbours(_) => "HasFixedNeighbours",
             Self::SendJoinProbe(_) => "SendJoinProbe",
             Self::Join(_) => "Join",
+            Self::Found(_) => "Found",
             Self::WaitUntilJoined(_) => "WaitUntilJoined",
             Self::SavePeers(_) => "SavePeers",
             Self::ListExchanges(_) => "ListExchanges",
@@ -279,6 +285,12 @@ impl Driver {
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
             Command::RequestHealthReceipts(peers) => self.core.request_health_receipts(now, &peers),
             Command::WriteShared(write, reply) => respond(reply, write(&mut self.core, now)),
+            Command::MergeSavedShared(records, reply) => {
+                self.core.merge_saved_shared(now, &records);
+                // The caller may use a synchronous reader next.
+                self.shared_keys.flush(&mut self.core);
+                respond(reply, ());
+            }
             Command::BeginSharedHandover(reply) => respond(reply, self.core.begin_shared_handover(now)),
             Command::BeginKeyReload(reply) => respond(reply, self.keyring_manager().begin_key_file_reload()),
             Command::FinishKeyReload(keys, reply) => {
@@ -296,6 +308,11 @@ impl Driver {
             }
             Command::HasFixedNeighbours(reply) => respond(reply, self.contact_points.are_neighbours),
             Command::Join(address) => self.core.handle_join(now, address),
+            Command::Found(reply) => {
+                self.core.found(now);
+                self.shared_keys.flush(&mut self.core);
+                respond(reply, ());
+            }
             Command::WaitUntilJoined(reply) => self.add_join_waiter(reply),
             Command::SavePeers(reply) => self.state_saver().reply_when_peers_saved(reply),
             Command::ListExchanges(reply) => respond(reply, self.recent_exchanges()),
@@ -357,6 +374,8 @@ impl Driver {
     fn up_to_date_view(&mut self, now: Time) -> DriverStateView<'_> {
         self.stats.runtime_stalls.on_wakeup();
         self.expire_values_and_emit_events(now);
+        // A synchronous reader must not lag behind what this read shows.
+        self.shared_keys.flush(&mut self.core);
         DriverStateView { core: &self.core, now, stats: &self.stats }
     }
 

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::shared::link::SharedLink;
+use crate::shared::reader::SharedSnapshot;
 use crate::shared::store::{SavedMap, SharedStore};
 use crate::shared::warnings::default_cluster_warning;
 use crate::shared::watchers::SharedWatchers;
@@ -23,6 +24,7 @@ pub(super) struct SharedKeysIo {
     pub(super) save_task: Option<JoinHandle<SaveResult>>,
     has_last_save_failed: bool,
     changes: watch::Sender<()>,
+    snapshots: watch::Sender<SharedSnapshot>,
     watchers: Arc<SharedWatchers>,
     /// A warning to log once the node has a shared key.
     first_use_warning: Option<&'static str>,
@@ -50,6 +52,7 @@ impl SharedKeysIo {
         self.first_use_warning = default_cluster_warning(&core.config().cluster);
         SharedLink {
             progress: self.changes.subscribe(),
+            snapshots: self.snapshots.subscribe(),
             watchers: Arc::downgrade(&self.watchers),
             saved_map: self.store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map),
         }
@@ -57,6 +60,7 @@ impl SharedKeysIo {
 
     pub(super) fn flush(&mut self, core: &mut Gossiper) {
         let updates = core.poll_shared_updates();
+        self.snapshots.send_if_modified(|snapshot| snapshot.update(core, &updates));
         if !updates.is_empty() {
             self.watchers.wake(&updates);
             if let Some(warning) = self.first_use_warning.take() {

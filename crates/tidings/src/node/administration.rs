@@ -18,6 +18,9 @@ impl Node {
     /// Adds seeds, or neighbours if this node was started with [neighbours](crate::Builder::neighbours). The
     /// node contacts them at once.
     ///
+    /// A node that counts as [joined](Self::joined) only because it has no seeds stops doing so until a seed answers.
+    /// Call [`found`](Self::found) first to keep it working meanwhile.
+    ///
     /// # Errors
     /// Fails like [`set_seeds`](Self::set_seeds).
     ///

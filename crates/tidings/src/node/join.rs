@@ -37,7 +37,7 @@ impl Node {
     ///
     /// The wait does not end while no seed can be reached, so consider a timeout. A node with a data directory also
     /// waits for the peers of its previous run, even if it has no seeds. If they are all gone for good,
-    /// [`remove`](Self::remove) them.
+    /// [`remove`](Self::remove) them, or call [`found`](Self::found).
     ///
     /// # Examples
     /// ```
@@ -62,6 +62,24 @@ impl Node {
     /// This method is cancel safe, because it changes nothing.
     pub async fn joined(&self) -> Result<(), Error> {
         self.call_driver(Command::WaitUntilJoined).await
+    }
+
+    /// Declares this node the first of its cluster, for a program that knows so, for example from a file lock.
+    ///
+    /// From now on the node counts as [joined](Self::joined), whatever happens to its seeds. It keeps contacting them
+    /// and the peers of its previous run, and merges with any cluster that answers.
+    ///
+    /// The [shared keys](crate::shared) become ready at once, with what the node has saved. A node without saved keys
+    /// still waits if its map is damaged, or if it knows of a node that has the keys. If the declaration is wrong, the
+    /// node serves stale or no keys until it meets its cluster.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn found(&self) -> Result<(), Error> {
+        self.call_driver(Command::Found).await
     }
 
     /// The maximum number of addresses that one call of [`join`](Self::join) contacts.

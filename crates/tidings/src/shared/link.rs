@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use tidings_core::{Gossiper, SharedError, SharedRecord, Time};
 use tokio::sync::watch;
 
+use super::reader::SharedSnapshot;
 use super::store::SavedMap;
 use super::watchers::SharedWatchers;
 
@@ -17,6 +18,7 @@ pub(crate) type WriteResult = Result<Vec<SharedRecord>, SharedError>;
 pub(crate) struct SharedLink {
     /// Signals that the node's readiness, or the state of some write, may have changed.
     pub(crate) progress: watch::Receiver<()>,
+    pub(crate) snapshots: watch::Receiver<SharedSnapshot>,
     pub(crate) watchers: Weak<SharedWatchers>,
     pub(crate) saved_map: SavedMap,
 }

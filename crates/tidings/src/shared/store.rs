@@ -47,7 +47,7 @@ pub(crate) struct SharedStore {
 impl SharedStore {
     /// Loads the map of `cluster`. No fault of the map keeps the node from starting.
     pub(crate) fn load(data_dir: &Path, cluster: &str) -> Self {
-        let dir = data_dir.join(format!("{DIR_PREFIX}{:08x}", crc32fast::hash(cluster.as_bytes())));
+        let dir = map_dir(data_dir, cluster);
         let warnings = other_maps(data_dir, &dir).map(|other| {
             format!(
                 "{} has the shared keys of a cluster with another name, which are not used: pass that directory \
@@ -141,6 +141,23 @@ pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
         ));
     }
     Ok(records)
+}
+
+/// Returns the records of `cluster` in the data directory of another node, which may be running.
+pub(super) fn read_records_of_other_node(data_dir: &Path, cluster: &str) -> Result<Vec<SharedRecord>, Error> {
+    let dir = map_dir(data_dir, cluster);
+    let source = match Disk::inspect_completed_writes(&dir, owner_name()).map(|state| state.map(to_records)) {
+        Ok(Some(records)) if records.is_empty() => {
+            io::Error::new(io::ErrorKind::InvalidData, "an earlier start found its shared keys damaged")
+        }
+        Ok(records) => return Ok(records.unwrap_or_default()),
+        Err(error) => error,
+    };
+    Err(Error::DataDir { path: dir, source })
+}
+
+fn map_dir(data_dir: &Path, cluster: &str) -> PathBuf {
+    data_dir.join(format!("{DIR_PREFIX}{:08x}", crc32fast::hash(cluster.as_bytes())))
 }
 
 /// The map belongs to no node, so it stays valid if its node is renamed.

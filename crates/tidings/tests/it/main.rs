@@ -12,6 +12,7 @@ mod encryption;
 mod example_programs;
 mod face;
 mod fault_injection;
+mod founding;
 mod isolation;
 mod join_and_replication;
 mod live_keys;

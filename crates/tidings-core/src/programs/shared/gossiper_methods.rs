@@ -38,6 +38,16 @@ impl Gossiper {
         });
     }
 
+    /// Merges all `records` that another node of this cluster has saved, as if this node had loaded them at its start.
+    /// They keep their stamps, so they lose to newer writes.
+    pub fn merge_saved_shared(&mut self, now: Time, records: &[SharedRecord]) {
+        self.run_program::<SharedState, _>(now, |kernel| {
+            if let Some(participant) = kernel.context().state {
+                participant.merge_saved(records, now);
+            }
+        });
+    }
+
     /// Checks that this node has the cluster's shared keys.
     ///
     /// # Errors
@@ -191,6 +201,7 @@ impl Gossiper {
             missing_copies: wanted_count.saturating_sub(keepers.len()),
             keepers: self.names_of(keepers),
             has_peers: participant.peers.values().any(|peer| peer.header.is_some()),
+            has_live_peers: !survey.live.is_empty(),
             unconfirmed_writes: participant.unconfirmed_count(),
             size: participant.map.size,
             limit: participant.map.limit,

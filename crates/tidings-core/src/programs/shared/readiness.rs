@@ -56,6 +56,10 @@ impl Readiness {
         self.is_holder = true;
     }
 
+    pub(super) fn on_saved_map(&mut self) {
+        self.is_holder = true;
+    }
+
     /// Returns whether the readiness has changed. That of a holder is final, unless its map overflows.
     pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_keeper: bool) -> bool {
         // Without peers, writes are acknowledged unconfirmed, so later nodes have to wait for them.

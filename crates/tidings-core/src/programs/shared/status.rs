@@ -23,6 +23,8 @@ pub struct SharedStatus {
     pub missing_copies: usize,
     /// Whether another node that has not departed takes part. If none does, no write can be confirmed.
     pub has_peers: bool,
+    /// Whether a live node other than this one takes part. Unlike `has_peers`, this does not count crashed nodes.
+    pub has_live_peers: bool,
     /// The number of keys whose last write at this node is not confirmed.
     pub unconfirmed_writes: usize,
     /// The size of the map, including deleted keys.

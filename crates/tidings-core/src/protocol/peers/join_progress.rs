@@ -47,6 +47,8 @@ pub(crate) struct JoinProgress {
     has_joined: bool,
     /// Whether this node has joined as a founder, and has not caught up with any peer since.
     pub(crate) is_unsynced_founder: bool,
+    /// Whether the application has [declared](crate::Gossiper::found) this node the first of its cluster.
+    pub(crate) is_declared_founder: bool,
     /// Whether this node has ever had the same state as a peer that had run for `forget_after`.
     pub(crate) has_matched_long_running_peer: bool,
     /// Whether this node starts a new cluster by itself instead of joining one. `None` unless the driver has

@@ -1,0 +1,160 @@
+//! What a program that manages its own peers needs: declared founders, merged data directories and synchronous reads.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use tempfile::tempdir;
+use tidings::shared::SharedError;
+use tidings::testing::Network;
+use tidings::{Builder, Error, ErrorKind, Node};
+use tokio::time::{sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn builder(name: &str, network: &Network) -> Builder {
+    Node::builder(name).network(network).shared_keys(true)
+}
+
+fn read(node: &Node, name: &str) -> Result<Option<String>, Error> {
+    let record = node.shared()?.reader()?.get(name)?;
+    Ok(record.map(|record| String::from_utf8_lossy(record.value()).into_owned()))
+}
+
+async fn start_founder(name: &str, dir: &Path) -> Result<Node, Error> {
+    let node = builder(name, &Network::new()).data_dir(dir).start().await?;
+    node.found().await?;
+    Ok(node)
+}
+
+fn damage_map(data_dir: &Path) {
+    let map = fs::read_dir(data_dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir());
+    for file in ["state-0", "state-1"] {
+        fs::write(map.as_ref().unwrap().join(file), "garbage").unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn declared_founder_is_ready_at_once_and_stays_so_with_silent_seeds() -> Result<(), Error> {
+    let network = Network::new();
+    let ann = builder("ann", &network).seeds(["bob"]).start().await?;
+    assert_eq!(read(&ann, "color").unwrap_err().kind(), ErrorKind::NotReady);
+    ann.found().await?;
+    assert_eq!(read(&ann, "color")?, None);
+    ann.add_seeds(["cid"]).await?;
+    sleep(MINUTE).await;
+    assert!(ann.status().await?.joined);
+    ann.shared()?.set("color", "red").await?;
+
+    let bob = builder("bob", &network).start().await?;
+    timeout(MINUTE, bob.shared()?.wait_for_stamp("color", 1)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn declared_founder_waits_for_a_holder_that_it_knows_of() -> Result<(), Error> {
+    let network = Network::new();
+    let ann = builder("ann", &network).start().await?;
+    let _relay = Node::builder("relay").network(&network).seeds(["ann"]).start().await?;
+    ann.shared()?.set("color", "red").await?;
+    sleep(MINUTE).await;
+    ann.leave().await?;
+
+    let bob = builder("bob", &network).seeds(["relay"]).start().await?;
+    bob.joined().await?;
+    bob.found().await?;
+    sleep(MINUTE).await;
+    assert!(matches!(read(&bob, "color"), Err(Error::Shared(SharedError::NotReady { .. }))));
+    Ok(())
+}
+
+#[tokio::test]
+async fn damaged_map_is_not_taken_for_an_empty_one() -> Result<(), Error> {
+    let [ann_dir, bob_dir] = [(); 2].map(|()| tempdir().unwrap());
+    let ann = start_founder("ann", ann_dir.path()).await?;
+    ann.shared()?.set("color", "red").await?;
+    ann.stop().await;
+    damage_map(ann_dir.path());
+
+    let bob = start_founder("bob", bob_dir.path()).await?;
+    assert!(matches!(bob.shared()?.merge_saved(ann_dir.path()).await, Err(Error::DataDir { .. })));
+    let ann = start_founder("ann", ann_dir.path()).await?;
+    assert_eq!(read(&ann, "color").unwrap_err().kind(), ErrorKind::NotReady);
+    // That start has replaced the damaged map with an empty one.
+    assert!(matches!(bob.shared()?.merge_saved(ann_dir.path()).await, Err(Error::DataDir { .. })));
+    Ok(())
+}
+
+#[tokio::test]
+async fn merged_keys_keep_their_stamps_and_are_saved() -> Result<(), Error> {
+    let dirs = [(); 3].map(|()| tempdir().unwrap());
+    let ann = start_founder("ann", dirs[0].path()).await?;
+    ann.shared()?.set("color", "red").await?;
+    ann.shared()?.set("size", "9").await?;
+    let bob = start_founder("bob", dirs[1].path()).await?;
+    assert_eq!(bob.shared()?.merge_saved(dirs[2].path()).await?, 0);
+    assert_eq!(bob.shared()?.merge_saved(dirs[0].path()).await?, 2);
+    bob.shared()?.set("color", "blue").await?;
+    bob.stop().await;
+
+    let cid = builder("cid", &Network::new()).seeds(["nobody"]).start().await?;
+    for dir in [&dirs[1], &dirs[0]] {
+        assert_eq!(cid.shared()?.merge_saved(dir.path()).await?, 2);
+    }
+    assert!(matches!(read(&cid, "color"), Err(Error::Shared(SharedError::NotJoined))));
+    cid.found().await?;
+    assert_eq!([read(&cid, "color")?.unwrap(), read(&cid, "size")?.unwrap()], ["blue", "9"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn node_can_ignore_the_peers_of_its_previous_run() -> Result<(), Error> {
+    let dir = tempdir().unwrap();
+    let network = Network::new();
+    let bob = builder("bob", &network).start().await?;
+    let ann = builder("ann", &network).data_dir(dir.path()).interval(Duration::from_millis(50));
+    let first_run = ann.clone().start().await?;
+    first_run.join(["bob"]).await?;
+    first_run.stop().await;
+    bob.stop().await;
+    for remembers in [true, false] {
+        let ann = ann.clone().remember_peers(remembers).start().await?;
+        assert_eq!(ann.status().await?.joined, !remembers);
+        ann.stop().await;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_follows_writes_until_the_node_stops() -> Result<(), Error> {
+    let ann = builder("ann", &Network::new()).start().await?;
+    let reader = ann.shared()?.reader()?;
+    ann.shared()?.ready().await?;
+    assert_eq!(reader.list("")?, []);
+    for name in ["a", "b/1", "b/2", "c"] {
+        ann.shared()?.set(name, name).await?;
+        assert_eq!(reader.get(name)?.unwrap().value(), name.as_bytes());
+    }
+    ann.shared()?.delete("b/1").await?;
+    assert_eq!(reader.list("b")?, ann.shared()?.list("b").await?.records);
+    assert_eq!(reader.list("b")?.len(), 1);
+    assert_eq!(reader.get("").unwrap_err().kind(), ErrorKind::InvalidInput);
+    ann.stop().await;
+    assert_eq!(reader.get("a").unwrap_err().kind(), ErrorKind::Stopped);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_confirmation_only_while_a_peer_is_live() -> Result<(), Error> {
+    let network = Network::new();
+    let ann = builder("ann", &network).start().await?;
+    let keys = ann.shared()?;
+    assert!(!keys.set("color", "red").await?.confirmed_or_alone().await?);
+    let bob = builder("bob", &network).seeds(["ann"]).start().await?;
+    ann.live_nodes().await?.wait_for(|nodes| nodes.len() == 2).await?;
+    bob.shared()?.ready().await?;
+    assert!(keys.set("color", "green").await?.confirmed_or_alone().await?);
+    bob.stop().await;
+    let write = keys.set("color", "blue").await?;
+    assert!(!timeout(MINUTE, write.confirmed_or_alone()).await.unwrap()?);
+    Ok(())
+}

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [agent, simulator, faults, integrations, library, release]
+        part: [agent, simulator, faults, integrations, library, python, release]
     # The checks need root on Debian, and create network namespaces and containers.
     container:
       image: rust:1.95.0-bookworm

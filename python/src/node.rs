@@ -1,0 +1,198 @@
+//! A running node.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use tidings::config::TopicOverflow;
+use tidings::shared::SharedReader;
+use tidings::{Error, MemberState, Value};
+
+use crate::errors::{describe, reword, to_exception};
+use crate::future::Future;
+use crate::process_local::ProcessLocal;
+use crate::rate_limit::RateLimit;
+use crate::stream::{Source, Stream, values_by_name};
+
+#[pyclass(frozen, module = "tidings._native")]
+pub(crate) struct Node {
+    node: ProcessLocal<tidings::Node>,
+    keys: ProcessLocal<SharedReader>,
+}
+
+#[pyfunction]
+pub(crate) fn start(
+    name: &str,
+    cluster: &str,
+    data_dir: PathBuf,
+    listen: &str,
+    seeds: Vec<String>,
+    key: &str,
+) -> PyResult<Future> {
+    let builder = tidings::Node::builder(name)
+        .cluster(cluster)
+        .data_dir(data_dir)
+        .listen(listen.parse::<SocketAddr>()?)
+        .seeds(seeds)
+        .encryption_keys(key)
+        .shared_keys(true)
+        .remember_peers(false)
+        .expect_others(true)
+        .topic_overflow(TopicOverflow::DropOldest)
+        .dedicated_thread(true);
+    let started = async move {
+        let node = match builder.clone().start().await {
+            // The host has been renamed since this slot was last used.
+            Err(Error::DataDirOfAnother { owner, .. }) => builder.renamed_from(owner).start().await?,
+            result => result?,
+        };
+        Ok(Node { keys: ProcessLocal::new(node.shared()?.reader()?), node: ProcessLocal::new(node) })
+    };
+    Ok(Future::new(async { started.await.map_err(|error: Error| to_exception(error)) }))
+}
+
+impl Node {
+    fn call<T, F>(&self, operation: impl FnOnce(tidings::Node) -> F) -> PyResult<Future>
+    where
+        T: for<'py> IntoPyObject<'py>,
+        F: std::future::Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let future = operation(self.node.get()?.clone());
+        Ok(Future::new(async { future.await.map_err(to_exception) }))
+    }
+}
+
+#[pymethods]
+impl Node {
+    #[getter]
+    fn name(&self) -> PyResult<&str> {
+        Ok(self.node.get()?.name().as_str())
+    }
+
+    #[getter]
+    fn address(&self) -> PyResult<String> {
+        Ok(self.node.get()?.address().to_string())
+    }
+
+    fn get<'py>(&self, py: Python<'py>, key: &str) -> PyResult<Option<Bound<'py, PyBytes>>> {
+        let record = self.keys.get()?.get(key).map_err(to_exception)?;
+        Ok(record.map(|record| PyBytes::new(py, record.value())))
+    }
+
+    fn get_prefix(&self, prefix: &str) -> PyResult<BTreeMap<String, Vec<u8>>> {
+        Ok(values_by_name(&self.keys.get()?.list(prefix).map_err(to_exception)?))
+    }
+
+    fn write(&self, key: String, value: Option<&[u8]>) -> PyResult<Future> {
+        let value = value.map(Value::from);
+        self.call(async move |node| {
+            let write = match value {
+                Some(value) => node.shared()?.set(&key, value).await?,
+                None => node.shared()?.delete(&key).await?,
+            };
+            write.confirmed_or_alone().await
+        })
+    }
+
+    fn watch(&self, prefix: String) -> PyResult<Future> {
+        self.call(async move |node| Ok(Stream::new(Source::Watch(node.shared()?.watch(&prefix)))))
+    }
+
+    fn publish(&self, topic: String, value: &[u8]) -> PyResult<Future> {
+        let value = Value::from(value);
+        self.call(async move |node| node.publish(topic, value).await)
+    }
+
+    fn subscribe(&self, topic: String) -> PyResult<Future> {
+        self.call(async move |node| {
+            Ok(Stream::new(Source::Subscription(node.subscribe(topic).await?.into())))
+        })
+    }
+
+    fn rate_limit(&self, name: String, per_second: f64, burst: f64) -> PyResult<Future> {
+        let burst = Duration::try_from_secs_f64(burst).unwrap_or(Duration::MAX);
+        self.call(async move |node| {
+            Ok(RateLimit(ProcessLocal::new(node.rate_limit(&name, per_second).await?.with_burst(burst))))
+        })
+    }
+
+    fn route(&self, key: Vec<u8>) -> PyResult<Future> {
+        self.call(async move |node| {
+            node.ring().await?.owners(key, 1).first().map(ToString::to_string).ok_or(Error::Stopped)
+        })
+    }
+
+    fn members(&self) -> PyResult<Future> {
+        self.call(async |node| {
+            let members =
+                node.members().await?.into_iter().filter(|member| member.standing != MemberState::Departed);
+            let to_tuple = |member: tidings::Member| {
+                (member.name.to_string(), member.address.to_string(), member.standing == MemberState::Live)
+            };
+            Ok(members.map(to_tuple).collect::<Vec<_>>())
+        })
+    }
+
+    fn warnings(&self) -> PyResult<Future> {
+        self.call(async |node| {
+            Ok(node.status().await?.warnings.iter().map(|text| reword(text)).collect::<Vec<_>>())
+        })
+    }
+
+    fn ready(&self) -> PyResult<Future> {
+        self.call(async |node| node.shared()?.ready().await)
+    }
+
+    fn not_ready_reason(&self) -> PyResult<Future> {
+        self.call(async |node| {
+            Ok(node.shared()?.status().await?.not_ready.map(|error| describe(&error.into())))
+        })
+    }
+
+    fn has_keys(&self) -> PyResult<Future> {
+        self.call(async |node| Ok(node.shared()?.status().await?.is_holder))
+    }
+
+    fn has_key_mismatch(&self) -> PyResult<Future> {
+        self.call(async |node| node.has_key_mismatch().await)
+    }
+
+    fn merge_saved(&self, data_dir: PathBuf) -> PyResult<Future> {
+        self.call(async move |node| match node.shared()?.merge_saved(data_dir).await {
+            Err(Error::DataDir { path, source }) => Ok(Some((path, source.to_string()))),
+            result => result.map(|_| None),
+        })
+    }
+
+    fn found(&self) -> PyResult<Future> {
+        self.call(async |node| node.found().await)
+    }
+
+    fn set_seeds(&self, seeds: Vec<String>) -> PyResult<Future> {
+        self.call(async move |node| node.set_seeds(seeds).await)
+    }
+
+    fn seed_addresses(&self) -> PyResult<Future> {
+        self.call(async |node| {
+            let mut addresses = BTreeMap::<_, Vec<_>>::new();
+            for contact in node.seeds().await? {
+                addresses
+                    .entry(contact.seed)
+                    .or_default()
+                    .extend(contact.addresses.iter().map(ToString::to_string));
+            }
+            Ok(addresses)
+        })
+    }
+
+    fn leave(&self) -> PyResult<Future> {
+        self.call(async |node| node.leave().await)
+    }
+
+    fn stop_error(&self) -> PyResult<Option<String>> {
+        Ok(self.node.get()?.stop_error().as_ref().map(describe))
+    }
+}

@@ -1,0 +1,209 @@
+"""The public API, with all nodes in one process."""
+
+import asyncio
+import gc
+import os
+import queue
+import threading
+
+import pytest
+from harness import KEY, PATIENCE, wait_until
+
+import tidings
+from tidings import Message
+
+
+def test_process_reads_its_own_writes(node):
+    assert node.get("a/1") is None
+    assert node.get("a/1", "default") == "default"
+    for key, value in [("a/1", "é"), ("a/2", b""), ("b", b"\xff")]:
+        node.set(key, value)
+    assert node.get("a/2", "default") == b""
+    assert node.get_prefix("a/") == {"a/1": "é".encode(), "a/2": b""}
+    for _ in range(2):
+        node.delete("a/1")
+    node.delete("never-set")
+    assert node.get_prefix() == {"a/2": b"", "b": b"\xff"}
+
+
+def test_reads_do_not_fail_while_the_first_key_arrives(new_node):
+    writer, *readers = [new_node().start() for _ in range(3)]
+    thread = threading.Thread(target=writer.set, args=("color", "red"))
+    thread.start()
+    while thread.is_alive():
+        assert {reader.get("color") for reader in readers} <= {None, b"red"}
+    wait_until(lambda: all(reader.get("color") == b"red" for reader in readers))
+
+
+def test_declarations_start_nothing(node, directory):
+    node.watch("a", print)
+    node.subscribe("a", print)
+    node.rate_limit("a", 1)
+    node.close()
+    assert not directory.exists()
+
+
+def test_members_agree_on_names_and_routes(new_node):
+    nodes = [new_node().start() for _ in range(3)]
+    names = sorted(node.name for node in nodes)
+    wait_until(lambda: all(node.members() == names for node in nodes))
+    routes = [[node.route(str(key)) for key in range(60)] for node in nodes]
+    assert routes[0] == routes[1] == routes[2]
+    assert set(routes[0]) == set(names)
+    assert nodes[0].warnings() == []
+    assert len(new_node("other").members()) == 1
+
+
+def test_watch_yields_the_whole_prefix(new_node):
+    watcher, writer = new_node(), new_node()
+    watch = watcher.watch("flags/")
+    assert watch.get(PATIENCE) == {}
+    writer.set("other", "1")
+    writer.set("flags/a", "1")
+    assert watch.get(PATIENCE) == {"flags/a": b"1"}
+    writer.set("flags/b", "2")
+    assert watch.get(PATIENCE) == {"flags/a": b"1", "flags/b": b"2"}
+    with pytest.raises(TimeoutError):
+        watch.get(0)
+
+
+def test_close_delivers_pending_messages(new_node):
+    subscriber, publisher = new_node().start(), new_node()
+    stream = subscriber.subscribe("news")
+    name = publisher.name
+    for number in range(300):
+        publisher.publish("news", str(number))
+    publisher.close()
+    assert [stream.get(PATIENCE) for _ in range(300)] == [Message(name, b"%d" % number) for number in range(300)]
+
+
+def test_callback_outlives_its_stream_object_and_its_exceptions(node, caplog):
+    values = queue.Queue()
+    node.subscribe("numbers", lambda message: values.put(int(message.value)))
+    gc.collect()
+    node.publish("numbers", "one")
+    node.publish("numbers", "2")
+    assert values.get(timeout=PATIENCE) == 2
+    assert "ValueError" in caplog.text
+
+
+@pytest.mark.parametrize("closed", ["stream", "node"])
+def test_iteration_ends_on_close(node, closed):
+    stream = node.watch()
+    items = []
+    thread = threading.Thread(target=lambda: items.extend(stream))
+    thread.start()
+    wait_until(lambda: items)
+    (stream if closed == "stream" else node).close()
+    thread.join(PATIENCE)
+    assert not thread.is_alive()
+    with pytest.raises(tidings.Closed):
+        stream.get()
+
+
+def test_use_after_close_raises_and_nothing_leaks():
+    def use():
+        with tidings.Node("shop") as node:
+            limit = node.rate_limit("api", 10)
+            node.subscribe("news", print)
+            assert node.start() is node
+        node.close()
+        for call in (node.start, node.members, node.watch, node.warnings, limit.acquire, lambda: node.get("a")):
+            with pytest.raises(tidings.Closed):
+                call()
+
+    gc.collect()
+    descriptors = len(os.listdir("/dev/fd"))
+    for _ in range(5):
+        use()
+    wait_until(lambda: gc.collect() >= 0 and len(os.listdir("/dev/fd")) <= descriptors)
+
+
+def test_rate_limit_is_shared_by_name(node):
+    limit = node.rate_limit("api", 0.001, burst=0)
+    assert [node.rate_limit("api", 0.001).acquire() for _ in range(3)] == [True, False, False]
+    assert node.rate_limit("api", 1000, burst=100) is limit
+    wait_until(limit.acquire)
+    assert limit.acquire(200, timeout=PATIENCE)
+    assert not limit.acquire(10**6, timeout=None)
+
+
+def test_async_twins(node):
+    async def main():
+        async with node:
+            messages = node.subscribe("news")
+            await node.set_async("a", "1")
+            await node.delete_async("a")
+            await node.publish_async("news", "hello")
+            assert await messages.get_async(PATIENCE) == Message(node.name, b"hello")
+            with pytest.raises(TimeoutError):
+                await messages.get_async(0.01)
+            assert await node.rate_limit("api", 10).acquire_async()
+            watch = node.watch()
+            async for keys in watch:
+                assert keys == {}
+                asyncio.get_running_loop().call_soon(watch.close)
+
+    asyncio.run(main())
+    with pytest.raises(tidings.Closed):
+        node.get("a")
+
+
+def test_cancellation_loses_no_message(node):
+    async def main():
+        stream = (await node.start_async()).subscribe("news")
+        values = []
+        for number in range(200):
+            reader = asyncio.ensure_future(stream.get_async())
+            await node.publish_async("news", str(number))
+            for _ in range(number % 7):
+                await asyncio.sleep(0)
+            if not reader.cancel():
+                values.append(reader.result().value)
+            await asyncio.wait([reader])
+        while len(values) < 200:
+            values.append((await stream.get_async(PATIENCE)).value)
+        assert values == [b"%d" % number for number in range(200)]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "words"),
+    [
+        ({"cluster": ""}, ValueError, "as in 'shop'"),
+        ({"cluster": "../shop"}, ValueError, "letters"),
+        ({"data_dir": ""}, ValueError, "None for the default"),
+        ({"seeds": ["a:1"]}, ValueError, "seeds need listen"),
+        ({"listen": "127.0.0.1:9400"}, ValueError, "openssl rand"),
+        ({"listen": "127.0.0.1", "key": KEY}, ValueError, "HOST:PORT"),
+        ({"listen": "0.0.0.0:9400", "key": KEY}, ValueError, "own address"),
+        ({"listen": "[::1]:9400", "key": KEY, "seeds": "a:1"}, TypeError, "a list"),
+        ({"listen": "[::1]:9400", "key": KEY, "seeds": [""]}, ValueError, "HOST:PORT"),
+        ({"key": "secret"}, ValueError, "openssl rand"),
+    ],
+)
+def test_bad_settings(arguments, error, words):
+    with pytest.raises(error, match=words):
+        tidings.Node(**{"cluster": "shop", **arguments})
+
+
+@pytest.mark.parametrize(
+    ("call", "error", "words"),
+    [
+        (lambda node: node.get(b"a"), TypeError, "key must be a str"),
+        (lambda node: node.get(""), ValueError, "1 to 240 bytes"),
+        (lambda node: node.set("a", None), TypeError, "json.dumps"),
+        (lambda node: node.set("a", "x" * 70_000), ValueError, "store the data elsewhere"),
+        (lambda node: node.set("a", "1", timeout=-1), ValueError, "zero or more"),
+        (lambda node: node.publish("a", "x" * 70_000), ValueError, "publish a reference"),
+        (lambda node: node.subscribe(""), ValueError, "topic"),
+        (lambda node: node.subscribe("a", asyncio.sleep), TypeError, "async for"),
+        (lambda node: node.rate_limit("a", 0), ValueError, "above 0"),
+        (lambda node: node.rate_limit("a", 1).acquire(0.5), TypeError, "cost must be an int"),
+        (lambda node: [node.set(str(key), "x" * 60_000) for key in range(20)], tidings.Error, "fewer and smaller"),
+    ],
+)
+def test_bad_arguments(node, call, error, words):
+    with pytest.raises(error, match=words):
+        call(node)

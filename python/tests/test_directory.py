@@ -1,0 +1,138 @@
+"""Slots, saved keys, and the guards against an empty store and a shared directory."""
+
+import os
+import shutil
+import signal
+import socket
+import stat
+
+import pytest
+from harness import KEY, OTHER_KEY, free_port, wait_until
+
+import tidings
+
+
+@pytest.fixture
+def no_search(monkeypatch):
+    monkeypatch.setattr("tidings._member.SEARCH_SECONDS", 0)
+
+
+def test_default_is_private_and_on_loopback(node, directory):
+    node.start()
+    assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+    assert stat.S_IMODE((directory / "key").stat().st_mode) == 0o600
+    assert (directory / "slot-0.address").read_text().startswith("127.0.0.1:")
+
+
+def test_only_an_empty_store_causes_a_warning(new_node, directory, caplog):
+    with new_node() as node:
+        node.set("a", "1")
+    new_node().start()
+    assert caplog.messages == [f"starting with an empty store, because no keys are saved in {directory}"]
+
+
+def test_first_process_loads_the_keys_of_every_slot(new_node):
+    first, second = new_node().start(), new_node().start()
+    first.set("color", "red")
+    name = first.name
+    first.close()
+    second.set("color", "blue")
+    second.close()
+    with new_node() as node:
+        assert (node.name, node.get("color"), node.warnings()) == (name, b"blue", [])
+
+
+def test_simultaneous_starts_form_one_cluster(new_worker):
+    workers = [new_worker() for _ in range(6)]
+    for worker in workers:
+        worker.send("node.name")
+    names = sorted(worker.receive() for worker in workers)
+    wait_until(lambda: all(worker.run("node.members()") == names for worker in workers))
+
+
+def test_newcomer_goes_on_alone_if_its_seed_dies(new_worker, node):
+    seed = new_worker()
+    seed.run("node.set('color', 'red')")
+    seed.process.send_signal(signal.SIGSTOP)
+    os.waitpid(seed.process.pid, os.WUNTRACED)
+    wait_until(lambda: "not suspended" in start_error(node))
+    seed.kill()
+    assert node.get("color") == b"red"
+
+
+def test_renamed_host_gets_new_names_and_keeps_the_keys(new_node, monkeypatch):
+    with new_node() as node:
+        node.set("color", "red")
+    monkeypatch.setattr(socket, "gethostname", lambda: "copy é.example.org")
+    with new_node() as node:
+        assert node.name.startswith("copy-")
+        assert node.get("color") == b"red"
+
+
+def test_damaged_keys_are_not_taken_for_an_empty_store(new_node, directory):
+    with new_node() as node:
+        node.set("color", "red")
+    [saved_keys] = directory.glob("slot-0/shared-*")
+    for file in saved_keys.glob("state-*"):
+        file.write_text("garbage")
+    node = new_node()
+    for _ in range(2):
+        with pytest.raises(tidings.NotReady, match=f"{saved_keys}.*backup"):
+            node.get("color")
+    shutil.rmtree(saved_keys)
+    assert node.get("color") is None
+
+
+def test_directory_of_another_user_is_refused(node, directory, monkeypatch):
+    directory.mkdir(parents=True)
+    monkeypatch.setattr(os, "geteuid", lambda: directory.stat().st_uid + 1)
+    with pytest.raises(tidings.Error, match="belongs to user"):
+        node.start()
+
+
+def test_directory_in_use_elsewhere_is_refused(new_node, monkeypatch):
+    first = new_node().start()
+    monkeypatch.setattr("tidings._directory._network_namespace", lambda: "another")
+    with pytest.raises(tidings.Error, match="its own data_dir"):
+        new_node().start()
+    first.close()
+    new_node().start()
+
+
+def test_unusable_directory(new_node, tmp_path):
+    (tmp_path / "file").touch()
+    with pytest.raises(tidings.Error, match="cannot use .*file/shop.*pass a data_dir"):
+        new_node(data_dir="file").start()
+
+
+def test_port_in_use(new_node, cleanup):
+    listener = cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
+    with pytest.raises(tidings.Error, match="another port in `listen`"):
+        new_node(listen=f"127.0.0.1:{listener.getsockname()[1]}", key=KEY).start()
+
+
+def test_host_without_keys_waits_for_a_seed(new_node, no_search):
+    port = free_port()
+    seed_address = f"127.0.0.1:{port}"
+    newcomers = [new_node(data_dir="new", listen=f"127.0.0.2:{port}", seeds=[seed_address], key=KEY) for _ in range(2)]
+    for node in newcomers:
+        wait_until(lambda node=node: "no other host answers at the seeds" in start_error(node))
+    new_node(data_dir="old", listen=seed_address, seeds=[seed_address], key=KEY).set("color", "red")
+    wait_until(lambda: [node.start().get("color") for node in newcomers] == [b"red", b"red"])
+
+
+def test_wrong_key_keeps_a_host_with_keys_from_founding(new_node, no_search, caplog):
+    port = free_port()
+    new_node(data_dir="seed", listen=f"127.0.0.1:{port}", key=KEY).start()
+    with new_node() as node:
+        node.set("color", "red")
+    node = new_node(listen=f"127.0.0.2:{port}", seeds=[f"127.0.0.1:{port}"], key=OTHER_KEY)
+    wait_until(lambda: "pass the same `key` on every host" in start_error(node))
+    wait_until(lambda: "pass the same `key` on every host" in caplog.text)
+    start_error(node)
+
+
+def start_error(node):
+    with pytest.raises(tidings.NotReady) as error:
+        node.start(0.1)
+    return str(error.value)

@@ -1,0 +1,82 @@
+"""Runs the examples of `docs/python.md`. `test_install.py` covers the installation."""
+
+import subprocess
+import urllib.request
+
+import pytest
+from harness import KEY, PATIENCE, free_port, kill_group, manual_blocks, start_group, wait_until, write_manual_programs
+
+pytestmark = pytest.mark.usefixtures("programs")
+
+
+@pytest.fixture
+def programs():
+    write_manual_programs()
+
+
+def commands(marker):
+    [block] = [block for block in manual_blocks("console") if marker in block]
+    return block.replace("$ ", "")
+
+
+def run(script, **environment):
+    process = start_group(["bash", "-ec", script], env=environment)
+    try:
+        assert process.wait(PATIENCE) == 0
+    finally:
+        kill_group(process)
+
+
+def serve(cleanup, marker):
+    """Starts a server of the manual, and returns a function that sends it a request."""
+    port = free_port()
+    cleanup.callback(kill_group, start_group(["bash", "-c", commands(marker).replace("8000", str(port))]))
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def request(path, method="GET"):
+        try:
+            with opener.open(urllib.request.Request(f"http://127.0.0.1:{port}{path}", method=method)) as response:
+                return response.read().decode()
+        except OSError:
+            return None
+
+    return request
+
+
+def test_flask_and_the_shell(cleanup, node):
+    request = serve(cleanup, "gunicorn")
+    assert wait_until(lambda: request("/cart")) == "old cart"
+    run(commands("python -c"))
+    wait_until(lambda: request("/cart") == "new cart")
+    stream = node.start().subscribe("stale-prices")
+    assert request("/prices/7", "POST") == "changed"
+    assert stream.get(PATIENCE).value == b"7"
+
+
+def test_fastapi(cleanup, node):
+    request = serve(cleanup, "uvicorn")
+    assert wait_until(lambda: request("/flags/dark")) == '"off"'
+    assert request("/flags/dark?value=on", "PUT") == "null"
+    wait_until(lambda: node.get("flags/dark") == b"on")
+
+
+def test_pytest_fixture(directory):
+    run("pytest -q test_shop.py")
+    assert not directory.exists()
+
+
+def test_second_host_and_agent(cleanup):
+    port = free_port()
+    shared = {"SHOP_KEY": KEY, "SHOP_SEEDS": f"127.0.0.1:{port}", "SHOP_LISTEN": f"127.0.0.1:{port}"}
+    watch = "import cluster\nfor keys in cluster.node.watch(): print(keys, flush=True)"
+    outputs = []
+    for host in ("127.0.0.1", "127.0.0.2"):
+        environment = shared | {"SHOP_LISTEN": f"{host}:{port}", "SHOP_DATA_DIR": host}
+        process = start_group(["python", "-c", watch], env=environment, stdout=subprocess.PIPE, text=True)
+        cleanup.callback(kill_group, process)
+        outputs.append(process.stdout)
+    assert [output.readline() for output in outputs] == ["{}\n"] * 2
+    api = f"127.0.0.1:{free_port()}"
+    script = commands("tidings agent").replace(" &", " --listen 127.0.0.1:0 &")
+    run(script, **shared, TIDINGS_API=api)
+    assert [output.readline() for output in outputs] == ["{'flags/new-cart': b'on'}\n"] * 2

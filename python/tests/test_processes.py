@@ -1,0 +1,140 @@
+"""Forks, signals and the interpreter's exit."""
+
+import os
+import signal
+
+import pytest
+from harness import KEY, PATIENCE, free_port, run_script, wait_until
+
+from tidings import Gap, Message
+
+
+def test_forked_child_starts_its_own_node_with_a_gap():
+    output, _ = run_script("""
+        node = tidings.Node("shop")
+        stream = node.subscribe("news")
+        limit = node.rate_limit("api", 10)
+        node.set("color", "red")
+        if os.fork() == 0:
+            print(node.get("color"), len(node.members()), type(stream.get()).__name__, limit.acquire())
+            node.publish("news", "from the child")
+            raise SystemExit
+        assert os.wait()[1] == 0
+        print(stream.get().value, node.get("color"))
+    """)
+    assert output == "b'red' 2 Gap True\nb'from the child' b'red'\n"
+
+
+@pytest.mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"])
+def test_children_of_a_busy_parent_exit_cleanly(prelude):
+    output, log = run_script(f"""
+        {prelude}
+        node = tidings.Node("shop")
+        node.subscribe("news", lambda message: None)
+        node.set("color", "red")
+        parent = os.getpid()
+
+        def publish():
+            while os.getpid() == parent:
+                try:
+                    node.publish("news", "x")
+                except tidings.Closed:
+                    break
+            threading.Event().wait()
+
+        threading.Thread(target=publish, daemon=True).start()
+        for number in range(20):
+            if (child := os.fork()) == 0:
+                raise SystemExit(number % 4 == 0 and node.get("color") != b"red")
+            assert os.waitpid(child, 0)[1] == 0
+        print(tidings.Node("shop").members()[0] == node.name)
+    """)
+    assert output == "True\n"
+    assert "Traceback" not in log
+
+
+def test_child_of_a_killed_process_does_not_block_the_next_start(new_worker, node):
+    worker = new_worker()
+    worker.run("node.set('color', 'red')")
+    worker.run("import signal; child = os.fork() or signal.pause()")
+    worker.process.kill()
+    worker.process.wait()
+    assert node.get("color") == b"red"
+    assert node.name.endswith("-1")
+
+
+def test_killed_publisher_causes_a_gap(new_worker, node):
+    stream = node.start().subscribe("news")
+    worker = new_worker()
+    name = worker.run("node.name")
+    worker.run("node.publish('news', '1')")
+    assert stream.get(PATIENCE) == Message(name, b"1")
+    worker.kill()
+    new_worker().run("node.publish('news', '2')")
+    assert [stream.get(PATIENCE), stream.get(PATIENCE)] == [Gap(name, None), Message(name, b"2")]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "node.subscribe('news').get()",
+        "asyncio.run(node.subscribe('news').get_async())",
+        "waiting.start(None)",
+        "asyncio.run(waiting.start_async(None))",
+    ],
+)
+def test_ctrl_c_ends_a_wait(call):
+    port = free_port()
+    output, log = run_script(f"""
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        node = tidings.Node("shop").start()
+        waiting = tidings.Node("other", listen="127.0.0.1:{port}", seeds=["127.0.0.2:{port}"], key="{KEY}")
+        try:
+            threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT)).start()
+            {call}
+        except KeyboardInterrupt:
+            print("interrupted", node.get("a"))
+    """)
+    assert output == "interrupted None\n"
+    assert "Traceback" not in log
+
+
+def test_exit_with_active_readers_leaves_the_cluster(node):
+    node.set("color", "red")
+    _, log = run_script("""
+        node = tidings.Node("shop")
+        node.subscribe("news", print)
+        node.watch("", lambda keys: node.publish("news", "x"))
+        for stream in [node.watch(), node.subscribe("news")]:
+            threading.Thread(target=list, args=(stream,), daemon=True).start()
+        for _ in range(500):
+            node.publish("news", "x")
+    """)
+    assert log == ""
+    # A crashed peer would still count as live here.
+    assert node.members() == [node.name]
+
+
+def test_close_from_a_callback_and_from_a_signal_handler():
+    output, _ = run_script("""
+        first, second = tidings.Node("shop").start(), tidings.Node("shop").start()
+        first.subscribe("stop", lambda message: (first.close(), os.kill(os.getpid(), signal.SIGTERM)))
+        signal.signal(signal.SIGTERM, lambda *_: second.close())
+        stream = second.subscribe("news")
+        second.publish("stop", "")
+        print(list(stream))
+    """)
+    assert output == "[]\n"
+
+
+def test_write_times_out_but_spreads(new_worker, node):
+    node.set("color", "red")
+    worker = new_worker()
+    worker.run("node.set('color', 'green')")
+    wait_until(lambda: node.get("color") == b"green")
+    worker.process.send_signal(signal.SIGSTOP)
+    os.waitpid(worker.process.pid, os.WUNTRACED)
+    with pytest.raises(TimeoutError, match="stays in effect"):
+        node.set("color", "blue", timeout=0.1)
+    worker.process.send_signal(signal.SIGCONT)
+    wait_until(lambda: worker.run("node.get('color')") == b"blue")

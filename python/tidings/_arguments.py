@@ -1,0 +1,29 @@
+"""Checks the arguments that several methods take."""
+
+import math
+
+
+def text(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"{name} must be a str, not {type(value).__name__}")
+    return value
+
+
+def data(name: str, value: object) -> bytes:
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}: convert it with str() or json.dumps()")
+
+
+def number(name: str, value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise TypeError(f"{name} must be an int or a float, not {type(value).__name__}")
+    if not value >= 0:
+        raise ValueError(f"{name} must be zero or more, not {value}")
+    return value
+
+
+def timeout(value: object) -> float:
+    return math.inf if value is None else number("timeout", value)

@@ -1,0 +1,138 @@
+"""Starts a node on first use in each process, and closes it at exit."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+import time
+import weakref
+from contextlib import suppress
+from typing import Protocol
+
+from . import _native
+from ._native import Closed
+from ._runner import Runner
+from ._settings import Settings
+from ._waiting import wait, wait_async
+
+START_TIMEOUT = 20.0
+# A departure takes at most about ten seconds, unless the disk hangs.
+_CLOSE_TIMEOUT = 15.0
+
+# Nothing waits while it holds this lock, so that it also suits greenlets.
+_lock = threading.RLock()
+_launched: set[Lifecycle] = set()
+
+
+class Resource(Protocol):
+    """A stream or a limit, which exists before the node starts, and again in each forked child."""
+
+    def _attach(self, runner: Runner, node: _native.Node) -> object: ...
+
+
+class Lifecycle:
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._runner: Runner | None = None
+        self._joined: tuple[Runner, _native.Node] | None = None
+        self._resources: weakref.WeakSet[Resource] = weakref.WeakSet()
+        # The resources that stay in use without a reference from the program.
+        self.pinned: dict[object, Resource] = {}
+        self.is_closed = False
+
+    def node(self, timeout: float | None = None) -> _native.Node:
+        """Returns this process's node, once it is ready."""
+        runner = self.runner()
+        if runner.node is None:
+            with suppress(TimeoutError):
+                wait(runner.settled.wait(), _start_timeout(runner, timeout))
+        return runner.raise_unless_running()
+
+    async def node_async(self, timeout: float | None = None) -> _native.Node:
+        runner = self.runner()
+        if runner.node is None:
+            with suppress(TimeoutError):
+                await wait_async(runner.settled.wait(), _start_timeout(runner, timeout))
+        return runner.raise_unless_running()
+
+    def runner(self) -> Runner:
+        """Returns this process's runner. Launches one if there is none, or if the last one could not start."""
+        runner = self._runner
+        if runner and runner.node and runner.pid == os.getpid() and not self.is_closed:
+            return runner
+        with _lock:
+            self.check_open()
+            runner = self._runner
+            if runner and runner.pid == os.getpid() and (runner.has_joined or runner.failure is None):
+                return runner
+            runner = self._runner = Runner(self._settings, self._on_joined)
+            _launched.add(self)
+        runner.launch()
+        return runner
+
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise Closed("the node is closed: create a new Node to start again")
+
+    def add(self, resource: Resource) -> None:
+        """Attaches `resource` now if the node is running, and otherwise when it starts."""
+        with _lock:
+            self.check_open()
+            self._resources.add(resource)
+            joined = self._joined
+        if joined and joined[0].pid == os.getpid():
+            resource._attach(*joined)
+
+    def close(self) -> None:
+        if runner := self._begin_close():
+            with suppress(TimeoutError):
+                wait(runner.finished.wait(), _CLOSE_TIMEOUT)
+            _launched.discard(self)
+
+    async def close_async(self) -> None:
+        if runner := self._begin_close():
+            with suppress(TimeoutError):
+                await wait_async(runner.finished.wait(), _CLOSE_TIMEOUT)
+            _launched.discard(self)
+
+    def _begin_close(self) -> Runner | None:
+        with _lock:
+            self.is_closed = True
+        if self._runner is None or self._runner.pid != os.getpid():
+            return None
+        self._runner.closing.set()
+        return self._runner
+
+    def _on_joined(self, runner: Runner, node: _native.Node) -> None:
+        with _lock:
+            self._joined = (runner, node)
+            resources = list(self._resources)
+        for resource in resources:
+            resource._attach(runner, node)
+        runner.node = node
+
+
+def _start_timeout(runner: Runner, timeout: float | None) -> float:
+    # Implicit starts share one deadline, so that requests fail at once while the node stays unready.
+    return runner.created_at + START_TIMEOUT - time.monotonic() if timeout is None else timeout
+
+
+def _forget_parents_nodes() -> None:
+    global _lock
+    _lock = threading.RLock()
+    for lifecycle in _launched:
+        lifecycle._runner = lifecycle._joined = None
+    _launched.clear()
+
+
+def _close_all() -> None:
+    lifecycles = _launched.copy()
+    for lifecycle in lifecycles:
+        lifecycle._begin_close()
+    for lifecycle in lifecycles:
+        lifecycle.close()
+
+
+os.register_at_fork(after_in_child=_forget_parents_nodes)
+atexit.register(_close_all)

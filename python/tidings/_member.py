@@ -1,0 +1,186 @@
+"""Brings one process's node into its cluster, and out again.
+
+A process joins the nodes that are announced in the application's directory, and announces its own once it has the keys
+and is in contact with one of them. If none is announced, it is the first on its host. Both decisions are made under
+the start lock, so a host's processes never form two clusters.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from . import _native
+from ._directory import Directory, FileLock
+from ._native import Closed, NotReady, PortInUse
+from ._settings import PORTS_PER_SEED, Address, Settings, is_loopback, resolve_listen_host
+from ._waiting import wait
+
+logger = logging.getLogger("tidings")
+
+# How long the first process of a host looks for other hosts before it may found a cluster.
+SEARCH_SECONDS = 5.0
+# The library's warnings about these assume that every seed is a node, and that a silent peer means a broken network.
+_REPLACED_WARNINGS = ("seed", "no other node is responding")
+
+
+class Member:
+    def __init__(self, settings: Settings, pause: Callable[[], None]) -> None:
+        """`pause` sleeps briefly, and raises `Closed` if the program no longer wants the node."""
+        self._settings = settings
+        self._pause = pause
+        self._directory = Directory(settings.directory())
+        self._node: _native.Node | None = None
+        self._host_prefix = ""
+        self._slot = 0
+        self._slot_descriptor: int | None = None
+        self._announcement: FileLock | None = None
+        self._seeds: list[str] = []
+        self._damage: list[str] = []
+
+    def join(self) -> _native.Node:
+        while True:
+            with self._directory.start_lock(self._pause) as lock:
+                peers = self._directory.announced_addresses()
+                is_new = self._node is None
+                node = self._node = self._node or self._start_node(peers)
+                if is_new or not peers:
+                    self._merge_saved_keys(node, peers)
+                self._set_seeds(node, peers)
+                if not peers:
+                    self._found_or_join_other_hosts(node, lock)
+                if not peers or (_is_ready(node) and _live_addresses(node) & set(peers.values())):
+                    self._announcement = self._directory.announce(self._slot, node.address, self._pause)
+                    return node
+            self._pause()
+
+    def follow_peers(self) -> None:
+        """Keeps the host's other nodes as seeds, in case the only node that linked this one to them has crashed."""
+        if self._node and self._announcement:
+            self._set_seeds(self._node, self._directory.announced_addresses())
+
+    def leave(self) -> None:
+        if self._announcement:
+            self._announcement.close()
+        if self._node:
+            with suppress(Closed):
+                # A lone node would wait for silent seeds to confirm its departure, and one without seeds would found.
+                wait(self._node.set_seeds([self._node.address]))
+                wait(self._node.leave())
+        if self._slot_descriptor is not None:
+            os.close(self._slot_descriptor)
+
+    def warnings(self) -> list[str]:
+        if (node := self._node) is None:
+            waiting = f"another process in {self._directory.path} is still starting"
+            return self._directory.reasons_of_starting_process() or [waiting]
+        warnings = [text for text in wait(node.warnings()) if not any(words in text for words in _REPLACED_WARNINGS)]
+        warnings += self._contact_warnings(node) + self._damage
+        reason = None if self._announcement else wait(node.not_ready_reason())
+        return [*warnings, reason] if reason else warnings
+
+    def _start_node(self, peers: dict[int, str]) -> _native.Node:
+        settings = self._settings
+        self._host_prefix = self._directory.claim_for_this_host()
+        self._slot, self._slot_descriptor = self._directory.claim_slot()
+        self._seeds = [*peers.values(), *settings.seed_ports()]
+        name = f"{self._host_prefix}-{self._slot}"
+        data_dir = self._directory.data_dir(self._slot)
+        key = settings.key or self._directory.key()
+
+        def start(address: Address) -> _native.Node:
+            return wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key))
+
+        if settings.listen:
+            return start(Address(resolve_listen_host(settings.listen.host), settings.listen.port + self._slot))
+        # Peers recognise a restart sooner at the previous port.
+        with suppress(ValueError, PortInUse):
+            return start(Address("127.0.0.1", Address.parse(self._directory.last_address(self._slot)).port))
+        return start(Address("127.0.0.1", 0))
+
+    def _set_seeds(self, node: _native.Node, peers: dict[int, str]) -> None:
+        seeds = [address for slot, address in peers.items() if slot != self._slot] + self._settings.seed_ports()
+        if seeds != self._seeds:
+            self._seeds = seeds
+            wait(node.set_seeds(seeds))
+
+    def _merge_saved_keys(self, node: _native.Node, peers: dict[int, str]) -> None:
+        """Loads the keys of the slots without a running node, any of which may have the only copy of a write."""
+        data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot not in peers]
+        failures = [wait(node.merge_saved(data_dir)) for data_dir in data_dirs]
+        self._damage = [
+            f"cannot read the saved keys in {path} ({reason}): restore that directory from a backup, or delete it to "
+            "go on without them, and then restart"
+            for path, reason in filter(None, failures)
+        ]
+
+    def _found_or_join_other_hosts(self, node: _native.Node, lock: FileLock) -> None:
+        # The lock stays held, or this host's processes could start a new, empty cluster among themselves.
+        def pause() -> None:
+            with suppress(OSError):
+                lock.write("\n".join(self.warnings()))
+            self._pause()
+
+        search_ends_at = time.monotonic() + SEARCH_SECONDS
+        while self._settings.listen and not _is_ready(node):
+            if time.monotonic() >= search_ends_at and self._may_found(node):
+                break
+            pause()
+        if self._damage and not wait(node.has_keys()):
+            raise NotReady("; ".join(self._damage))
+        wait(node.found())
+        while not _is_ready(node):
+            pause()
+        if not wait(node.has_keys()):
+            logger.warning("starting with an empty store, because no keys are saved in %s", self._directory.path)
+
+    def _may_found(self, node: _native.Node) -> bool:
+        # Without saved keys, a lost disk must not look like an empty configuration while another host may have them.
+        return (wait(node.has_keys()) or not self._has_other_seeds(node)) and not wait(node.has_key_mismatch())
+
+    def _has_other_seeds(self, node: _native.Node) -> bool:
+        own = Address.parse(node.address)
+        first_port = own.port - self._slot
+
+        def is_own(seed: Address) -> bool:
+            # Many hosts resolve their own name to a loopback address.
+            is_own_host = seed.host == own.host or (is_loopback(seed.host) and not is_loopback(own.host))
+            return is_own_host and seed.port >= first_port and (seed.port - first_port) % PORTS_PER_SEED == 0
+
+        resolved = wait(node.seed_addresses())
+        answers = [[Address.parse(text) for text in resolved.get(str(seed), [])] for seed in self._settings.seeds]
+        return not all(answer and all(map(is_own, answer)) for answer in answers)
+
+    def _contact_warnings(self, node: _native.Node) -> list[str]:
+        peers = set(self._directory.announced_addresses().values())
+        members = wait(node.members())
+        live = {address: name for name, address, is_live in members if is_live}
+        live_hosts = {Address.parse(address).host for address in live}
+        warnings = []
+        if silent := sorted(peers - live.keys()):
+            warnings.append(
+                f"cannot reach {', '.join(silent)}, which also uses {self._directory.path}: check that this process is "
+                "not suspended, and pass the same listen, seeds and key to all processes of a host"
+            )
+        if lost := [name for name, address, _ in members if Address.parse(address).host not in live_hosts]:
+            warnings.append(
+                f"cannot reach the host of {', '.join(lost)}, so its changes and messages are missing: check that it "
+                "is running, and check the network"
+            )
+        elif all(name.startswith(self._host_prefix) for name in live.values()) and self._has_other_seeds(node):
+            warnings.append(
+                f"no other host answers at the seeds {', '.join(map(str, self._settings.seeds))}: start the program "
+                "there, and check the names, the cluster name, and that the ports are open for UDP and TCP"
+            )
+        return warnings
+
+
+def _is_ready(node: _native.Node) -> bool:
+    return wait(node.not_ready_reason()) is None
+
+
+def _live_addresses(node: _native.Node) -> set[str]:
+    return {address for _, address, is_live in wait(node.members()) if is_live}

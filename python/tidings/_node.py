@@ -1,0 +1,207 @@
+"""`Node`, the package's entry point."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TypeVar, final, overload
+
+from . import _arguments, _native, _rate_limit, _streams
+from ._lifecycle import START_TIMEOUT, Lifecycle
+from ._native import NotReady
+from ._rate_limit import RateLimit
+from ._settings import Settings
+from ._streams import Gap, Message, Stream
+from ._waiting import wait, wait_async
+
+T = TypeVar("T")
+
+# How long a read waits while the cluster's very first keys are arriving.
+_READ_TIMEOUT = 2.0
+_UNCONFIRMED = "no other process has confirmed the write yet, but it stays in effect and spreads when it can"
+
+
+@final
+class Node:
+    """A member of the cluster named `cluster`. Create it at module level, also if the server forks afterwards.
+
+    The constructor, `watch`, `subscribe` and `rate_limit` start nothing. Any other use starts the node in the calling
+    process, and a forked child starts one of its own. `with` and `async with` start and close the node.
+
+    Args:
+        cluster: The application's name. Processes with the same name and directory find each other.
+        data_dir: The persistent directory in which the directory `cluster` is created. The default is
+            `$XDG_STATE_HOME/tidings`, or `~/.local/state/tidings`.
+        listen: This host's address and first port, as `HOST:PORT`. Each process takes the next free port. By default,
+            the node listens only on loopback.
+        seeds: The `listen` addresses of some or all hosts, or the gossip addresses of agents.
+        key: The cluster's encryption key, as 32 random bytes in base64. `listen` requires one.
+    """
+
+    def __init__(
+        self,
+        cluster: str,
+        *,
+        data_dir: str | os.PathLike[str] | None = None,
+        listen: str | None = None,
+        seeds: Sequence[str] = (),
+        key: str | None = None,
+    ) -> None:
+        self._lifecycle = Lifecycle(Settings(cluster, data_dir, listen, seeds, key))
+
+    def start(self, timeout: float | None = START_TIMEOUT) -> Node:
+        """Starts the node unless it is running, and returns it once its keys are readable.
+
+        Raises:
+            NotReady: The node does not have the keys after `timeout` seconds. It keeps trying.
+            Error: The node cannot use its directory or its port.
+        """
+        self._lifecycle.node(_arguments.timeout(timeout))
+        return self
+
+    async def start_async(self, timeout: float | None = START_TIMEOUT) -> Node:
+        """Like `start`."""
+        await self._lifecycle.node_async(_arguments.timeout(timeout))
+        return self
+
+    def close(self) -> None:
+        """Delivers this node's pending messages, and leaves the cluster. It also runs at exit."""
+        self._lifecycle.close()
+
+    async def close_async(self) -> None:
+        """Like `close`."""
+        await self._lifecycle.close_async()
+
+    def __enter__(self) -> Node:
+        try:
+            return self.start()
+        except BaseException:
+            self.close()
+            raise
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Node:
+        try:
+            return await self.start_async()
+        except BaseException:
+            await self.close_async()
+            raise
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close_async()
+
+    @overload
+    def get(self, key: str) -> bytes | None: ...
+
+    @overload
+    def get(self, key: str, default: T) -> bytes | T: ...
+
+    def get(self, key: str, default: object = None) -> object:
+        """Returns the value of `key` from this process's memory, or `default` if the key does not exist."""
+        value = self._read(_native.Node.get, _arguments.text("key", key))
+        return default if value is None else value
+
+    def get_prefix(self, prefix: str = "") -> dict[str, bytes]:
+        """Returns all keys that begin with `prefix`, with their values."""
+        return self._read(_native.Node.get_prefix, _arguments.text("prefix", prefix))
+
+    def set(self, key: str, value: str | bytes, timeout: float | None = 5) -> None:
+        """Saves `value`, and waits until a second process has saved it too, unless no other is live.
+
+        Of two concurrent writes of one key, one silently loses.
+
+        Raises:
+            TimeoutError: The write was not confirmed in time. It still spreads.
+        """
+        self._write(key, _arguments.data("value", value), timeout)
+
+    async def set_async(self, key: str, value: str | bytes, timeout: float | None = 5) -> None:
+        """Like `set`. A cancelled write may still take effect."""
+        await self._write_async(key, _arguments.data("value", value), timeout)
+
+    def delete(self, key: str, timeout: float | None = 5) -> None:
+        """Deletes `key` if it exists, and waits like `set`."""
+        self._write(key, None, timeout)
+
+    async def delete_async(self, key: str, timeout: float | None = 5) -> None:
+        """Like `delete`."""
+        await self._write_async(key, None, timeout)
+
+    def watch(
+        self, prefix: str = "", callback: Callable[[dict[str, bytes]], object] | None = None
+    ) -> Stream[dict[str, bytes]]:
+        """Yields all keys that begin with `prefix`, at once and after each change. A slow reader skips states.
+
+        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged.
+        """
+        return _streams.watch(self._lifecycle, _arguments.text("prefix", prefix), callback)
+
+    def publish(self, topic: str, value: str | bytes) -> None:
+        """Sends `value` to every subscriber of `topic`, including those in this process."""
+        arguments = (_arguments.text("topic", topic), _arguments.data("value", value))
+        wait(self._lifecycle.node().publish(*arguments))
+
+    async def publish_async(self, topic: str, value: str | bytes) -> None:
+        """Like `publish`. A cancelled call may still publish."""
+        arguments = (_arguments.text("topic", topic), _arguments.data("value", value))
+        await wait_async((await self._lifecycle.node_async()).publish(*arguments))
+
+    def subscribe(self, topic: str, callback: Callable[[Message | Gap], object] | None = None) -> Stream[Message | Gap]:
+        """Yields each publisher's messages in order, and a `Gap` in place of lost ones.
+
+        The subscription begins now if the node is running, and otherwise when it starts. `callback` is as in `watch`.
+        """
+        _native.validate_topic(_arguments.text("topic", topic))
+        return _streams.subscribe(self._lifecycle, topic, callback)
+
+    def rate_limit(self, name: str, per_second: float, burst: float = 1.0) -> RateLimit:
+        """Returns the limit `name`, which admits `per_second` requests a second in the whole cluster.
+
+        While it is unused, the limit saves up `burst` seconds' worth of requests. Asking for the same name again
+        returns the same limit, with the new rate and burst.
+        """
+        return _rate_limit.get_or_create(self._lifecycle, name, per_second, burst)
+
+    @property
+    def name(self) -> str:
+        """The name of this process's node."""
+        return self._lifecycle.node().name
+
+    def members(self) -> list[str]:
+        """Returns the sorted names of the live nodes, including this one."""
+        return sorted(name for name, _, is_live in wait(self._lifecycle.node().members()) if is_live)
+
+    def route(self, key: str | bytes) -> str:
+        """Returns the name of the member that is responsible for `key`. Nodes with the same members agree."""
+        data = _arguments.data("key", key)
+        return wait(self._lifecycle.node().route(data))
+
+    def warnings(self) -> list[str]:
+        """Returns the node's current problems, which also go to the logger `tidings`."""
+        try:
+            self._lifecycle.node()
+        except NotReady as error:
+            return [str(error)]
+        return self._lifecycle.runner().warnings()
+
+    def _read(self, read: Callable[[_native.Node, str], T], key: str) -> T:
+        node = self._lifecycle.node()
+        try:
+            return read(node, key)
+        except NotReady:
+            with suppress(TimeoutError):
+                wait(node.ready(), _READ_TIMEOUT)
+        return read(node, key)
+
+    def _write(self, key: str, value: bytes | None, timeout: float | None) -> None:
+        key = _arguments.text("key", key)
+        seconds = _arguments.timeout(timeout)
+        wait(self._lifecycle.node().write(key, value), seconds, _UNCONFIRMED)
+
+    async def _write_async(self, key: str, value: bytes | None, timeout: float | None) -> None:
+        key = _arguments.text("key", key)
+        seconds = _arguments.timeout(timeout)
+        await wait_async((await self._lifecycle.node_async()).write(key, value), seconds, _UNCONFIRMED)

@@ -1,0 +1,59 @@
+"""Drives the native module's futures, from a thread, a greenlet or a coroutine."""
+
+from __future__ import annotations
+
+import math
+import select
+import time
+from typing import TypeVar
+
+from ._native import Future
+
+T = TypeVar("T")
+
+# Longer waits are split, because `poll` takes a C integer of milliseconds.
+_MAX_SLEEP_SECONDS = 3600.0
+
+
+def wait(future: Future[T], timeout: float = math.inf, message: str = "timed out") -> T:
+    """Returns the result of `future`, or raises `TimeoutError` with `message`."""
+    deadline = time.monotonic() + timeout
+    try:
+        while (result := future.poll()) is None:
+            # gevent replaces `select.poll`, possibly after this module was imported.
+            poller = select.poll()
+            poller.register(future.fileno(), select.POLLIN)
+            poller.poll(1000 * _time_left(deadline, message))
+        return result[0]
+    finally:
+        future.cancel()
+
+
+async def wait_async(future: Future[T], timeout: float = math.inf, message: str = "timed out") -> T:
+    """Like `wait`. A cancelled call consumes nothing, because only this coroutine polls the future."""
+    # Programs without coroutines do not pay for this large import.
+    import asyncio
+
+    loop = asyncio.get_running_loop()
+    deadline = time.monotonic() + timeout
+    try:
+        while (result := future.poll()) is None:
+            woken = asyncio.Event()
+            descriptor = future.fileno()
+            timer = loop.call_later(_time_left(deadline, message), woken.set)
+            loop.add_reader(descriptor, woken.set)
+            try:
+                await woken.wait()
+            finally:
+                timer.cancel()
+                loop.remove_reader(descriptor)
+        return result[0]
+    finally:
+        future.cancel()
+
+
+def _time_left(deadline: float, message: str) -> float:
+    seconds = deadline - time.monotonic()
+    if seconds <= 0:
+        raise TimeoutError(message)
+    return min(seconds, _MAX_SLEEP_SECONDS)

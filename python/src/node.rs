@@ -192,6 +192,13 @@ impl Node {
         self.call(async |node| node.leave().await)
     }
 
+    fn stop(&self) -> PyResult<Future> {
+        self.call(async |node| {
+            node.stop().await;
+            Ok(())
+        })
+    }
+
     fn stop_error(&self) -> PyResult<Option<String>> {
         Ok(self.node.get()?.stop_error().as_ref().map(describe))
     }

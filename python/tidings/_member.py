@@ -42,19 +42,22 @@ class Member:
         self._damage: list[str] = []
 
     def join(self) -> _native.Node:
+        first_seeds: set[str] = set()
         while True:
             with self._directory.start_lock(self._pause) as lock:
                 peers = self._directory.announced_addresses()
-                is_new = self._node is None
-                node = self._node = self._node or self._start_node(peers)
-                if is_new or not peers:
+                node = self._node
+                if node and _is_ready(node) and _live_addresses(node) & set(peers.values()):
+                    return self._announce(node)
+                # A node whose seeds have all gone starts over, instead of waiting until it notices that itself.
+                if node is None or first_seeds.isdisjoint(peers.values()):
+                    first_seeds = set(peers.values())
+                    node = self._node = self._start_node(peers)
                     self._merge_saved_keys(node, peers)
-                self._set_seeds(node, peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)
-                if not peers or (_is_ready(node) and _live_addresses(node) & set(peers.values())):
-                    self._announcement = self._directory.announce(self._slot, node.address, self._pause)
-                    return node
+                    return self._announce(node)
+                self._set_seeds(node, peers)
             self._pause()
 
     def follow_peers(self) -> None:
@@ -82,10 +85,18 @@ class Member:
         reason = None if self._announcement else wait(node.not_ready_reason())
         return [*warnings, reason] if reason else warnings
 
+    def _announce(self, node: _native.Node) -> _native.Node:
+        self._announcement = self._directory.announce(self._slot, node.address, self._pause)
+        return node
+
     def _start_node(self, peers: dict[int, str]) -> _native.Node:
         settings = self._settings
-        self._host_prefix = self._directory.claim_for_this_host()
-        self._slot, self._slot_descriptor = self._directory.claim_slot()
+        if previous := self._node:
+            self._node = None
+            wait(previous.stop())
+        else:
+            self._host_prefix = self._directory.claim_for_this_host()
+            self._slot, self._slot_descriptor = self._directory.claim_slot()
         self._seeds = [*peers.values(), *settings.seed_ports()]
         name = f"{self._host_prefix}-{self._slot}"
         data_dir = self._directory.data_dir(self._slot)

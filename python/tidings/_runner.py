@@ -52,7 +52,7 @@ class Runner:
         self._on_joined = on_joined
         self._member: Member | None = None
         self._review_at = self.created_at + SEARCH_SECONDS
-        self._logged: set[str] = set()
+        self._review_counts: dict[str, int] = {}
 
     def launch(self) -> None:
         try:
@@ -61,7 +61,11 @@ class Runner:
             self._finish(Error(f"cannot start the node's thread: {error}"))
 
     def warnings(self) -> list[str]:
-        return self._member.warnings() if self._member else []
+        # The node may be starting over, or closing.
+        with suppress(Closed):
+            if member := self._member:
+                return member.warnings()
+        return []
 
     def raise_unless_running(self) -> _native.Node:
         if node := self.node:
@@ -123,12 +127,13 @@ class Runner:
         raise Closed
 
     def _log_new(self, warnings: list[str]) -> None:
+        """Logs each warning once, in its second review. Those of an ordinary reload have passed by then."""
         # A warning whose counts have changed is not new.
         by_subject = {re.sub(r"(?<![\w.:-])\d+", "", warning): warning for warning in warnings}
+        self._review_counts = {subject: self._review_counts.get(subject, 0) + 1 for subject in by_subject}
         for subject, warning in by_subject.items():
-            if subject not in self._logged:
+            if self._review_counts[subject] == 2:
                 logger.warning("%s", warning)
-        self._logged = set(by_subject)
 
     def _finish(self, failure: Exception) -> None:
         self.failure = failure if self.has_joined else None

@@ -120,6 +120,7 @@ def measure(kind: type[TidingsClient | ValkeyClient], directory: str, port: int)
         pipe, child_pipe = context.Pipe()
         processes.append(context.Process(target=work, args=(kind, directory, port, child_pipe), daemon=True))
         processes[-1].start()
+        child_pipe.close()
         start_times.append(pipe.recv())
         pipes.append(pipe)
     sender, receiver, _ = pipes

@@ -17,7 +17,9 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 ROUNDS = 5
-LATENCY_SAMPLES = 200
+LATENCY_SAMPLES = 100
+# The seconds between two timed operations. A node batches messages that are less than 20 ms apart.
+PAUSES = {"write": 0.05, "publish": 0.05, "publish often": 0.01}
 READS = 20_000
 MESSAGES = 20_000
 
@@ -87,10 +89,10 @@ def work(kind: type[TidingsClient | ValkeyClient], directory: str, port: int, pi
             for _ in range(READS):
                 client.get("key")
             figure = (time.monotonic() - started_at) / READS
-        elif task in ("write", "publish"):
+        elif task in PAUSES:
             for _ in range(LATENCY_SAMPLES):
                 client.set("key", timestamp()) if task == "write" else client.publish("topic", timestamp())
-                time.sleep(0.01)
+                time.sleep(PAUSES[task])
             client.set("key", b"end") if task == "write" else client.publish("topic", b"end")
         elif task == "flood":
             for _ in range(MESSAGES):
@@ -143,6 +145,7 @@ def measure(kind: type[TidingsClient | ValkeyClient], directory: str, port: int)
         "Read, µs": 1e6 * ask(sender, "read"),
         "Durable write to a watcher, ms": 1e3 * transfer("write"),
         "Message to a subscriber, ms": 1e3 * transfer("publish"),
+        "The same with messages 10 ms apart, ms": 1e3 * transfer("publish often"),
         "Added private memory, MiB": max(ask(pipe, "memory") for pipe in pipes),
         "Messages a second": transfer("flood"),
         "The same memory after that flood, MiB": max(ask(pipe, "memory") for pipe in pipes),

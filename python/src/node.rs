@@ -77,8 +77,9 @@ impl Node {
         Ok(self.node.get()?.address().to_string())
     }
 
+    /// Python checks for a fork whenever it looks up the process's node.
     fn get<'py>(&self, py: Python<'py>, key: &str) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let record = self.keys.get()?.get(key).map_err(to_exception)?;
+        let record = self.keys.get_unchecked().get(key).map_err(to_exception)?;
         Ok(record.map(|record| PyBytes::new(py, record.value())))
     }
 

@@ -20,6 +20,11 @@ impl<T> ProcessLocal<T> {
         Self { pid: process::id(), value: Some(value) }
     }
 
+    /// Like [`get`](Self::get), for a caller that has just checked the process ID. That check is a system call.
+    pub(crate) fn get_unchecked(&self) -> &T {
+        self.value.as_ref().expect("only `drop` takes the value")
+    }
+
     pub(crate) fn get(&self) -> PyResult<&T> {
         let value = self.value.as_ref().filter(|_| self.pid == process::id());
         value.ok_or_else(|| {

@@ -44,16 +44,18 @@ class Lifecycle:
     def node(self, timeout: float | None = None) -> _native.Node:
         """Returns this process's node, once it is ready."""
         runner = self.runner()
-        if runner.node is None:
-            with suppress(TimeoutError):
-                wait(runner.settled.wait(), _start_timeout(runner, timeout))
+        if node := runner.node:
+            return node
+        with suppress(TimeoutError):
+            wait(runner.settled.wait(), _start_timeout(runner, timeout))
         return runner.raise_unless_running()
 
     async def node_async(self, timeout: float | None = None) -> _native.Node:
         runner = self.runner()
-        if runner.node is None:
-            with suppress(TimeoutError):
-                await wait_async(runner.settled.wait(), _start_timeout(runner, timeout))
+        if node := runner.node:
+            return node
+        with suppress(TimeoutError):
+            await wait_async(runner.settled.wait(), _start_timeout(runner, timeout))
         return runner.raise_unless_running()
 
     def runner(self) -> Runner:

@@ -13,13 +13,15 @@ use pyo3::prelude::*;
 
 use crate::process_local::ProcessLocal;
 
+type BoxFuture = Pin<Box<dyn std::future::Future<Output = PyResult<Py<PyAny>>> + Send>>;
+
 #[pyclass(frozen, module = "tidings._native")]
 pub(crate) struct Future(ProcessLocal<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     /// `None` once the future has been cancelled.
-    future: Option<Pin<Box<dyn std::future::Future<Output = PyResult<Py<PyAny>>> + Send>>>,
+    future: Option<BoxFuture>,
     /// `None` until the future has to wait, because many never do.
     wakeup: Option<Arc<Wakeup>>,
 }

@@ -113,6 +113,8 @@ pub struct Quota {
     bucket: TokenBucket,
     /// For how long the nodes together may save up unused capacity.
     burst: Duration,
+    /// Whether this node has held the whole limit from the start, and has had no request.
+    is_unused_and_alone: bool,
     rng: Rng,
 }
 
@@ -242,6 +244,7 @@ impl Quota {
             demand_estimator: DemandEstimator::new(now),
             bucket: TokenBucket::new(now),
             burst: DEFAULT_BURST,
+            is_unused_and_alone: is_alone,
             rng,
         };
         quota.configure_bucket(limit, 1, now);
@@ -262,8 +265,13 @@ impl Quota {
 
     /// Lets the nodes together save up `burst` worth of the limit while it is unused, with effect from the next
     /// [`update`](Self::update). The default is 50 ms.
+    ///
+    /// A node that is alone, and has had no request yet, gets the whole burst at once.
     pub fn set_burst(&mut self, burst: Duration) {
         self.burst = burst;
+        if self.is_unused_and_alone {
+            self.bucket.fill(self.limit * burst.as_secs_f64());
+        }
     }
 
     /// Tries to admit a request that counts as `cost` requests, and records it as demand.
@@ -280,6 +288,7 @@ impl Quota {
         if cost > 60.0 * self.limit.max(1.0) {
             return Err(Duration::MAX);
         }
+        self.is_unused_and_alone = false;
         self.demand_estimator.record_request(cost);
         self.bucket.try_acquire(cost, now)
     }
@@ -323,6 +332,7 @@ impl Quota {
         retention: Option<Duration>,
         now: Moment,
     ) -> Option<Ledger> {
+        self.is_unused_and_alone &= peers.is_empty();
         let is_retained = |lost_at: Moment| retention.is_none_or(|retention| now.since(lost_at) < retention);
         let active_peers: Vec<_> =
             peers.iter().copied().filter(|peer| peer.lost.is_none_or(is_retained)).collect();

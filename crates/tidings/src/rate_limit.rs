@@ -217,7 +217,8 @@ impl RateLimit {
     /// limit.
     ///
     /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
-    /// each. A new limit has nothing saved up, so that restarts cannot add to that bound.
+    /// each. A node that is alone in its cluster starts with the whole burst, and so gets another one in each restart.
+    /// Any other node starts with nothing saved up.
     #[must_use]
     pub fn with_burst(self, burst: Duration) -> Self {
         if let Some(quota) = &mut self.0.lock_state().local_quota {

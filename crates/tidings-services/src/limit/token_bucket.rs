@@ -35,6 +35,12 @@ impl TokenBucket {
         self.capacity = capacity.max(1.0);
     }
 
+    /// Sets the capacity, and fills the bucket.
+    pub(super) fn fill(&mut self, capacity: f64) {
+        self.capacity = capacity.max(1.0);
+        self.tokens = self.capacity;
+    }
+
     /// Takes `cost` tokens, or returns how long to wait before retrying.
     ///
     /// A request that costs more than the capacity is admitted only when the bucket is full. It makes the

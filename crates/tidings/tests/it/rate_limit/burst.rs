@@ -65,6 +65,20 @@ async fn overload_gets_the_limit_plus_the_burst() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_lone_node_starts_with_the_burst() {
+    let network = Network::new();
+    let count_admitted = async |node: &Node| {
+        let limit = node.rate_limit("api", 10.0).await.unwrap();
+        (0..50).filter(|_| limit.clone().with_burst(SECOND).try_acquire(1).is_ok()).count()
+    };
+    let ann = Node::builder("ann").network(&network).start().await.unwrap();
+    assert_eq!(count_admitted(&ann).await, 10);
+    let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await.unwrap();
+    bob.joined().await.unwrap();
+    assert_eq!(count_admitted(&bob).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn partition_does_not_enlarge_the_burst() {
     let network = Network::new();
     let nodes = start(&network, 4, 100.0).await;

@@ -9,6 +9,9 @@ create_exception!(tidings, NotReady, Error, "The node does not have the cluster'
 create_exception!(tidings, Closed, Error, "The node or the stream has been closed.");
 create_exception!(tidings, PortInUse, Error, "Another process uses the node's port.");
 
+const FULL_STORE_ADVICE: &str = "store fewer and smaller values, and reuse the names of keys, because only copying \
+    the keys to a cluster with a new name frees deleted names";
+
 /// Advice that replaces the library's, for each problem whose message contains the given words.
 const ADVICE: [(&str, &str); 9] = [
     ("encrypt", "pass the same `key` on every host, and give agents a key file with the same content"),
@@ -20,8 +23,8 @@ const ADVICE: [(&str, &str); 9] = [
     ("cannot listen for gossip", "pass an IP address of this host in `listen`, with a port above 1023"),
     ("waiting for them from", "start those nodes, because they may have the only copies"),
     ("has not joined its cluster", ""),
-    ("would exceed their limit", "store fewer and smaller values, and reuse the names of keys"),
-    ("full or nearly full", "store fewer and smaller values, and reuse the names of keys"),
+    ("would exceed their limit", FULL_STORE_ADVICE),
+    ("full or nearly full", FULL_STORE_ADVICE),
     ("the node has stopped", ""),
 ];
 

@@ -176,6 +176,10 @@ impl Node {
         self.call(async move |node| node.set_seeds(seeds).await)
     }
 
+    fn join(&self, seeds: Vec<String>) -> PyResult<Future> {
+        self.call(async move |node| node.join(seeds).await.map(drop))
+    }
+
     fn seed_addresses(&self) -> PyResult<Future> {
         self.call(async |node| {
             let mut addresses = BTreeMap::<_, Vec<_>>::new();

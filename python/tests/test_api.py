@@ -128,6 +128,28 @@ def test_rate_limit_is_shared_by_name(node):
     assert not limit.acquire(10**6, timeout=None)
 
 
+def test_lone_node_starts_with_its_burst(node):
+    admitted = [node.rate_limit("api", 0.001, burst=5000).acquire() for _ in range(7)]
+    assert admitted == [True] * 5 + [False] * 2
+
+
+def test_watch_callback_has_run_when_the_node_is_usable(new_node):
+    def slowly_copy(keys, target):
+        # The callback may use the node, although no other thread can yet.
+        for _ in range(20):
+            node.members()
+        target.update(keys)
+
+    new_node().set("color", "red")
+    node = new_node()
+    before, after = {}, {}
+    node.watch("", lambda keys: slowly_copy(keys, before))
+    node.start()
+    assert before == {"color": b"red"}
+    node.watch("", lambda keys: slowly_copy(keys, after))
+    assert after == {"color": b"red"}
+
+
 def test_async_twins(node):
     async def main():
         async with node:

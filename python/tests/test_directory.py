@@ -121,6 +121,18 @@ def test_host_without_keys_waits_for_a_seed(new_node, no_search):
     wait_until(lambda: [node.start().get("color") for node in newcomers] == [b"red", b"red"])
 
 
+def test_only_seed_is_found_after_losing_its_disk(new_node):
+    port = free_port()
+    settings = {"seeds": [f"127.0.0.1:{port}"], "key": KEY}
+    seed = new_node(data_dir="seed", listen=f"127.0.0.1:{port}", **settings).start()
+    other = new_node(data_dir="other", listen=f"127.0.0.2:{port}", **settings)
+    other.set("color", "red")
+    for attempt in range(3):
+        seed.close()
+        seed = new_node(data_dir=f"new-disk-{attempt}", listen=f"127.0.0.1:{port}", **settings)
+        assert seed.get("color") == b"red"
+
+
 def test_wrong_key_keeps_a_host_with_keys_from_founding(new_node, no_search, caplog):
     port = free_port()
     new_node(data_dir="seed", listen=f"127.0.0.1:{port}", key=KEY).start()

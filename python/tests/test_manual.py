@@ -45,7 +45,9 @@ def serve(cleanup, marker):
 
 def test_flask_and_the_shell(cleanup, node):
     request = serve(cleanup, "gunicorn")
-    assert wait_until(lambda: request("/cart")) == "old cart"
+    # The workers are members before they get a request.
+    wait_until(lambda: len(node.members()) == 5)
+    assert request("/cart") == "old cart"
     run(commands("python -c"))
     wait_until(lambda: request("/cart") == "new cart")
     stream = node.start().subscribe("stale-prices")

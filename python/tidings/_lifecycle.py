@@ -44,7 +44,7 @@ class Lifecycle:
     def node(self, timeout: float | None = None) -> _native.Node:
         """Returns this process's node, once it is ready."""
         runner = self.runner()
-        if node := runner.node:
+        if node := runner.node or self._node_for_first_callback(runner):
             return node
         with suppress(TimeoutError):
             wait(runner.settled.wait(), _start_timeout(runner, timeout))
@@ -52,7 +52,7 @@ class Lifecycle:
 
     async def node_async(self, timeout: float | None = None) -> _native.Node:
         runner = self.runner()
-        if node := runner.node:
+        if node := runner.node or self._node_for_first_callback(runner):
             return node
         with suppress(TimeoutError):
             await wait_async(runner.settled.wait(), _start_timeout(runner, timeout))
@@ -75,7 +75,7 @@ class Lifecycle:
 
     def check_open(self) -> None:
         if self.is_closed:
-            raise Closed("the node is closed: create a new Node to start again")
+            raise Closed("the node is closed, and cannot start again: close it later, or create another Node")
 
     def add(self, resource: Resource) -> None:
         """Attaches `resource` now if the node is running, and otherwise when it starts."""
@@ -97,6 +97,11 @@ class Lifecycle:
             with suppress(TimeoutError):
                 await wait_async(runner.finished.wait(), _CLOSE_TIMEOUT)
             _launched.discard(self)
+
+    def _node_for_first_callback(self, runner: Runner) -> _native.Node | None:
+        """Lets a callback use the node while the start is waiting for that callback."""
+        is_callback = runner.failure is None and threading.current_thread() in runner.callback_threads
+        return self._joined[1] if self._joined and is_callback else None
 
     def _begin_close(self) -> Runner | None:
         with _lock:

@@ -40,6 +40,7 @@ class Member:
         self._announcement: FileLock | None = None
         self._seeds: list[str] = []
         self._damage: list[str] = []
+        self._seed_call: _native.Future[object] | None = None
 
     def join(self) -> _native.Node:
         first_seeds: set[str] = set()
@@ -60,10 +61,21 @@ class Member:
                 self._set_seeds(node, peers)
             self._pause()
 
-    def follow_peers(self) -> None:
-        """Keeps the host's other nodes as seeds, in case the only node that linked this one to them has crashed."""
-        if self._node and self._announcement:
-            self._set_seeds(self._node, self._directory.announced_addresses())
+    def stay_connected(self) -> None:
+        """Mends and prevents splits. Call it every few seconds."""
+        if not (node := self._node) or not self._announcement:
+            return
+        # The only node that linked this one to the host's others may have crashed.
+        peers = self._directory.announced_addresses()
+        self._set_seeds(node, peers)
+        # A restarted seed may know no other host, and has to hear from one during its search. Gossip alone would
+        # rarely pick the seed's first port in time, so one process of each host keeps calling it.
+        self._seed_call = None
+        if self._slot == min(peers, default=self._slot):
+            live_hosts = {Address.parse(address).host for address in _live_addresses(node)}
+            if absent := [seed for seed, hosts in self._other_seeds(node).items() if not hosts or hosts - live_hosts]:
+                self._seed_call = node.join(absent)
+                self._seed_call.poll()
 
     def leave(self) -> None:
         if self._announcement:
@@ -150,9 +162,10 @@ class Member:
 
     def _may_found(self, node: _native.Node) -> bool:
         # Without saved keys, a lost disk must not look like an empty configuration while another host may have them.
-        return (wait(node.has_keys()) or not self._has_other_seeds(node)) and not wait(node.has_key_mismatch())
+        return (wait(node.has_keys()) or not self._other_seeds(node)) and not wait(node.has_key_mismatch())
 
-    def _has_other_seeds(self, node: _native.Node) -> bool:
+    def _other_seeds(self, node: _native.Node) -> dict[str, set[str]]:
+        """Returns the seeds that may be other hosts, with the IP addresses to which they resolve."""
         own = Address.parse(node.address)
         first_port = own.port - self._slot
 
@@ -162,8 +175,12 @@ class Member:
             return is_own_host and seed.port >= first_port and (seed.port - first_port) % PORTS_PER_SEED == 0
 
         resolved = wait(node.seed_addresses())
-        answers = [[Address.parse(text) for text in resolved.get(str(seed), [])] for seed in self._settings.seeds]
-        return not all(answer and all(map(is_own, answer)) for answer in answers)
+        others = {}
+        for seed in map(str, self._settings.seeds):
+            addresses = [Address.parse(text) for text in resolved.get(seed, [])]
+            if not addresses or not all(map(is_own, addresses)):
+                others[seed] = {address.host for address in addresses if not is_own(address)}
+        return others
 
     def _contact_warnings(self, node: _native.Node) -> list[str]:
         peers = set(self._directory.announced_addresses().values())
@@ -181,9 +198,9 @@ class Member:
                 f"cannot reach the host of {', '.join(lost)}, so its changes and messages are missing: check that it "
                 "is running, and check the network"
             )
-        elif all(name.startswith(self._host_prefix) for name in live.values()) and self._has_other_seeds(node):
+        elif all(name.startswith(self._host_prefix) for name in live.values()) and self._other_seeds(node):
             warnings.append(
-                f"no other host answers at the seeds {', '.join(map(str, self._settings.seeds))}: start the program "
+                f"no other host answers at the seeds {', '.join(map(str, self._settings.seeds))}: start a node "
                 "there, and check the names, the cluster name, and that the ports are open for UDP and TCP"
             )
         return warnings

@@ -33,8 +33,8 @@ class Node:
         cluster: The application's name. Processes with the same name and directory find each other.
         data_dir: The persistent directory in which the directory `cluster` is created. The default is
             `$XDG_STATE_HOME/tidings`, or `~/.local/state/tidings`.
-        listen: This host's address and first port, as `HOST:PORT`. Each process takes the next free port. By default,
-            the node listens only on loopback.
+        listen: This host's address and first port, as `HOST:PORT`. Further processes take the following ports. By
+            default, the node listens only on loopback.
         seeds: The `listen` addresses of some or all hosts, or the gossip addresses of agents.
         key: The cluster's encryption key, as 32 random bytes in base64. `listen` requires one.
     """
@@ -135,7 +135,8 @@ class Node:
     ) -> Stream[dict[str, bytes]]:
         """Yields all keys that begin with `prefix`, at once and after each change. A slow reader skips states.
 
-        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged.
+        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged. This method, or
+        the node's start, waits up to two seconds for the callback's first call.
         """
         return _streams.watch(self._lifecycle, _arguments.text("prefix", prefix), callback)
 

@@ -115,7 +115,7 @@ class Runner:
             self._review_at = time.monotonic() + _REVIEW_SECONDS
             # The directory may have been deleted, or the process may be out of descriptors for the moment.
             with suppress(OSError):
-                self._member.follow_peers()
+                self._member.stay_connected()
                 self._log_new(self._member.warnings())
         try:
             wait(self.closing.wait(), seconds)

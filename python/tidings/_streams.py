@@ -15,11 +15,14 @@ from typing import Any, Generic, TypeVar
 from . import _arguments, _native
 from ._lifecycle import Lifecycle
 from ._member import logger
-from ._native import Closed
+from ._native import Closed, Event
 from ._runner import Runner, start_thread
 from ._waiting import wait, wait_async
 
 T = TypeVar("T")
+
+# How long a start, or a new watch, waits until its callback has handled the current state.
+_FIRST_CALL_SECONDS = 2.0
 
 
 @dataclass(frozen=True)
@@ -56,6 +59,7 @@ class Stream(Generic[T]):
         decode: Callable[[Any], T],
         items_after_fork: Callable[[str], list[T]],
         callback: Callable[[T], object] | None,
+        starts_with_item: bool,
     ) -> None:
         if callback is not None and (not callable(callback) or inspect.iscoroutinefunction(callback)):
             raise TypeError("callback must be an ordinary function: in a coroutine, use `async for` on the stream")
@@ -64,6 +68,7 @@ class Stream(Generic[T]):
         self._decode = decode
         self._items_after_fork = items_after_fork
         self._callback = callback
+        self._starts_with_item = starts_with_item
         self._readers: dict[Runner, _Reader[T]] = {}
         self._is_closed = False
         lifecycle.add(self)
@@ -127,10 +132,17 @@ class Stream(Generic[T]):
         if self._is_closed:
             self.close()
         elif reader is new_reader and self._callback is not None:
-            start_thread("tidings-callback", functools.partial(self._run_callback, runner, reader, self._callback))
+            has_first_item = self._starts_with_item or bool(first_items)
+            called = Event()
+            run = functools.partial(self._run_callback, runner, reader, self._callback, called)
+            start_thread("tidings-callback", run)
+            # Otherwise a request could find the callback's dictionary still empty, or its cache still stale.
+            if has_first_item:
+                with suppress(TimeoutError):
+                    wait(called.wait(), _FIRST_CALL_SECONDS)
         return reader
 
-    def _run_callback(self, runner: Runner, reader: _Reader[T], callback: Callable[[T], object]) -> None:
+    def _run_callback(self, runner: Runner, reader: _Reader[T], callback: Callable[[T], object], called: Event) -> None:
         thread = threading.current_thread()
         runner.callback_threads.add(thread)
         with suppress(Closed):
@@ -141,13 +153,14 @@ class Stream(Generic[T]):
                 except Exception as error:
                     if not (isinstance(error, Closed) and self._lifecycle.is_closed):
                         logger.exception("the callback %r failed", callback)
+                called.set()
         runner.callback_threads.discard(thread)
 
 
 def watch(
     lifecycle: Lifecycle, prefix: str, callback: Callable[[dict[str, bytes]], object] | None
 ) -> Stream[dict[str, bytes]]:
-    return Stream(lifecycle, lambda node: node.watch(prefix), dict, lambda _: [], callback)
+    return Stream(lifecycle, lambda node: node.watch(prefix), dict, lambda _: [], callback, starts_with_item=True)
 
 
 def subscribe(
@@ -157,5 +170,10 @@ def subscribe(
         node, content = item
         return Message(node, content) if isinstance(content, bytes) else Gap(node, content)
 
-    # A child has missed whatever was published between the fork and the start of its own node.
-    return Stream(lifecycle, lambda node: node.subscribe(topic), decode, lambda name: [Gap(name, None)], callback)
+    def items_after_fork(name: str) -> list[Message | Gap]:
+        # A child has missed whatever was published between the fork and the start of its own node.
+        return [Gap(name, None)]
+
+    return Stream(
+        lifecycle, lambda node: node.subscribe(topic), decode, items_after_fork, callback, starts_with_item=False
+    )

@@ -67,6 +67,8 @@ def start_group(command, **arguments):
     # The tests' own environment has the servers, but must not configure an agent.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("TIDINGS_")}
     environment["PATH"] = f"{Path(sys.executable).parent}:{AGENT.parent}:{os.environ['PATH']}"
+    # All gunicorn masters of a user would share one control socket, which can stall a master for half a minute.
+    environment["GUNICORN_CMD_ARGS"] = "--no-control-socket"
     environment |= arguments.pop("env", {})
     return subprocess.Popen(command, start_new_session=True, env=environment, **arguments)
 

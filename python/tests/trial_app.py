@@ -29,9 +29,8 @@ node.subscribe("ticks", on_item)
 
 def begin():
     """Starts the node and a publisher, and returns the function that closes them."""
-    began_at = time.monotonic()
     keys = {key: int(value) for key, value in node.get_prefix().items()}
-    record("started", node=node.name, began_at=began_at, keys=keys)
+    record("started", node=node.name, keys=keys)
     stop = threading.Event()
 
     def publish():

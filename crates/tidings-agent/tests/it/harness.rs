@@ -11,7 +11,7 @@ use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, WaitId, WaitIdOptions, getrlimit, setrlimit, waitid};
 use serde_json::Value;
 
 use process::{Process, isolated_command};
@@ -256,12 +256,18 @@ impl Agent {
         let pids = agents.iter().map(|agent| agent.process.child.id().to_string());
         let status = Command::new("kill").args(["-s", signal_name]).args(pids).status().expect("kill runs");
         assert!(status.success());
+        // On a busy machine, an agent can still answer a peer after `kill` has returned.
+        for agent in agents.iter().filter(|_| signal_name == "STOP") {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(Pid::from_child(&agent.process.child)), options)
+                .expect("the agent is a child");
+        }
     }
 
     /// Sets the running agent's soft limit on file descriptors, and returns the previous limit.
     #[cfg(target_os = "linux")]
     pub(crate) fn set_open_file_limit(&self, max_files: u64) -> u64 {
-        use rustix::process::{Pid, prlimit};
+        use rustix::process::prlimit;
         let limit = Rlimit { current: Some(max_files), ..getrlimit(Resource::Nofile) };
         let previous_limit = prlimit(Some(Pid::from_child(&self.process.child)), Resource::Nofile, limit);
         previous_limit.expect("the agent runs").current.expect("there is a limit")

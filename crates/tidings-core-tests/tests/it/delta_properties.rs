@@ -2,7 +2,7 @@
 //!
 //! An owner writes, deletes, collects tombstones and restarts at random. Three replicas then receive its
 //! state through deltas that are truncated, delayed or delivered to the wrong replica. Each replica must
-//! always be complete up to its highest version (promise P1 of PROTOCOL.md).
+//! always be complete up to its highest version (rule P1 of docs/protocol/replication.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -155,8 +155,8 @@ fn values_of_written_keys(
     )
 }
 
-/// Asserts promise P1 of PROTOCOL.md: if the newest write of a key is at or below the replica's highest
-/// version, the replica shows exactly that write.
+/// Asserts rule P1 of docs/protocol/replication.md: if the newest write of a key is at or below the replica's
+/// highest version, the replica shows exactly that write.
 fn assert_no_missing_writes(replica: &Replica, history: &OwnerHistory) {
     for (key, newest_write) in newest_owner_writes(replica, history) {
         let visible_value = replica.entry(key.as_str()).and_then(|entry| entry.value.as_ref());

@@ -269,8 +269,8 @@ fn encoded_query(kind: u8) -> Vec<u8> {
     [&[kind, 0, 0, 0, 0, 0, 0, 0, 9, 4], &b"news"[..], &[1], b"?"].concat()
 }
 
-/// Rule A1 of PROTOCOL.md limits what is sent to an address that has not been validated, so that replies
-/// cannot amplify traffic.
+/// Rule A1 of docs/protocol/addresses.md limits what is sent to an address that has not been validated, so
+/// that replies cannot amplify traffic.
 #[test]
 fn unvalidated_address_gets_at_most_ten_short_replies() {
     let mut bob = start_node("bob", Config::new("test"), 0);

@@ -1,4 +1,4 @@
-//! Ensures that only one process uses a node name (rule G4 of PROTOCOL.md).
+//! Ensures that only one process uses a node name (rule G4 of docs/protocol/membership.md).
 //!
 //! Before a starting node takes part in gossip, it asks its seeds who holds its name. If two running
 //! processes turn out to share a name, one of them stops. [`NameConflictDetector`] makes the decisions, and

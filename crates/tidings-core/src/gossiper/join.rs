@@ -1,4 +1,4 @@
-//! Decides when this node has joined its cluster (PROTOCOL.md, "Joining").
+//! Decides when this node has joined its cluster (docs/protocol/incomplete-state.md, "Joining").
 //!
 //! A node has joined once it holds the state of a peer that had already joined, or once it starts a new
 //! cluster as the first node. Until then the node may lack part of the cluster's state, and its ACKs say so.

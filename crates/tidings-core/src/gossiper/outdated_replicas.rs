@@ -1,4 +1,5 @@
-//! Tracks owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
+//! Tracks owners whose updates this node may have missed (docs/protocol/incomplete-state.md, "Outdated
+//! owners").
 //!
 //! An owner can be live while this node's copy of it is stale, for example just after a partition heals or
 //! over a one-way link. This module records such gaps, asks the owners directly, and reports the gaps to

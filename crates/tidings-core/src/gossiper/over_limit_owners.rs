@@ -1,4 +1,5 @@
-//! Tracks owners whose updates exceed this node's limits (PROTOCOL.md, "Rejected owners").
+//! Tracks owners whose updates exceed this node's limits (docs/protocol/incomplete-state.md, "Rejected
+//! owners").
 //!
 //! This node's copy of such an owner stays out of date. This module records the cause for diagnostics, and
 //! follows up on the rejections that peers report in their SYNs.

@@ -1,5 +1,5 @@
-//! Queries: a question to all nodes, whose answers go directly to the requester, as in Serf (PROTOCOL.md,
-//! "Queries").
+//! Queries: a question to all nodes, whose answers go directly to the requester, as in Serf
+//! (docs/protocol/messages.md, "Queries").
 //!
 //! A query is an entry `tidings/query/SLOT` in the requester's own state, so it spreads like any write, and
 //! expires when the requester stops waiting. Each node's reply is a byte stream that is sent in

@@ -1,4 +1,5 @@
-//! Shared keys: a small map that any node may write, and that outlives its writers (PROTOCOL.md, "Shared keys").
+//! Shared keys: a small map that any node may write, and that outlives its writers
+//! (docs/protocol/shared-keys.md).
 //!
 //! Every participant holds the whole map, in which the newest record of each key wins. Three *keepers* publish it
 //! as their own reserved keys, and a writer publishes its record until a keeper has it.

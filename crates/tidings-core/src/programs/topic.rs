@@ -1,4 +1,5 @@
-//! Topics: ordered publish and subscribe on top of each node's replicated state (PROTOCOL.md, "Topics").
+//! Topics: ordered publish and subscribe on top of each node's replicated state (docs/protocol/messages.md,
+//! "Topics").
 //!
 //! A publication is an entry `tidings/msg/SLOT` with a time to live. The same write updates
 //! `tidings/topic/TOPIC`, which never expires and holds the range of sequence numbers used so far, so that a

@@ -1,4 +1,4 @@
-//! Requests: one node asks the owner of a key to change it (PROTOCOL.md, "Change requests").
+//! Requests: one node asks the owner of a key to change it (docs/protocol/change-requests.md).
 //!
 //! Both directions travel by gossip. A request is an entry `tidings/req/SLOT` in the requester's state. Its
 //! outcome is in the entry `tidings/ack/REQUESTER` of the owner's state, which the owner writes in the same

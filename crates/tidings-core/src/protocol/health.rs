@@ -1,4 +1,5 @@
-//! Lets service registrations overtake their owner's other writes (PROTOCOL.md, "Health notices").
+//! Lets service registrations overtake their owner's other writes (docs/protocol/services.md, "Health
+//! notices").
 //!
 //! A replica receives an owner's writes in order, so a withdrawal would wait behind megabytes of values or
 //! messages. A node that lags therefore runs a second, small reconciliation that covers only the *health

@@ -460,7 +460,7 @@ mod tests {
 
     /// A node whose clock was ahead falls back to a lower generation when two peers refuse the current one,
     /// or when one peer refuses it eight times. It does not fall back if some peer has accepted the
-    /// generation (rule G3 in PROTOCOL.md).
+    /// generation (rule G3 in docs/protocol/membership.md).
     #[test]
     fn generation_is_lowered_after_two_refusing_peers_or_eight_refusals() {
         let own_generation = Generation(900);

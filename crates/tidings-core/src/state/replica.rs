@@ -4,7 +4,7 @@
 //! are not kept, so a replica that received a truncated delta need not equal any past state of its owner.
 //! Instead it keeps the **replica's promise**: if a key's newest write is at or below `max_version`, the
 //! replica has exactly that write. [`Replica::build_delta`] and [`Replica::apply`] preserve this even if
-//! deltas are lost, reordered or duplicated (PROTOCOL.md, "Deltas").
+//! deltas are lost, reordered or duplicated (docs/protocol/replication.md, "Deltas").
 
 mod chunks;
 mod entry_store;

@@ -1,4 +1,5 @@
-//! The parts in which a large delta travels if it has to be applied whole (PROTOCOL.md, "Chunks").
+//! The parts in which a large delta travels if it has to be applied whole (docs/protocol/transfers.md,
+//! "Chunks").
 //!
 //! Chunks divide a delta by key, not by version. Two sources can hold the same key at different versions, so
 //! in version order a key could fall between the chunks of one source and those of the next.

@@ -1,4 +1,5 @@
-//! The section with which two nodes resume and pace a large transfer (PROTOCOL.md, "Encoding of transfers").
+//! The section with which two nodes resume and pace a large transfer (docs/protocol/wire-format.md, "Encoding
+//! of transfers").
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,5 @@
-//! The message section that flags newly announced nodes as unreachable ("verdicts" in PROTOCOL.md).
+//! The message section that flags newly announced nodes as unreachable ("verdicts" in
+//! docs/protocol/wire-format.md).
 //!
 //! A node's first delta introduces that node to the receiver, with its name and address. This section lists
 //! the positions of the deltas whose node the sender considers unreachable, in ascending order. A flag in the

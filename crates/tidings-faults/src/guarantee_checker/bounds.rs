@@ -51,7 +51,7 @@ pub(super) const READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + REPAIR_SECS;
 /// The same if every link that the agent can use drops packets.
 pub(super) const LOSSY_READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + LOSSY_REPAIR_SECS;
 /// For how long starting agents wait for an established member that one of them has heard from (rule J4 of
-/// `PROTOCOL.md`).
+/// `docs/protocol/incomplete-state.md`).
 pub(super) const LOST_MEMBER_WAIT_SECS: f64 = 60.0 * GOSSIP_INTERVAL_SECS;
 /// For an agent to accept an owner's updates again once the owner has shrunk (`docs/keys.md`).
 pub(super) const REJECTION_END_SECS: f64 = 30.0;

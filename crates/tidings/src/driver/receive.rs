@@ -117,8 +117,9 @@ impl Driver {
         }
     }
 
-    /// Empties the gossip socket, because this node is too slow for its backlog (rule D9 in PROTOCOL.md). It
-    /// would otherwise spend all its time on requests whose senders have given up, and never catch up.
+    /// Empties the gossip socket, because this node is too slow for its backlog (rule D9 in
+    /// docs/protocol/failure-detection.md). It would otherwise spend all its time on requests whose senders
+    /// have given up, and never catch up.
     fn discard_waiting_datagrams(&mut self, buffer: &mut [u8]) {
         for _ in 0..MAX_DISCARD_BATCH {
             if self.socket.try_recv_from(buffer).is_err() {

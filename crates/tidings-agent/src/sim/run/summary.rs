@@ -266,7 +266,8 @@ fn format_other_nodes_phrase(node_count: usize) -> String {
     }
 }
 
-/// Returns the number of datagrams sent of each message kind, under the names that PROTOCOL.md uses.
+/// Returns the number of datagrams sent of each message kind, under the names that
+/// docs/protocol/wire-format.md uses.
 pub(super) fn datagram_counts_by_kind(traffic: &Traffic) -> [(&'static str, u64); 8] {
     let counts = traffic.counts;
     let gossip_count = counts.syns + counts.acks + counts.ack2s + counts.pushes + counts.rumors + counts.asks;

@@ -1,4 +1,5 @@
-//! Pushes the writes of a busy node straight to all peers of a small cluster (rule M6 in PROTOCOL.md).
+//! Pushes the writes of a busy node straight to all peers of a small cluster (rule M6 in
+//! docs/protocol/rumors.md).
 //!
 //! The writes travel in unrequested ACK2 messages. Every release applies those, and does not count them towards
 //! its limit on requests from one address, beyond which it would drop the writer's probes too.

@@ -1,7 +1,8 @@
 //! The reading side of topics: turns the replicas of publishers into a sequence of messages and gaps.
 //!
 //! A [`TopicReader`] keeps a cursor per publisher. It delivers each publication at most once and in the
-//! publisher's order, and reports a gap wherever publications may be missing (PROTOCOL.md, "Topics").
+//! publisher's order, and reports a gap wherever publications may be missing (docs/protocol/messages.md,
+//! "Topics").
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -71,7 +71,7 @@ impl<'a> DetectionRules<'a> {
     // Heartbeat timing.
 
     /// Returns the phi accrual value for the time since the last contact with the node `id`, or 0 for an
-    /// unknown node. PROTOCOL.md calls this value S.
+    /// unknown node. docs/protocol/failure-detection.md calls this value S.
     pub(crate) fn silence_phi(&self, id: NodeId) -> f64 {
         self.cluster.endpoint(id).map_or(0.0, |endpoint| {
             let history = &endpoint.heartbeat_history;

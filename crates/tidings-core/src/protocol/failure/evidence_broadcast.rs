@@ -1,5 +1,5 @@
 //! Tells the whole cluster at once that a node has failed many probes (strong *evidence* against it), or that
-//! it is alive after all (a *refutation*). See "Evidence broadcasts" in PROTOCOL.md.
+//! it is alive after all (a *refutation*). See "Evidence broadcasts" in docs/protocol/failure-detection.md.
 //!
 //! These broadcasts correspond to SWIM's suspect and alive messages, but do not wait to be piggybacked.
 //! [`poll_evidence_broadcast`](FailureDetection::poll_evidence_broadcast) returns what is due. Rumor messages

@@ -1,5 +1,5 @@
 //! Finds the live nodes that have stopped responding although no verdict has marked them as unreachable (rule D8 in
-//! PROTOCOL.md, "Unresponsive nodes").
+//! docs/protocol/failure-detection.md).
 //!
 //! A verdict needs other nodes to agree. Lookups do not wait for that if this node's own failed probes reach the
 //! same threshold. The module also produces the breakdown of a node's phi for diagnostics.

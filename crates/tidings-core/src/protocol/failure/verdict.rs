@@ -4,7 +4,7 @@
 //! and one from the probes that several nodes sent to it in vain. Reaching the threshold is not enough if the
 //! fault may be local, or if the node has been flapping. All inputs are first gathered in a [`VerdictInput`],
 //! so that the rule can be read and tested by itself. The comments below cite rules D1 to D7 of the section
-//! "When a node is unreachable" in PROTOCOL.md.
+//! "When a node is unreachable" in docs/protocol/failure-detection.md.
 
 use crate::protocol::failure::detection_rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
 use crate::state::event::UnreachableCause;
@@ -26,11 +26,11 @@ pub(crate) enum Verdict {
     /// failures.
     ProbeFailuresTooRecent,
     /// Other nodes report enough failed probes, but this node's own confirmation probe is pending and will
-    /// decide (rule D6 in PROTOCOL.md).
+    /// decide (rule D6 in docs/protocol/failure-detection.md).
     OwnProbePending,
-    /// Other nodes report enough failed probes, but the fault may be theirs (rule D6 in PROTOCOL.md). At most
-    /// half of the suspect's helpers (the nodes that probe it indirectly) report failures. None of this
-    /// node's own probes of the suspect has failed.
+    /// Other nodes report enough failed probes, but the fault may be theirs (rule D6 in
+    /// docs/protocol/failure-detection.md). At most half of the suspect's helpers (the nodes that probe it
+    /// indirectly) report failures. None of this node's own probes of the suspect has failed.
     UnconfirmedReports,
     /// Verdicts are suspended, because this node was just stalled or paused, or is still discovering the
     /// cluster (rule D3, local pauses).
@@ -46,8 +46,8 @@ pub(crate) enum Verdict {
 pub(crate) struct VerdictInput {
     /// The phi at which a node is marked as unreachable.
     pub phi_threshold: f64,
-    /// The phi accrual value for the time since the last contact with the node. PROTOCOL.md calls this value
-    /// S.
+    /// The phi accrual value for the time since the last contact with the node.
+    /// docs/protocol/failure-detection.md calls this value S.
     pub silence_phi: f64,
     /// The time of the last contact with the node.
     pub last_contact_at: Moment,
@@ -84,7 +84,7 @@ pub(crate) struct FailedProbes {
 }
 
 /// The phi computed from the failed probes of a suspected node, in two variants that differ in whose probes
-/// count. PROTOCOL.md calls this value A.
+/// count. docs/protocol/failure-detection.md calls this value A.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ProbePhi {
     /// The phi from the failed probes of all reporting nodes.

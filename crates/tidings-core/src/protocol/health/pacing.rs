@@ -1,4 +1,5 @@
-//! Limits the listings that a node on a full link serves at a time (PROTOCOL.md, "Congested links").
+//! Limits the listings that a node on a full link serves at a time (docs/protocol/transfers.md, "Congested
+//! links").
 //!
 //! If all peers list the same keys over a full link, each loses pages and starts again. A few complete listings
 //! are faster, because their receivers pass them on.

@@ -1,4 +1,5 @@
-//! Notices that a node's link is full, and makes its peers send less (PROTOCOL.md, "Congested links").
+//! Notices that a node's link is full, and makes its peers send less (docs/protocol/transfers.md, "Congested
+//! links").
 //!
 //! Rumors and retries do not slow down by themselves. Once a link's queue is full, they alone can keep it so, and
 //! streams stall. Each peer sees too few round trips to notice that, so the congested node tells them.

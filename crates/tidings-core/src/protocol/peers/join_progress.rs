@@ -1,4 +1,4 @@
-//! Tracks a new node's progress in joining its cluster (PROTOCOL.md, "Joining").
+//! Tracks a new node's progress in joining its cluster (docs/protocol/incomplete-state.md, "Joining").
 //!
 //! A node has *joined* once it has caught up with a peer that has already joined, up to the state that the
 //! peer held when it responded. The first node of a cluster has no such peer, and *founds* the cluster

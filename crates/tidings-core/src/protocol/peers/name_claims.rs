@@ -1,4 +1,5 @@
-//! Notices processes that keep trying to start under the name of a running node (rule G4 in PROTOCOL.md).
+//! Notices processes that keep trying to start under the name of a running node (rule G4 in
+//! docs/protocol/membership.md).
 //!
 //! Such a process gives up each time, and only its own log says so. It takes the name as soon as the running
 //! node stops for a moment, so the nodes that it asks must make it known before then.

@@ -1,5 +1,5 @@
 //! Detects two processes that use the same node name, and decides which one keeps the name (rule G4 in
-//! PROTOCOL.md).
+//! docs/protocol/membership.md).
 //!
 //! Before it starts to gossip, a process asks its seeds which process holds its name, and follows up on any
 //! address that they report. While running, it sends such a name query whenever it sees signs of a duplicate.

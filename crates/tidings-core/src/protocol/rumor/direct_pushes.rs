@@ -1,4 +1,5 @@
-//! The state of a busy writer that pushes its writes straight to all peers (rule M6 in PROTOCOL.md).
+//! The state of a busy writer that pushes its writes straight to all peers (rule M6 in
+//! docs/protocol/rumors.md).
 //!
 //! A pull adapts to a slow link, because the next one waits for the last response. A push does not, and a full
 //! queue on the link would delay probes. Each peer therefore has a window of bytes that it has not confirmed.

@@ -1,5 +1,5 @@
-//! Decides from which peers to fetch state that is too large for datagrams (PROTOCOL.md, "Competing
-//! fetches").
+//! Decides from which peers to fetch state that is too large for datagrams (docs/protocol/transfers.md,
+//! "Competing fetches").
 //!
 //! The [`Scheduler`] is a pure state machine. Its inputs are the time, the [`Demand`] and the progress of its
 //! fetches, and its outputs are [`Action`]s. Each transfer is a [`Race`], in which one fetch leads. A node

@@ -434,7 +434,7 @@ mod tests {
     use super::*;
 
     /// A fetch that brings nothing is not repeated for a growing delay. Several concurrent failures count as
-    /// one (rule T3 in PROTOCOL.md).
+    /// one (rule T3 in docs/protocol/transfers.md).
     #[test]
     fn empty_fetches_back_off_for_ten_then_twenty_seconds() {
         let at_seconds = |seconds: i64| Moment::from_micros(seconds * 1_000_000);

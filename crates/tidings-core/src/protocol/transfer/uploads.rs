@@ -1,4 +1,4 @@
-//! Decides how many peers a node serves at a time (PROTOCOL.md, "Sharing an uplink").
+//! Decides how many peers a node serves at a time (docs/protocol/transfers.md, "Sharing an uplink").
 //!
 //! If twenty peers share a slow uplink, none has the data until all do. It is faster to serve one, from which
 //! the others can fetch. Only fetches that last long enough to report their progress compete for [`Places`],

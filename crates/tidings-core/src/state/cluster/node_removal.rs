@@ -1,8 +1,8 @@
 //! Removes nodes from the cluster, and keeps them removed with death certificates.
 //!
 //! These methods merge received death certificates, detect that a forgotten node has come back, and list
-//! death certificates in digests like ordinary replicas. PROTOCOL.md specifies the behaviour in its rules on
-//! forgetting nodes (X1 to X8).
+//! death certificates in digests like ordinary replicas. docs/protocol/membership.md specifies the behaviour
+//! in its rules on forgetting nodes (X1 to X8).
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! The versions that a new node must reach in order to join (PROTOCOL.md, "Joining").
+//! The versions that a new node must reach in order to join (docs/protocol/incomplete-state.md, "Joining").
 //!
 //! There are two sets of targets, and reaching either is enough. The first stays fixed, because the node
 //! might never reach targets that move with every write. The second follows the latest response, in case the

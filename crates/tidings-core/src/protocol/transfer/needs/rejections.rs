@@ -1,5 +1,5 @@
-//! Tracks the owners whose updates this node rejects because they exceed its limits (PROTOCOL.md, "Rejected
-//! owners").
+//! Tracks the owners whose updates this node rejects because they exceed its limits
+//! (docs/protocol/incomplete-state.md, "Rejected owners").
 //!
 //! The local replicas of these owners are out of date although the owners may be live. The node therefore
 //! reports them to its user and its peers until it has caught up.

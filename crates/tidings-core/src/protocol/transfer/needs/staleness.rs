@@ -1,4 +1,5 @@
-//! Tracks live nodes whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
+//! Tracks live nodes whose updates this node may have missed (docs/protocol/incomplete-state.md, "Outdated
+//! owners").
 //!
 //! Heartbeats are relayed without the keys that go with them, so this node can know that another node is
 //! running and still have an outdated replica of its keys. For example, the replica may list a service

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use cpu_time::ProcessTime;
+use tidings::services::Instance;
 use tidings::{Event, EventKind, MemberState, NodeState};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::{format_count, parse_loss_rate};
@@ -21,7 +22,7 @@ use tidings_daemon::runtime::build_runtime;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, interval, sleep_until, timeout_at};
 
-use crate::demo::cluster::{DemoCluster, ObservedEvent};
+use crate::demo::cluster::{DemoCluster, ObservedEvent, SERVICE_NAME};
 use crate::demo::printer::{DemoPrinter, DemoStep};
 use crate::demo::web_page_state::{ActionRequest, DemoPageState};
 use crate::demo::web_server::DemoWebServer;
@@ -40,7 +41,8 @@ pub(crate) struct DemoArgs {
     #[arg(long, value_name = "NUMBER", default_value_t = 5,
           value_parser = clap::value_parser!(u16).range(2..=1_000))]
     pub(crate) nodes: u16,
-    /// Time limit for the guided walkthrough, in seconds. Values above 30 are treated as 30
+    /// Time limit for the guided walkthrough, in seconds. Values above 30 are treated as 30. In a terminal,
+    /// each step is followed by a pause of a quarter of this time, which does not count towards the limit
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) seconds: u16,
     /// Simulate packet loss by dropping this fraction of datagrams, for example 0.25 or 25% (at most 0.9)
@@ -196,13 +198,18 @@ impl Walkthrough {
             ))?;
         }
         self.run_startup_phase().await?;
+        self.pause_for_reading().await?;
         self.run_write_phase().await?;
+        self.pause_for_reading().await?;
         self.run_crash_phase().await?;
+        self.pause_for_reading().await?;
         self.run_restart_phase().await?;
+        self.pause_for_reading().await?;
         self.run_idle_phase().await?;
+        self.printer.end_phase()?;
         let traffic = self.cluster.total_traffic().await;
-        self.printer.print_conclusion(&format!(
-            "The demo took {:.1} s and sent {} datagrams{} and {} bytes.\n\
+        self.printer.print_text(&format!(
+            "\nThe demo took {:.1} s and sent {} datagrams{} and {} bytes.\n\
              To start your own node, run `tidings agent --name api-1`.",
             started_at.elapsed().as_secs_f64(),
             traffic.sent_datagrams,
@@ -251,10 +258,17 @@ impl Walkthrough {
         .await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
         self.cluster.subscribe_to_events();
-        self.report_step("converged", "converged: all nodes have the same data".to_owned()).await
+        self.report_step("converged", "converged: all nodes have the same data".to_owned()).await?;
+        let nodes = self.wait_for_lookup(true).await?;
+        self.printer.print_text(&format!(
+            "   Nodes announce their instances of the service {SERVICE_NAME}. {seed_name} finds the\n   \
+             live ones in its own memory, without asking a server.\n   \
+             lookup of {SERVICE_NAME}: {nodes}"
+        ))
     }
 
-    /// Writes a key on one node, and waits until all other nodes have received it.
+    /// Writes a key on one node, and waits until all other nodes have received it. The last node then writes
+    /// a shared key.
     async fn run_write_phase(&mut self) -> Result<(), CliError> {
         let writer = self.cluster.node_names()[self.cluster.node_count() / 2].clone();
         self.begin_phase("write", &format!("{writer} sets {GREETING_KEY} = hello.")).await?;
@@ -285,7 +299,9 @@ impl Walkthrough {
             format!("{} nodes have the write", format_count_as_all_or_both(node_count)),
         );
         let theory_note = "log3 n + log2 ln n (Karp et al., 2000)";
-        self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
+        self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await?;
+        let last_node = self.cluster.last_node_name().to_owned();
+        self.write_shared_key(&last_node).await
     }
 
     /// Makes `writer` set a shared key, and waits until another node keeps it.
@@ -304,11 +320,11 @@ impl Walkthrough {
         ))
     }
 
-    /// Kills the last node, waits until all others mark it as unreachable, and checks that the key that the
-    /// killed node wrote is still readable.
+    /// Kills the last node, and waits until all others mark it as unreachable. Its instance must then be gone
+    /// from the lookup, while the keys that it wrote are still readable.
     async fn run_crash_phase(&mut self) -> Result<(), CliError> {
         let victim = self.cluster.last_node_name().to_owned();
-        self.write_shared_key(&victim).await?;
+        let nodes_before = self.wait_for_lookup(true).await?;
         self.begin_phase("kill", &web_actions::kill_announcement(&victim)).await?;
         self.cluster.kill(&victim).await;
         self.page_state.update_from_cluster(&self.cluster);
@@ -340,6 +356,12 @@ impl Walkthrough {
         )
         .await?;
 
+        let nodes_after = self.wait_for_lookup(false).await?;
+        self.printer.print_text(&format!(
+            "   lookup of {SERVICE_NAME}, before: {nodes_before}\n   \
+             lookup of {SERVICE_NAME}, now:    {nodes_after}"
+        ))?;
+
         let address = self.cluster.fake_service_address(&victim);
         let has_service_address =
             |node: &NodeState| has_key_with_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
@@ -352,12 +374,7 @@ impl Walkthrough {
         self.wait_until("the shared key did not reach every node", has_shared_key).await?;
         self.printer.print_text(&format!(
             "   The shared key {SHARED_KEY} has outlived {victim}, and any node can change it."
-        ))?;
-        if self.printer.has_live_table() {
-            // Pause, so that the user has time to see the unreachable node in the table.
-            self.redraw_table_until(Instant::now() + PAUSE_AFTER_CRASH).await?;
-        }
-        Ok(())
+        ))
     }
 
     /// Restarts the killed node as a new incarnation, and waits until the cluster has converged again.
@@ -409,7 +426,9 @@ impl Walkthrough {
             "converged",
             format!("converged: {} checksums are {digest}", format_count_as_all_or_both(other_count + 1)),
         )
-        .await
+        .await?;
+        let nodes = self.wait_for_lookup(true).await?;
+        self.printer.print_text(&format!("   lookup of {SERVICE_NAME}: {nodes}"))
     }
 
     /// Measures the traffic and CPU time of the idle cluster over a few rounds. The phase is skipped if it
@@ -433,9 +452,9 @@ impl Walkthrough {
         let mut countdown_timer = interval(REDRAW_INTERVAL);
         while Instant::now() < ends_at {
             countdown_timer.tick().await;
-            self.printer.draw_countdown(ends_at.saturating_duration_since(Instant::now()))?;
+            self.printer.draw_countdown("measuring for another", ends_at)?;
         }
-        self.printer.draw_countdown(Duration::ZERO)?;
+        self.printer.remove_countdown()?;
         let cpu_time = cpu_time_at_start.elapsed();
         let measurement = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
         let per_node_and_round = |total: f64| total / measurement.rounds / self.cluster.node_count() as f64;
@@ -449,6 +468,42 @@ impl Walkthrough {
         self.printer.print_step(
             DemoStep::new("rested", description).with_measurement(measurement).with_cpu_time(cpu_time),
         )
+    }
+
+    /// Ends the current phase. In a terminal, waits so that the user can read the phase before it scrolls
+    /// away, and extends the deadline by that time.
+    async fn pause_for_reading(&mut self) -> Result<(), CliError> {
+        self.printer.end_phase()?;
+        if !self.printer.has_live_table() {
+            return Ok(());
+        }
+        let pause = self.time_limit / 4;
+        self.deadline += pause;
+        let ends_at = Instant::now() + pause;
+        while Instant::now() < ends_at {
+            self.redraw_timer.tick().await;
+            self.printer.draw_live_table(&self.cluster).await?;
+            self.printer.draw_countdown("next step in", ends_at)?;
+        }
+        self.printer.remove_countdown()
+    }
+
+    /// Looks up the demo's service on the seed until the last node's instance is listed, or until it is not.
+    /// Returns the names of the listed nodes.
+    async fn wait_for_lookup(&self, lists_last_node: bool) -> Result<String, CliError> {
+        let last_node = self.cluster.last_node_name();
+        let is_expected = |instances: &[Instance]| {
+            instances.iter().any(|instance| instance.node.as_str() == last_node) == lists_last_node
+        };
+        let lookup = async {
+            let seed = self.cluster.node(&self.cluster.node_names()[0]).ok_or(tidings::Error::Stopped)?;
+            seed.live_service(SERVICE_NAME).await?.wait_for(is_expected).await
+        };
+        let instances = timeout_at(self.deadline, lookup)
+            .await
+            .map_err(|_| self.timeout_error(&format!("the lookup did not show the state of {last_node}")))?
+            .map_err(|error| node_error_to_cli_error(&error))?;
+        Ok(instances.iter().map(|instance| instance.node.as_str()).collect::<Vec<_>>().join(" "))
     }
 
     /// Prints the heading of a new phase, and restarts the measurement of time and traffic.
@@ -589,10 +644,6 @@ fn format_other_nodes_phrase(count: usize, singular_verb: &str, plural_verb: &st
 /// The upper limit on the duration of the demo's scripted walkthrough, whatever `--seconds` says. A new user
 /// is unlikely to watch for longer.
 const MAX_WALKTHROUGH_DURATION: Duration = Duration::from_secs(30);
-
-/// How long the walkthrough pauses after the crash, so that the user can see the unreachable node in the
-/// table.
-const PAUSE_AFTER_CRASH: Duration = Duration::from_secs(1);
 
 /// The time between redraws of the terminal's table of nodes: short enough to look smooth, and long enough to
 /// take little CPU time from the nodes.

@@ -375,12 +375,14 @@ impl DemoCluster {
 
     fn fake_host(&self, name: &str) -> String {
         let number = self.node_names.iter().position(|other| other == name).map_or(0, |index| index + 1);
-        format!("10.0.0.{number}")
+        format!("10.0.{}.{}", number / 256, number % 256)
     }
 
-    /// Returns whether the node `name` has an instance of the demo's service.
+    /// Returns whether the node `name` has an instance of the demo's service. The last node always has one,
+    /// because the walkthrough shows how its crash changes a lookup.
     pub(super) fn has_service_instance(&self, name: &str) -> bool {
-        self.node_names.iter().take(MAX_SERVICE_INSTANCES).any(|other| other == name)
+        name == self.last_node_name()
+            || self.node_names.iter().take(MAX_SERVICE_INSTANCES - 1).any(|other| other == name)
     }
 
     /// Returns the JSON that registers an instance of the demo's service on the node `name`.

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tidings_api::error::CliError;
 use tidings_cli::output::{self, Column, OutputFormat, colourise_member_state};
+use tokio::time::Instant;
 
 use crate::demo::cluster::{DemoCluster, PhaseMeasurement};
 use crate::demo::web_page_state::DemoPageState;
@@ -97,7 +98,10 @@ pub(super) struct DemoPrinter {
     /// The current phase's traffic so far, as datagrams sent, bytes sent and datagrams lost. `None` until a
     /// step of the phase has been printed.
     phase_traffic: Option<(u64, u64, u64)>,
-    /// The text of the table of nodes, as last drawn at the bottom of the terminal.
+    table_text: String,
+    /// The line below the table of nodes, or an empty string if no countdown is running.
+    countdown_line: String,
+    /// The table of nodes and the countdown, as last drawn at the bottom of the terminal.
     table_on_screen: String,
     /// The steps collected for `-o json`, which prints them as one array at the end.
     buffered_json_steps: Vec<DemoStep>,
@@ -115,6 +119,8 @@ impl DemoPrinter {
             use_colours: output::should_use_colour(),
             phase_count: 0,
             phase_traffic: None,
+            table_text: String::new(),
+            countdown_line: String::new(),
             table_on_screen: String::new(),
             buffered_json_steps: Vec::new(),
             page_state,
@@ -131,22 +137,19 @@ impl DemoPrinter {
         if self.format.is_human_readable() { self.print_above_table(text) } else { Ok(()) }
     }
 
-    /// Prints the last phase's traffic and the closing text. Prints nothing if the output is JSON.
-    pub(super) fn print_conclusion(&mut self, text: &str) -> Result<(), CliError> {
-        let traffic_line = self.take_phase_traffic_line();
-        if self.format.is_human_readable() {
-            self.print_above_table(&format!("{traffic_line}\n{text}"))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Prints the previous phase's traffic, and then `step` as the numbered heading of a new phase.
+    /// Prints `step` as the numbered heading of a new phase.
     pub(super) fn begin_phase(&mut self, step: DemoStep) -> Result<(), CliError> {
         self.phase_count += 1;
         self.page_state.begin_phase(&step.said);
-        let line = format!("{}\n{}. {}", self.take_phase_traffic_line(), self.phase_count, step.said);
+        let line = format!("\n{}. {}", self.phase_count, step.said);
         self.emit_step(step, Some(line))
+    }
+
+    /// Prints the current phase's traffic, if it has any. Prints nothing if the output is JSON.
+    pub(super) fn end_phase(&mut self) -> Result<(), CliError> {
+        let Some((datagrams, bytes, lost)) = self.phase_traffic.take() else { return Ok(()) };
+        let lost_suffix = if lost == 0 { String::new() } else { format!(", {lost} lost") };
+        self.print_text(&format!("   total: {datagrams} datagrams, {bytes} bytes{lost_suffix}"))
     }
 
     /// Prints a step with its elapsed time, and the theoretical expectation if it has one.
@@ -197,27 +200,30 @@ impl DemoPrinter {
         if !self.has_live_table {
             return Ok(());
         }
-        let table_text = render_live_table(cluster, self.use_colours).await;
-        let erase_sequence = self.ansi_erase_table();
-        self.table_on_screen = table_text;
-        output::print_bytes(format!("{erase_sequence}{}", self.table_on_screen).as_bytes())
+        self.table_text = render_live_table(cluster, self.use_colours).await;
+        self.redraw_table()
     }
 
-    /// Shows how much longer the idle cluster will be measured, below the terminal's table of nodes. A
-    /// duration of zero removes the countdown.
-    pub(super) fn draw_countdown(&mut self, remaining: Duration) -> Result<(), CliError> {
+    /// Shows `label` and the time until `ends_at` below the terminal's table of nodes.
+    pub(super) fn draw_countdown(&mut self, label: &str, ends_at: Instant) -> Result<(), CliError> {
+        let remaining = ends_at.saturating_duration_since(Instant::now());
+        self.countdown_line = format!("{label} {:.1} s\n", remaining.as_secs_f64());
+        self.redraw_table()
+    }
+
+    /// Removes the line of [`Self::draw_countdown`] from the terminal.
+    pub(super) fn remove_countdown(&mut self) -> Result<(), CliError> {
+        self.countdown_line.clear();
+        self.redraw_table()
+    }
+
+    /// Replaces the table and the countdown on the screen with their current text.
+    fn redraw_table(&mut self) -> Result<(), CliError> {
         if !self.has_live_table {
             return Ok(());
         }
         let erase_sequence = self.ansi_erase_table();
-        if self.table_on_screen.lines().last().is_some_and(|line| line.starts_with(COUNTDOWN_PREFIX)) {
-            self.table_on_screen.truncate(
-                self.table_on_screen.trim_end().rfind('\n').map_or(0, |newline_index| newline_index + 1),
-            );
-        }
-        if !remaining.is_zero() {
-            let _ = writeln!(self.table_on_screen, "{COUNTDOWN_PREFIX} {:.1} s", remaining.as_secs_f64());
-        }
+        self.table_on_screen = format!("{}{}", self.table_text, self.countdown_line);
         output::print_bytes(format!("{erase_sequence}{}", self.table_on_screen).as_bytes())
     }
 
@@ -244,14 +250,6 @@ impl DemoPrinter {
                 Ok(())
             }
         }
-    }
-
-    /// Returns the line that summarises the current phase's traffic, and clears those totals. Returns an
-    /// empty string if the phase has none.
-    fn take_phase_traffic_line(&mut self) -> String {
-        let Some((datagrams, bytes, lost)) = self.phase_traffic.take() else { return String::new() };
-        let lost_suffix = if lost == 0 { String::new() } else { format!(", {lost} lost") };
-        format!("   total: {datagrams} datagrams, {bytes} bytes{lost_suffix}\n")
     }
 
     /// Prints a line above the table of nodes that stays at the bottom of the terminal.
@@ -322,10 +320,6 @@ async fn render_live_table(cluster: &DemoCluster, use_colours: bool) -> String {
 fn round_to_tenths(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
-
-/// The first words of the countdown that is shown below the terminal's table of nodes while the demo measures
-/// the idle cluster.
-const COUNTDOWN_PREFIX: &str = "measuring for another";
 
 /// The largest number of nodes for which a progress line is printed for every node.
 const MAX_NODES_LISTED_INDIVIDUALLY: usize = 16;

@@ -1,12 +1,13 @@
 //! Tests that `tidings demo` completes its scripted steps without input, and that `--stay` then accepts
 //! actions over HTTP.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::process::Process;
+use crate::harness::process::{Process, isolated_command};
 use crate::harness::wait::poll_until_ok;
 use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run_tidings, tidings_command};
 
@@ -30,6 +31,50 @@ fn demo_ends_with_a_converged_cluster() {
         assert!(output.stdout.contains(expected_text), "{expected_text:?} in {}", output.stdout);
     }
     assert!(!output.stdout.contains('\u{1b}'), "no live table in a pipe");
+}
+
+#[test]
+fn demo_shows_a_lookup_that_follows_the_crash_and_the_restart() {
+    let output = run_tidings(&["demo", "--nodes", "7"]);
+    let lookups: Vec<_> =
+        output.stdout.lines().filter_map(|line| line.strip_prefix("   lookup of web")).collect();
+    let expected = [
+        ": node-1 node-2 node-3 node-4 node-7",
+        ", before: node-1 node-2 node-3 node-4 node-7",
+        ", now:    node-1 node-2 node-3 node-4",
+        ": node-1 node-2 node-3 node-4 node-7",
+    ];
+    assert_eq!(lookups, expected, "{}{}", output.stdout, output.stderr);
+    assert!(!output.stdout.contains("next step in"), "no pauses in a pipe");
+}
+
+#[test]
+#[ignore = "needs util-linux's script"]
+fn demo_pauses_while_each_step_fits_a_small_terminal() {
+    const ROWS: usize = 24;
+    let command = format!("'{}' demo --seconds 20", env!("CARGO_BIN_EXE_tidings"));
+    let demo = Process::spawn_reading(isolated_command("script").args(["-qc", &command, "/dev/null"]));
+    let mut screen = Vec::<String>::new();
+    let mut paused_steps = BTreeSet::new();
+    for line in demo.lines().take_while(|line| !line.contains("You can now inject faults")) {
+        // The demo erases its table by moving the cursor up, and clearing the rest of the screen.
+        let mut parts: Vec<_> = line.split("A\r\u{1b}[J").collect();
+        let text = parts.pop().unwrap();
+        for part in parts {
+            let erased_rows: usize = part.trim_start_matches("\u{1b}[").parse().expect(part);
+            screen.truncate(screen.len() - erased_rows);
+        }
+        screen.push(text.to_owned());
+        if text.starts_with("next step in") {
+            let is_heading = |line: &&String| line.get(1..3) == Some(". ");
+            // The cursor takes the last row.
+            let heading = screen.iter().rev().take(ROWS - 1).find(is_heading);
+            let heading =
+                heading.unwrap_or_else(|| panic!("a step has scrolled away:\n{}", screen.join("\n")));
+            paused_steps.insert(heading[..1].to_owned());
+        }
+    }
+    assert_eq!(Vec::from_iter(paused_steps), ["1", "2", "3", "4"], "{}", screen.join("\n"));
 }
 
 #[test]

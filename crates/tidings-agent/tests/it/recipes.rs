@@ -18,6 +18,11 @@ struct Cluster {
 
 impl Cluster {
     fn start(test_name: &str) -> Self {
+        Self::start_after(test_name, "true")
+    }
+
+    /// Runs `setup` on each machine before its agent starts.
+    fn start_after(test_name: &str, setup: &str) -> Self {
         let mut cluster = Self { machines: SimulatedMachines::new(test_name), commands: Vec::new() };
         for example in parse_examples(&read_page(PAGE)) {
             if example.language == "console" {
@@ -29,6 +34,7 @@ impl Cluster {
                 cluster.install(name.expect("the first comment names the file"), &example.text);
             }
         }
+        cluster.run_everywhere(setup);
         for machine in MACHINE_NAMES {
             cluster.start_agent(machine);
         }
@@ -186,6 +192,28 @@ fn cache_is_invalidated_and_bypassed_without_contact() {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
+fn cache_survives_ten_thousand_invalidations() {
+    const SETUP: &str =
+        "import cache; cache.MAX_AGE = 3600; users = cache.Cache(); keys = list(map(str, range(10_000)))";
+    let count_stale = |database_value: u32| {
+        format!("ask 'sum(users.get(key, lambda key: {database_value}) != {database_value} for key in keys)'")
+    };
+    // No message may expire and make room for another, however slow the machine is.
+    let mut cluster = Cluster::start_after("batch", "export TIDINGS_RETENTION=10m");
+    for machine in MACHINE_NAMES {
+        cluster.start_worker(machine, SETUP);
+        cluster.wait_for_output(machine, "ask users.enabled", "True");
+        cluster.run(machine, &count_stale(1));
+    }
+    assert_eq!(cluster.run("api-2", &count_stale(2)), "10000");
+    assert_eq!(cluster.run("api-1", "ask 'len([users.invalidate(key) for key in keys])'"), "10000");
+    for machine in MACHINE_NAMES {
+        cluster.wait_for_output(machine, &count_stale(2), "0");
+    }
+}
+
+#[test]
 #[ignore = "needs root, jq and nft"]
 fn routed_job_moves_away_from_an_isolated_node() {
     let mut cluster = Cluster::start("route");
@@ -221,4 +249,18 @@ fn leased_job_runs_once_a_day_and_reports_a_missing_owner() {
     assert_eq!(cluster.run_everywhere(&job), "");
     cluster.run("api-3", KILL_AGENT);
     assert_eq!(cluster.run("api-2", &format!("DAY=wednesday {job}")), "api-2");
+}
+
+#[test]
+#[ignore = "needs root and jq"]
+fn different_jobs_each_run_once() {
+    let mut cluster = Cluster::start("jobs");
+    for script in ["./by-route.sh", "./by-lease.sh"] {
+        // The last two differ only in an argument, like two scripts for one interpreter.
+        for (job, output) in [("id -un", "root"), ("echo report", "report"), ("echo backup", "backup")] {
+            assert_eq!(cluster.run_everywhere(&format!("{script} {job}")), output, "{script}");
+        }
+    }
+    let repeated = cluster.run("api-2", "./by-lease.sh echo backup 2>&1");
+    assert!(repeated.starts_with("skipped echo backup, because api-1:"), "{repeated}");
 }

@@ -101,10 +101,8 @@ def free_port():
         return listener.getsockname()[1]
 
 
-def manual_blocks(language):
-    return re.findall(
-        rf"^```{language}\n(.*?)^```", (REPOSITORY / "docs/python.md").read_text(), re.DOTALL | re.MULTILINE
-    )
+def manual_blocks(language, page="docs/python.md"):
+    return re.findall(rf"^```{language}\n(.*?)^```", (REPOSITORY / page).read_text(), re.DOTALL | re.MULTILINE)
 
 
 def write_manual_programs():

@@ -1,4 +1,4 @@
-"""Runs the examples of `docs/python.md`. `test_install.py` covers the installation."""
+"""Runs the Python examples of the README and of `docs/python.md`. `test_install.py` covers the installation."""
 
 import subprocess
 import urllib.request
@@ -41,6 +41,11 @@ def serve(cleanup, marker):
             return None
 
     return request
+
+
+def test_readme():
+    [program] = manual_blocks("python", "README.md")
+    assert subprocess.check_output(["python", "-c", program], text=True, timeout=PATIENCE) == "b'on' True\n"
 
 
 def test_flask_and_the_shell(cleanup, node):

@@ -117,7 +117,9 @@ const PLACEHOLDER_SUBSTITUTIONS: [(&str, &str); 2] = [
 ];
 
 /// The Python examples, as `(text that identifies the example, command that runs it, expected output)`.
-const PYTHON_PROGRAMS: [(&str, &str, &str); 3] = [
+const PYTHON_PROGRAMS: [(&str, &str, &str); 4] = [
+    // The Python package's tests run this example.
+    ("tidings.Node(", "python3 -m py_compile program.py", ""),
     (
         "ttl:15s",
         "python3 program.py >program.log 2>&1 & tidings wait --service web",

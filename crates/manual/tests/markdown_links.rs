@@ -1,4 +1,5 @@
-//! Checks that every relative link in the project's Markdown pages leads to an existing file and heading.
+//! Checks that every relative link in the project's Markdown pages leads to an existing file and heading, and
+//! that the pages and headings that the code cites exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-/// The folders whose Markdown pages are checked, relative to the repository root.
-const CHECKED_FOLDERS: [&str; 5] = [".", "docs", "docs/reference", "bench", "crates/tidings-faults"];
+/// The folders that hold generated files or third-party code.
+const SKIPPED_FOLDERS: [&str; 4] = [".git", ".venv", "node_modules", "target"];
 
 /// The links and anchors of a Markdown page.
 #[derive(Default)]
@@ -69,26 +70,96 @@ fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
+/// Returns the paths of the project's files.
+fn project_files() -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut folders = vec![repository_root()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if !path.is_dir() {
+                files.push(path);
+            } else if !SKIPPED_FOLDERS.iter().any(|name| path.ends_with(name)) {
+                folders.push(path);
+            }
+        }
+    }
+    files
+}
+
+fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Returns the pages of the manual that a source file cites, as links from the repository's root. A heading can
+/// follow the page in quotes, as in `docs/protocol/transfers.md, "Chunks"`.
+fn citations(source: &str) -> Vec<String> {
+    // A citation can continue on a comment's next line.
+    let words: Vec<_> = source.split_whitespace().filter(|word| !["//!", "///"].contains(word)).collect();
+    // Messages escape their quotes.
+    let text = words.join(" ").replace('\\', "");
+    let mut links = Vec::new();
+    for (position, extension) in text.match_indices(".md") {
+        let (before, after) = text.split_at(position + extension.len());
+        let path = before.rsplit(|c: char| !c.is_ascii_alphanumeric() && !"./-".contains(c)).next().unwrap();
+        let path = path.trim_start_matches("../");
+        let is_root_page =
+            ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "PROTOCOL.md"].contains(&path);
+        if !is_root_page && !path.starts_with("docs/") {
+            continue;
+        }
+        let heading = after.strip_prefix(", \"").and_then(|rest| rest.split('"').next());
+        links.push(match heading {
+            Some(heading) => format!("{path}#{}", heading_anchor(heading)),
+            None => path.to_owned(),
+        });
+    }
+    links
+}
+
 #[test]
 fn all_relative_links_resolve() {
     let mut link_count = 0;
     let mut broken_links = Vec::new();
-    for folder in CHECKED_FOLDERS {
-        for entry in fs::read_dir(repository_root().join(folder)).unwrap() {
-            let path = entry.unwrap().path();
-            if path.extension().is_none_or(|extension| extension != "md") {
-                continue;
-            }
-            for link in MarkdownPage::read(&path).links {
-                link_count += 1;
-                if is_link_broken(&path, &link) {
-                    broken_links.push(format!("{folder}/{}: {link}", path.file_name().unwrap().display()));
-                }
+    for path in project_files().iter().filter(|path| is_markdown(path)) {
+        for link in MarkdownPage::read(path).links {
+            link_count += 1;
+            if is_link_broken(path, &link) {
+                broken_links.push(format!("{}: {link}", path.display()));
             }
         }
     }
     assert!(link_count > 200, "only {link_count} links were found");
     assert!(broken_links.is_empty(), "these links are broken:\n{}", broken_links.join("\n"));
+}
+
+#[test]
+fn pages_cited_in_code_and_messages_exist() {
+    let readme = repository_root().join("README.md");
+    let mut citation_count = 0;
+    let mut broken_citations = Vec::new();
+    for path in project_files().iter().filter(|path| !is_markdown(path) && !path.ends_with(file!())) {
+        // Pictures and other binary files cite nothing.
+        let Ok(source) = fs::read_to_string(path) else { continue };
+        for link in citations(&source) {
+            citation_count += 1;
+            if is_link_broken(&readme, &link) {
+                broken_citations.push(format!("{}: {link}", path.display()));
+            }
+        }
+    }
+    assert!(citation_count > 100, "only {citation_count} citations were found");
+    assert!(
+        broken_citations.is_empty(),
+        "these pages or headings are missing:\n{}",
+        broken_citations.join("\n")
+    );
+}
+
+#[test]
+fn citations_include_headings_that_continue_on_the_next_line() {
+    let source = "//! See (docs/a.md, \"Two\n//! words\"), `../PROTOCOL.md` and target/report.md.";
+    assert_eq!(citations(source), ["docs/a.md#two-words", "PROTOCOL.md"]);
 }
 
 #[test]

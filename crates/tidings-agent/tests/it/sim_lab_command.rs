@@ -53,7 +53,7 @@ fn same_rng_seed_gives_the_same_experiment_results() {
 #[test]
 fn lab_prints_a_table_and_writes_html_and_markdown_reports() {
     let dir = tempfile::tempdir().expect("a folder");
-    let args = ["sim", "lab", "spread", "--nodes", "50", "--runs", "100", "--docs", "docs/lab.md"];
+    let args = ["sim", "lab", "spread", "--nodes", "50", "--runs", "100", "--docs", "pages/lab.md"];
     let output: CommandOutput =
         tidings_command().args(args).current_dir(&dir).output().expect("the binary runs").into();
     assert_eq!(output.exit_code, Some(0), "{}{}", output.stdout, output.stderr);
@@ -66,13 +66,13 @@ fn lab_prints_a_table_and_writes_html_and_markdown_reports() {
     let read_file = |path: &str| fs::read_to_string(dir.path().join(path)).expect("it was written");
     assert!(read_file("tidings-lab/spread.html").contains("<svg"));
     assert!(read_file("tidings-lab/spread-2.svg").starts_with("<svg"));
-    let page = read_file("docs/lab.md");
+    let page = read_file("pages/lab.md");
     assert!(
         page.contains("| nodes | push | pull | push-pull |") && page.contains("](lab/spread-1.svg)"),
         "{page}"
     );
     assert!(!page.contains("a crash"), "nothing of what was not measured: {page}");
-    assert!(read_file("docs/lab/spread-1.svg").starts_with("<svg"));
+    assert!(read_file("pages/lab/spread-1.svg").starts_with("<svg"));
 }
 
 #[test]

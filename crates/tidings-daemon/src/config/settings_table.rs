@@ -600,7 +600,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                lack it. `ring+N`, such as ring+1, also sends the full update to N of those nodes. `off` \
                leaves all updates to periodic gossip. The experimental strategies, such as \
                feedback-coin-2x4, send the update to random nodes and are described in \
-               docs/configuration.md",
+               docs/protocol/rumors.md",
         valid_values_hint: "off, ring, ring+N, or (blind|feedback)-(counter|coin)-K with an optional xN, \
                             for example feedback-coin-2x4",
         is_repeatable: false,

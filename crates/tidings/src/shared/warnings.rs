@@ -42,7 +42,7 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
 pub fn default_cluster_warning(cluster: &str) -> Option<&'static str> {
     (cluster == DEFAULT_CLUSTER).then_some(
         "shared keys are used under the default cluster name, so a machine from another such cluster would overwrite \
-         them: set `cluster` to a name such as shop-production, as the manual describes under \"Start a new store\"",
+         them: set `cluster` to a name such as shop-production (see docs/shared-keys.md, \"Start a new store\")",
     )
 }
 

@@ -310,6 +310,12 @@ impl Quota {
         (self.ledger.start + received - given - self.claimed_capacity()).max(0.0)
     }
 
+    /// Returns whether this node has saved up as much capacity as it may, so that its earlier requests no longer
+    /// affect which ones it admits.
+    pub fn is_replenished(&mut self, now: Moment) -> bool {
+        self.bucket.is_full(now)
+    }
+
     /// Returns whether the quota has had no recent requests and has no pending work. While it is idle, call
     /// [`update`](Self::update) only when another node publishes a new [`Ledger`].
     #[must_use]

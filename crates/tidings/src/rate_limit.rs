@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidings_core::Moment;
@@ -79,6 +79,8 @@ struct RateLimitState {
     is_idle: bool,
     /// Whether the background task has yet to calculate this node's share of the limit for the first time.
     needs_initial_share: bool,
+    /// When the limit was created, or last had a request.
+    last_used_at: Moment,
 }
 
 /// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
@@ -87,7 +89,7 @@ pub(crate) struct RateLimitRegistry(Arc<Mutex<RateLimitRegistryState>>);
 
 #[derive(Default)]
 struct RateLimitRegistryState {
-    by_name: BTreeMap<String, Weak<SharedRateLimit>>,
+    by_name: BTreeMap<String, Arc<SharedRateLimit>>,
     /// The signal that wakes the background task that synchronises the limits. `None` until the first limit
     /// spawns that task.
     sync_task_signal: Option<Arc<SyncTaskSignal>>,
@@ -102,6 +104,9 @@ struct SyncTaskSignal {
 
 /// How long an unreachable node's share of a rate limit stays reserved by default.
 const DEFAULT_UNREACHABLE_SHARE_TTL: Duration = Duration::from_secs(60);
+/// How long a limit without handles is kept after its last request, so that a program may ask for it by name in
+/// every request.
+const DROPPED_LIMIT_RETENTION: Duration = Duration::from_secs(3);
 /// The retry delay that rejected requests get once the node has stopped.
 const RETRY_DELAY_AFTER_STOP: Duration = Duration::from_secs(1);
 /// The maximum length of a limit's name, in bytes.
@@ -137,6 +142,7 @@ impl RateLimit {
             unreachable_share_ttl: Some(DEFAULT_UNREACHABLE_SHARE_TTL),
             is_idle: false,
             needs_initial_share: true,
+            last_used_at: task_signal.now(),
         });
         let limit = Self(Arc::new(SharedRateLimit {
             name: name.to_owned(),
@@ -159,6 +165,7 @@ impl RateLimit {
     pub fn try_acquire(&self, permits: u32) -> Result<(), Duration> {
         let now = self.0.sync_task_signal.now();
         let mut state = self.0.lock_state();
+        state.last_used_at = now;
         if std::mem::take(&mut state.is_idle) {
             self.0.sync_task_signal.wake.notify_one();
         }
@@ -217,7 +224,7 @@ impl RateLimit {
     /// limit.
     ///
     /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
-    /// each. A node that is alone in its cluster starts with the whole burst, and so gets another one in each restart.
+    /// each. A node without seeds or known peers starts with the whole burst, and so gets another one in each restart.
     /// Any other node starts with nothing saved up.
     #[must_use]
     pub fn with_burst(self, burst: Duration) -> Self {
@@ -279,13 +286,12 @@ impl SharedRateLimit {
         }
         self.sync_task_signal.wake.notify_one();
     }
-}
 
-impl Drop for SharedRateLimit {
-    /// Wakes the background task that synchronises rate limits, which then releases this node's share of the
-    /// dropped limit to the other nodes.
-    fn drop(&mut self) {
-        self.sync_task_signal.wake.notify_one();
+    /// Returns whether a new limit in place of this one would admit no more than this one.
+    fn can_be_replaced(&self, now: Moment) -> bool {
+        let mut state = self.lock_state();
+        now.since(state.last_used_at) >= DROPPED_LIMIT_RETENTION
+            && state.local_quota.as_mut().is_none_or(|quota| quota.is_replenished(now))
     }
 }
 
@@ -300,14 +306,14 @@ impl RateLimitRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the limits for which a handle still exists.
+    /// Returns the limits that are in use.
     fn active_limits(&self) -> Vec<Arc<SharedRateLimit>> {
-        self.lock().by_name.values().filter_map(Weak::upgrade).collect()
+        self.lock().by_name.values().cloned().collect()
     }
 
     /// Returns the limit called `name`, if it is in use, after setting its rate to `per_second`.
     fn find_and_set_rate(&self, name: &str, per_second: f64) -> Option<RateLimit> {
-        let limit = self.lock().by_name.get(name).and_then(Weak::upgrade)?;
+        let limit = Arc::clone(self.lock().by_name.get(name)?);
         limit.set_rate(per_second);
         Some(RateLimit(limit))
     }
@@ -315,21 +321,22 @@ impl RateLimitRegistry {
     /// Registers `limit` and returns it. If a concurrent caller has registered the same name, returns that
     /// limit instead.
     fn insert_or_get(&self, limit: RateLimit, per_second: f64) -> RateLimit {
-        let mut registry = self.lock();
-        let entry = registry.by_name.entry(limit.0.name.clone()).or_default();
-        let limit = entry.upgrade().map_or(limit, RateLimit);
-        *entry = Arc::downgrade(&limit.0);
-        drop(registry);
+        let limit = RateLimit(Arc::clone(self.lock().by_name.entry(limit.0.name.clone()).or_insert(limit.0)));
         limit.0.set_rate(per_second);
         limit
     }
 
-    /// Removes the limit called `name` if no handle to it remains.
-    fn remove_if_unused(&self, name: &str) {
-        let mut registry = self.lock();
-        if registry.by_name.get(name).is_some_and(|limit| limit.strong_count() == 0) {
-            registry.by_name.remove(name);
-        }
+    /// Removes the limits that have no handle and no recent requests, and returns their names.
+    fn remove_unused(&self, now: Moment) -> Vec<String> {
+        let mut removed = Vec::new();
+        self.lock().by_name.retain(|name, limit| {
+            let is_unused = Arc::strong_count(limit) == 1 && limit.can_be_replaced(now);
+            if is_unused {
+                removed.push(name.clone());
+            }
+            !is_unused
+        });
+        removed
     }
 
     /// Spawns the background task that exchanges `node`'s rate limit shares with other nodes, unless it is

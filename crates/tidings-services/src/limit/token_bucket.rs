@@ -72,6 +72,11 @@ impl TokenBucket {
         (-self.tokens).max(0.0)
     }
 
+    pub(super) fn is_full(&mut self, now: Moment) -> bool {
+        self.refill(now);
+        self.tokens >= self.capacity
+    }
+
     fn refill(&mut self, now: Moment) {
         self.tokens =
             (self.tokens + self.rate * now.since(self.refilled_at).as_secs_f64()).min(self.capacity);

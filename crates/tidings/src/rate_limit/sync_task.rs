@@ -245,14 +245,12 @@ impl RateLimitSyncTask {
     ) -> Result<bool, Error> {
         let mut is_busy = false;
         let mut warnings = Vec::new();
+        for limit_name in limits.remove_unused(now) {
+            self.unpublished_share_ledgers.insert(format!("{}{limit_name}", Ledger::PREFIX), None);
+        }
         let limits_by_name = limits.lock().by_name.clone();
         for (limit_name, limit) in limits_by_name {
             let key = format!("{}{limit_name}", Ledger::PREFIX);
-            let Some(limit) = limit.upgrade() else {
-                limits.remove_if_unused(&limit_name);
-                self.unpublished_share_ledgers.insert(key, None);
-                continue;
-            };
             let peer_share_ledgers: Vec<_> =
                 self.peer_share_ledgers.get(&limit_name).into_iter().flat_map(BTreeMap::values).collect();
             warnings.extend(self.rate_mismatch_warning(&limit_name, &limit));

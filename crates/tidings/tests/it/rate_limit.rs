@@ -109,6 +109,26 @@ async fn node_departure_or_dropped_limit_releases_the_share() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn limit_holds_if_each_request_asks_for_it_by_name() {
+    let node = Node::builder("ann").network(&Network::new()).start().await.unwrap();
+    // The second limit's requests are so rare that it outlives a pause only because it is not replenished yet.
+    for (name, per_second, pause, expected) in [
+        ("frequent", 5.0, Duration::from_millis(100), 53..=56),
+        ("rare", 0.02, Duration::from_secs(5), 9..=11),
+    ] {
+        let mut admitted = 0;
+        for _ in 0..100 {
+            let limit = node.rate_limit(name, per_second).await.unwrap().with_burst(Duration::from_secs(1));
+            admitted += u32::from(limit.try_acquire(1).is_ok());
+            drop(limit);
+            sleep(pause).await;
+        }
+        assert!(expected.contains(&admitted), "{name}: {admitted}");
+    }
+    assert_eq!(node.get("ann", "limit/frequent").await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_limits_fail_and_the_lowest_configured_rate_wins() {
     let [(ann, ann_limit), (bob, bob_limit)] = start_nodes_with_limit::<2>(&Network::new()).await;
     for (name, rate, expected_message) in [

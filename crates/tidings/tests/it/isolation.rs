@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tidings::Node;
-use tidings::services::{Label, LookupState, Registration, Services};
+use tidings::services::{Instance, Label, LookupState, Registration, Services};
 use tidings::testing::{Network, NetworkFaults};
 use tokio::time::sleep;
 
@@ -201,4 +201,20 @@ async fn node_that_wakes_is_cut_off_from_its_first_answer_on() {
     assert_eq!(cluster.observe(15).await, [observation(LookupState::CutOff, 4)]);
     cluster.network.heal();
     assert_eq!(cluster.observe(5).await.last(), Some(&observation(LookupState::Normal, 4)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_service_doubts_other_nodes_before_its_task_has_run_after_a_sleep() {
+    let cluster = Cluster::start(3, 0).await;
+    let mut web = cluster.nodes[0].live_service("web").await.unwrap();
+    let count_live = |instances: &[Instance]| instances.iter().filter(|instance| instance.is_live).count();
+    sleep(Duration::from_secs(14)).await;
+    assert_eq!(count_live(&web.instances()), 3);
+
+    let pause = cluster.nodes[0].pause().await.unwrap();
+    sleep(Duration::from_secs(14)).await;
+    drop(pause);
+    assert_eq!((web.instances().len(), count_live(&web.instances())), (3, 1));
+    assert_eq!(count_live(&web.changed().await.unwrap()), 1);
+    web.wait_for(|instances| count_live(instances) == 3).await.unwrap();
 }

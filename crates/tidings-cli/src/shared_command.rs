@@ -207,6 +207,11 @@ fn export(args: &PrefixArgs) -> Result<(), CliError> {
         let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
         return Err(CliError::new(ExitKind::Failed, format!("the export may lack keys: {reason}"), fix));
     }
+    if list.never_written {
+        let fix =
+            "keep your last export, and start a node that has the keys; a new cluster needs no export yet";
+        return Err(CliError::new(ExitKind::Failed, "there is nothing to export", fix));
+    }
     if let Some(prefix) = args.prefix.as_ref().filter(|prefix| !prefix.is_empty() && list.keys.is_empty()) {
         print_warning(&format!(
             "no shared key begins with the prefix {prefix:?}: to write a file, run `tidings shared export >FILE`"

@@ -132,8 +132,8 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
     {
         let message =
             format!("`cluster` has changed, but its shared keys belong to {}", running.cluster_name);
-        let fix = "restore the old name; to rename the cluster, run `tidings shared export`, stop all agents, start \
-                   them with the new name, and run `tidings shared import`";
+        let fix = "restore the old name; to rename the cluster, run `tidings shared export`, stop all agents, remove \
+                   their `shared-…` directories, start them with the new name, and run `tidings shared import`";
         return refuse(message, fix);
     }
     let size = node.status().await.map_err(|error| node_error_to_cli_error(&error))?.own_state;

@@ -38,7 +38,7 @@ pub(crate) struct SharedStore {
     /// `None` until there is something to load or to save.
     disk: Option<Disk>,
     records: BTreeMap<String, SharedRecord>,
-    /// Whether the directory had a map that could not be loaded.
+    /// Whether the directory had a map that could not be loaded whole.
     has_lost_map: bool,
     /// What the operator should know about the files that were found at startup.
     pub(crate) warnings: Vec<String>,
@@ -101,8 +101,8 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Opens the directory. What is left of a damaged map is as good as an old backup, and is saved again so that
-    /// the damage is reported only once.
+    /// Opens the directory. What is left of a damaged map is not used, because the node would deny the lost keys.
+    /// It is saved again, so the next start uses it like an old backup.
     fn open(&mut self) -> Result<(), Error> {
         let (disk, RecoveredState { saved_state, damage, .. }) = Disk::open(&self.dir, &owner_name(), None)?;
         damage.log();
@@ -111,7 +111,7 @@ impl SharedStore {
         self.records = by_name(to_records(saved_state.unwrap_or_default()));
         if is_damaged {
             self.saved_map = SavedMap::Damaged;
-            self.has_lost_map = self.records.is_empty();
+            self.has_lost_map = true;
             self.warnings.push(format!(
                 "the shared keys in {} were damaged, so writes that no other node has are lost: check the disk, \
                  and then restart this node",

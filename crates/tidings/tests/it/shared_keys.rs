@@ -262,7 +262,7 @@ async fn damaged_map_is_unknown_rather_than_empty() -> Result<(), Error> {
 }
 
 #[tokio::test]
-async fn lost_journal_is_reported_once_and_the_rest_is_loaded() -> Result<(), Error> {
+async fn lost_journal_denies_no_key_until_a_restart_accepts_the_rest() -> Result<(), Error> {
     let dir = TempDir::new().unwrap();
     let node = start_on_disk(&dir, "shop").await?;
     node.shared()?.set("in-slot", "").await?;
@@ -271,11 +271,14 @@ async fn lost_journal_is_reported_once_and_the_rest_is_loaded() -> Result<(), Er
     let journal = map_dir(dir.path()).join("journal");
     fs::remove_file(&journal).unwrap();
     assert!(read_saved_records(&map_dir(dir.path())).is_err() && !journal.exists());
-    for is_reported in [true, false] {
-        let node = start_on_disk(&dir, "shop").await?;
-        assert_eq!(node.shared()?.list("").await?.records[0].name(), "in-slot");
-        assert_eq!(format!("{:?}", node.status().await?).contains("were damaged"), is_reported);
-        node.stop().await;
-    }
+    let node = start_on_disk(&dir, "shop").await?;
+    let read = node.shared()?.get("in-journal").await;
+    assert!(matches!(read, Err(Error::Shared(SharedError::NotReady { .. }))), "{read:?}");
+    assert!(format!("{:?}", node.status().await?).contains("were damaged"));
+    node.stop().await;
+
+    let node = start_on_disk(&dir, "shop").await?;
+    assert_eq!(node.shared()?.list("").await?.records[0].name(), "in-slot");
+    assert!(!format!("{:?}", node.status().await?).contains("were damaged"));
     Ok(())
 }

@@ -125,11 +125,12 @@ fn unclean_paths_neither_deny_nor_delete_keys() {
     }
     assert_eq!(consul_request(&agent, "DELETE", "kv?recurse", &Value::Null).status, 400);
     for key in ["app//db", "app/%2Fdb", "app/./db", "x/../app/db"] {
-        assert_eq!(kv_status(&agent, "GET", key), 301);
+        assert_eq!(["GET", "DELETE"].map(|method| kv_status(&agent, method, key)), [301, 400]);
         assert_eq!(kv_header(&agent, &format!("{key}?index=1"), "location"), "/v1/kv/app/db?index=1");
     }
     assert_eq!(kv_header(&agent, "../..//%5Chost%0A", "location"), "/%5chost%0a");
     assert_eq!(["odd//name", "/app/db"].map(|key| kv_status(&agent, "GET", key)), [200, 200]);
+    assert_eq!(["app//?recurse", "odd//name"].map(|key| kv_status(&agent, "DELETE", key)), [400, 200]);
     assert_eq!(kv_status(&agent, "DELETE", "?recurse"), 200);
     assert_eq!(consul_get(&agent, "kv/?keys"), json!([]));
 }

@@ -11,9 +11,13 @@ use crate::harness::{Agent, reserve_address, tidings_command, wait_for_log};
 #[test]
 fn listing_tells_a_new_store_from_an_emptied_one() {
     let agent = Agent::start("ann", &[]);
-    for command in ["list", "export"] {
+    for (command, exit_code) in [("list", 0), ("export", 1)] {
         let output = agent.run_cli(&["shared", command]);
-        assert!(output.exit_code == Some(0) && output.stderr.contains("new or lost"), "{}", output.stderr);
+        assert!(
+            output.exit_code == Some(exit_code) && output.stderr.contains("new or lost"),
+            "{}",
+            output.stderr
+        );
     }
     let index = agent.get_json("/v1/shared")["index"].clone();
     assert_eq!(agent.get_json(&format!("/v1/shared?index={index}&wait=1ms"))["never_written"], true);
@@ -21,6 +25,7 @@ fn listing_tells_a_new_store_from_an_emptied_one() {
     agent.run_cli_ok(&["shared", "delete", "color"]);
     let listing = agent.get_json("/v1/shared");
     assert_eq!([&listing["keys"], &listing["never_written"]], [&json!([]), &Value::Null]);
+    agent.run_cli_ok(&["shared", "export"]);
 }
 
 #[test]

@@ -119,8 +119,26 @@ impl ConsulApi {
         Ok(response)
     }
 
+    /// Refuses a deletion that matches nothing, although a read of its path is redirected to existing keys.
+    async fn refuse_if_reads_are_redirected(&self, request: &KvRequest) -> Result<(), Problem> {
+        let Some(clean_key) = kv_path::clean_key(&request.key).filter(|key| *key != request.key) else {
+            return Ok(());
+        };
+        let literal = self.app_state.read_shared(&scope_of(request, request.key.clone())).await?;
+        let clean = self.app_state.read_shared(&scope_of(request, clean_key.clone())).await?;
+        if literal.listing.records.is_empty() && !clean.listing.records.is_empty() {
+            let detail = "the path has repeated slashes, `.` or `..`, so nothing was deleted";
+            let fix = format!("check for an empty variable in the path, or delete {clean_key:?}");
+            return Err(Problem::new(ProblemKind::BadRequest, detail, &fix));
+        }
+        Ok(())
+    }
+
     async fn write_kv(&self, request: &KvRequest, value: Option<&[u8]>) -> Result<Response, Problem> {
         let shared = self.app_state.writable_shared()?;
+        if value.is_none() {
+            self.refuse_if_reads_are_redirected(request).await?;
+        }
         let writes = match value {
             Some(value) => vec![shared.set_with_flags(&request.key, value, request.flags).await?],
             None if request.is_recursive => shared.delete_prefix(&request.key).await?,

@@ -58,6 +58,10 @@ pub struct NodeDescription {
     /// releases do not report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_failing: bool,
+    /// Whether the node has a data directory, and so returns with its keys. Releases before 0.1.4 do not report
+    /// this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

@@ -19,8 +19,8 @@
 //!   disk. Its generation then comes from the wall clock and from what other nodes remember about it.
 //!
 //! # Other files
-//! The files `peers` and `members` hold the addresses and the names of other nodes, and are only hints for
-//! the next start. Each is written to a temporary file and then renamed over the old one.
+//! The files `peers`, `members` and `departed` hold the addresses and the names of other nodes, and are only
+//! hints for the next start. Each is written to a temporary file and then renamed over the old one.
 //!
 //! # Compatibility and design
 //! Releases up to Git commit 23e323f have no journal, and write only one slot for most writes. They can read
@@ -60,6 +60,7 @@ pub(crate) use preflight_check::check_data_dir_usable;
 const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
 const PEER_ADDRESSES_FILE: &str = "peers";
 const MEMBER_NAMES_FILE: &str = "members";
+const DEPARTED_NAMES_FILE: &str = "departed";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
 const LOCK_FILE: &str = "lock";
 /// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
@@ -95,12 +96,19 @@ struct NextWritePosition {
 pub(crate) struct RecoveredState {
     /// The saved state, or `None` if neither of the two state files is intact.
     pub(crate) saved_state: Option<SavedState>,
-    /// The saved addresses of other nodes.
-    pub(crate) peer_addresses: Vec<SocketAddr>,
-    /// The saved names of other nodes.
-    pub(crate) member_names: Vec<NodeName>,
+    pub(crate) peers: SavedPeers,
     /// The damage that was found while reading the files.
     pub(crate) damage: DamageReport,
+}
+
+/// The other nodes, as saved in the data directory for the next start.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SavedPeers {
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// The live and unreachable nodes.
+    pub(crate) members: Vec<NodeName>,
+    /// The nodes that have only just left, and so may be restarting together with this node.
+    pub(crate) departed: Vec<NodeName>,
 }
 
 /// The decoded contents of the newest intact slot (one of the two files that hold the full state).
@@ -168,12 +176,13 @@ impl Disk {
         }
         let mut damage = DamageReport::default();
         let saved = disk.recover_state(slot_scan, &mut damage).map_err(data_dir_error)?;
-        let peers = disk.load_peer_addresses(&mut damage).map_err(data_dir_error)?;
-        let members = disk.load_member_names(&mut damage);
+        let peers = SavedPeers {
+            addresses: disk.load_peer_addresses(&mut damage).map_err(data_dir_error)?,
+            members: disk.load_node_names(MEMBER_NAMES_FILE, &mut damage),
+            departed: disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage),
+        };
         disk.create_missing_files().map_err(data_dir_error)?;
-        let recovered =
-            RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage };
-        Ok((disk, recovered))
+        Ok((disk, RecoveredState { saved_state: saved, peers, damage }))
     }
 
     /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
@@ -293,8 +302,20 @@ impl Disk {
         self.write_position.lock().expect("saving does not panic")
     }
 
+    /// Saves all lists of other nodes.
+    pub(crate) fn save_peers(&self, peers: &SavedPeers) -> io::Result<()> {
+        // This list comes first, so that a crash cannot leave a departed node in neither.
+        if peers.departed.is_empty() {
+            self.files.remove(DEPARTED_NAMES_FILE)?;
+        } else {
+            self.save_node_names(DEPARTED_NAMES_FILE, &peers.departed)?;
+        }
+        self.save_node_names(MEMBER_NAMES_FILE, &peers.members)?;
+        self.save_peer_addresses(&peers.addresses)
+    }
+
     /// Saves the addresses of other nodes.
-    pub(crate) fn save_peer_addresses(&self, peers: &[SocketAddr]) -> io::Result<()> {
+    fn save_peer_addresses(&self, peers: &[SocketAddr]) -> io::Result<()> {
         // A crash may have left a longer temporary file, and `write` does not truncate.
         self.files.remove(NODE_LIST_TEMP_FILE)?;
         self.files.write(
@@ -307,21 +328,21 @@ impl Disk {
     }
 
     /// Saves the names of other nodes.
-    pub(crate) fn save_member_names(&self, names: &[NodeName]) -> io::Result<()> {
+    fn save_node_names(&self, file: &str, names: &[NodeName]) -> io::Result<()> {
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         self.files.remove(NODE_LIST_TEMP_FILE)?;
         self.files.write(NODE_LIST_TEMP_FILE, 0, &file_formats::encode_checksummed_file(text.as_bytes()))?;
-        self.files.rename(NODE_LIST_TEMP_FILE, MEMBER_NAMES_FILE)
+        self.files.rename(NODE_LIST_TEMP_FILE, file)
     }
 
     /// Loads the saved names of other nodes. A damaged file counts as empty, because the names serve only to
     /// report missing nodes in the status.
-    fn load_member_names(&self, damage: &mut DamageReport) -> Vec<NodeName> {
-        let Some(bytes) = self.read_node_list(MEMBER_NAMES_FILE, damage) else { return Vec::new() };
+    fn load_node_names(&self, file: &'static str, damage: &mut DamageReport) -> Vec<NodeName> {
+        let Some(bytes) = self.read_node_list(file, damage) else { return Vec::new() };
         let Some(text) =
             file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
         else {
-            self.on_node_list_read_error(MEMBER_NAMES_FILE, &io::ErrorKind::InvalidData.into(), damage);
+            self.on_node_list_read_error(file, &io::ErrorKind::InvalidData.into(), damage);
             return Vec::new();
         };
         text.lines().filter_map(|name| NodeName::new(name).ok()).collect()

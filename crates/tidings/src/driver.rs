@@ -21,7 +21,7 @@ mod shared_keys;
 mod transmitter;
 mod unresponsive_node_waiters;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,7 +43,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::change_request_handler::{ChangeRequestHandler, DecidedChangeRequest};
 use crate::clock::Clock;
 use crate::cluster_queries::PendingQueries;
-use crate::disk::{DamageReport, Disk};
+use crate::disk::{DamageReport, Disk, SavedPeers};
 use crate::encryption::Encryptor;
 use crate::error::Error;
 use crate::fault_injection::FaultInjector;
@@ -76,9 +76,6 @@ type WriteReplyReceiver = oneshot::Receiver<Result<Revision, Error>>;
 
 /// The sending half of the channel that returns the outcome of a change request to its caller.
 type ChangeRequestReplySender = oneshot::Sender<Result<RequestOutcome, Error>>;
-
-/// The addresses and the names of other nodes, as saved in the data directory for the next start.
-type SavedPeers = (Vec<SocketAddr>, Vec<NodeName>);
 
 /// The state of the task that runs one node: the protocol core, and the sockets, disk and channels around it.
 pub(crate) struct Driver {
@@ -281,9 +278,10 @@ impl Driver {
     /// Sets the other nodes that were known before the restart. They count as seeds, and the status warns about
     /// missing ones. `expects_others` is true if the cluster is known to have other nodes.
     pub(crate) fn with_previous_peers(mut self, peers: SavedPeers, expects_others: bool) -> Self {
-        let (addresses, names) = &peers;
-        self.stats.remembers_peers = !addresses.is_empty() || !names.is_empty();
-        self.stats.missing_previous_members.clone_from(names);
+        self.stats.remembers_peers = !peers.addresses.is_empty() || !peers.members.is_empty();
+        let names: BTreeSet<_> = peers.members.iter().chain(&peers.departed).cloned().collect();
+        self.stats.missing_previous_members = names.into_iter().collect();
+        self.stats.previously_departed = peers.departed.iter().cloned().collect();
         self.stats.expects_other_nodes = expects_others;
         self.saved_peers = peers;
         self

@@ -83,6 +83,10 @@ pub(crate) struct DriverStats {
     /// The nodes that were members before this node restarted, and that it has not heard of since the
     /// restart.
     pub(crate) missing_previous_members: Vec<NodeName>,
+    /// The nodes that had left just before this node restarted. They can be missing, but no start waits for them.
+    pub(crate) previously_departed: BTreeSet<NodeName>,
+    /// The other nodes that have a data directory. A node's own description of that ends when it leaves.
+    pub(crate) nodes_with_disk: BTreeSet<NodeName>,
     /// Whether the data directory listed other nodes at startup, and they have not all been removed since.
     pub(crate) remembers_peers: bool,
     /// Whether the cluster is known to have other nodes. If so, this node does not count as joined merely
@@ -118,6 +122,8 @@ pub(crate) struct DriverStats {
     pub(crate) accepts_plaintext: bool,
     /// The fingerprint of a key that another node claims to use and this node lacks, if any.
     pub(crate) unknown_peer_key_fingerprint: Option<String>,
+    /// When the last datagram arrived that showed a peer with another encryption key, or with none.
+    pub(crate) last_key_mismatch_at: Option<Instant>,
     /// The peers for which this node has already logged that it rejects their gossip updates.
     pub(crate) rejected_update_log: state_transfer_warnings::RejectedUpdateLog,
     pub(crate) full_state_log: state_usage::FullStateLog,
@@ -137,6 +143,10 @@ impl DriverStats {
             self.unknown_peer_key_fingerprint =
                 Some(format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
         }
+    }
+
+    pub(crate) fn had_key_mismatch_within(&self, window: Duration) -> bool {
+        self.last_key_mismatch_at.is_some_and(|at| at.elapsed() < window)
     }
 
     /// Records `from` as the sender of the latest datagram that was rejected for `reason`.
@@ -498,7 +508,7 @@ impl DriverStateView<'_> {
 
     /// Returns a warning if this node and its peers disagree about encryption: a peer uses a key that this
     /// node lacks, or only one side encrypts.
-    pub(crate) fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
+    fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
         let recent_drop_count = |reason| {
             self.stats
                 .recent_message_drops
@@ -507,6 +517,8 @@ impl DriverStateView<'_> {
         let own_keys = self.stats.key_fingerprints.join(", ");
         // This node may have received the key since the other node reported it.
         let peer_key = self.stats.unknown_peer_key_fingerprint.as_deref();
+        // Only a datagram clears the fingerprint, and a lone node may get none.
+        let peer_key = peer_key.filter(|_| self.stats.had_key_mismatch_within(DROP_WARNING_WINDOW));
         let has_peer_key =
             peer_key.is_some_and(|key| self.stats.key_fingerprints.iter().any(|own_key| own_key == key));
         if recent_drop_count("encrypted") > 0 {

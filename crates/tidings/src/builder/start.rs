@@ -16,7 +16,7 @@ use super::initial_state::{write_initial_keys, write_initial_state};
 use super::starting_node::StartingNode;
 use super::{Builder, bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
-use crate::disk::{Disk, RecoveredState};
+use crate::disk::{Disk, RecoveredState, SavedPeers};
 use crate::doctor::{self, Diagnosis};
 use crate::driver::local_address::LocalAddressState;
 use crate::driver::{Driver, DriverParams};
@@ -125,7 +125,7 @@ impl Builder {
         let mut clock = Clock::for_network(self.network.as_ref());
         let encryption =
             encryption::load_encryptor(self.active_key_source(), &mut config, clock.now().wall).await?;
-        let RecoveredState { saved_state, peer_addresses, member_names, damage } = recovered;
+        let RecoveredState { saved_state, peers, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
@@ -136,7 +136,7 @@ impl Builder {
         let mut core =
             Gossiper::with_extended_config(config, self.extended_config, identity, rng_seed, clock.now())?;
         if self.neighbours.is_empty() {
-            core.handle_remembered_peers(peer_addresses.clone());
+            core.handle_remembered_peers(peers.addresses.clone());
         }
         let contact_points = ContactPoints {
             are_neighbours: !self.neighbours.is_empty(),
@@ -172,7 +172,7 @@ impl Builder {
         let signals = (weak_events, self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir)));
         driver
             .with_damage_report(damage)
-            .with_previous_peers((peer_addresses, member_names), self.expects_other_nodes)
+            .with_previous_peers(peers, self.expects_other_nodes)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
             .with_encryption(encryption, self.encryption == Encryption::Accept, description)
@@ -314,8 +314,7 @@ impl Builder {
             resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
         if !self.remembers_peers {
-            recovered.peer_addresses.clear();
-            recovered.member_names.clear();
+            recovered.peers = SavedPeers::default();
         }
         Ok((Some(disk), recovered))
     }

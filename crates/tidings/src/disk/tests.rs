@@ -47,7 +47,7 @@ fn reopening_recovers_the_saved_state_and_peers() {
     let peers = vec!["10.0.0.7:8434".parse().unwrap(), "[::1]:9".parse().unwrap()];
     {
         let (disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
-        assert!(recovered.saved_state.is_none() && recovered.peer_addresses.is_empty());
+        assert!(recovered.saved_state.is_none() && recovered.peers.addresses.is_empty());
         for saved in states_of_three_incarnations(20_000) {
             disk.save(&saved).unwrap();
         }
@@ -56,7 +56,7 @@ fn reopening_recovers_the_saved_state_and_peers() {
     }
     let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
     assert_eq!(
-        (recovered.saved_state, recovered.peer_addresses),
+        (recovered.saved_state, recovered.peers.addresses),
         (states_of_three_incarnations(0).pop(), peers)
     );
     assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recoverable_damage.is_empty());
@@ -92,7 +92,7 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
         let (mut disk, recovered) = open_fake_disk(&fake_disk);
         // Each entry is the operation count at which a state was acknowledged, and that state.
         let mut acknowledged_states = vec![(first_operation, recovered.saved_state)];
-        let mut acknowledged_peers = vec![(first_operation, recovered.peer_addresses)];
+        let mut acknowledged_peers = vec![(first_operation, recovered.peers.addresses)];
         for (step, saved) in (1..).zip(states_of_three_incarnations(large_value_len)) {
             if acknowledged_states
                 .last()
@@ -131,7 +131,7 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
                     acknowledged_peers[last_peers_index..]
                         .iter()
                         .take(2)
-                        .any(|(_, peers)| *peers == recovered.peer_addresses),
+                        .any(|(_, peers)| *peers == recovered.peers.addresses),
                     "{cut_point}"
                 );
                 power_cut_count += 1;

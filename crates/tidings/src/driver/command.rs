@@ -359,7 +359,9 @@ impl Driver {
             // No node has known this member since the restart, so the list of missing members is its only
             // trace.
             self.stats.missing_previous_members.retain(|missing| missing != name);
-            self.stats.remembers_peers &= !self.stats.missing_previous_members.is_empty();
+            let departed = &self.stats.previously_departed;
+            self.stats.remembers_peers &=
+                self.stats.missing_previous_members.iter().any(|missing| !departed.contains(missing));
             return Ok(RemovedNode {
                 was: None,
                 quiet: Duration::ZERO,

@@ -42,6 +42,7 @@ impl Driver {
         }
         if matches!(event.kind, EventKind::Forgotten { .. }) {
             self.saved_key_fingerprints_by_node.remove(&event.node);
+            self.stats.nodes_with_disk.remove(&event.node);
         }
         self.stats.emitted_event_count += 1;
     }

@@ -190,8 +190,13 @@ impl KeyringManager<'_> {
             if node == *self.core.name() {
                 continue;
             }
-            let NodeDescription { keyring, moved_to, keys, keys_unsaved, .. } =
+            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, .. } =
                 NodeDescription::from_value(&description);
+            if disk {
+                self.stats.nodes_with_disk.insert(node.clone());
+            } else {
+                self.stats.nodes_with_disk.remove(&node);
+            }
             if let Some(address) = moved_to {
                 self.core.handle_address_changed(self.clock.now(), &node, address);
             }

@@ -13,12 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::keyring_manager::publish_own_description;
-use super::{Driver, SavedPeers, WriteReplySender, join_task_if_running, respond};
+use super::{Driver, WriteReplySender, join_task_if_running, respond};
 use crate::clock::Clock;
-use crate::disk::Disk;
+use crate::disk::{Disk, SavedPeers};
 use crate::error::Error;
 use crate::status_builder::DriverStats;
-use tidings_core::{Gossiper, MemberState, PersistMark, SavePayload, SaveRequest, Version};
+use tidings_core::{Gossiper, Member, MemberState, PersistMark, SavePayload, SaveRequest, Version};
 use tokio::task::JoinHandle;
 
 /// How long a save of the node's state may take before it counts as overdue. Writes that need not be durable
@@ -33,6 +33,8 @@ const HUNG_DISK_THRESHOLD: Duration = Duration::from_secs(3);
 const SHUTDOWN_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of peer addresses that are saved for the next start.
 const MAX_SAVED_PEERS: usize = 256;
+/// A node that left at most this long before this node stops may be part of a shutdown of the whole cluster.
+const JOINT_SHUTDOWN_WINDOW: Duration = Duration::from_secs(10 * 60);
 
 /// The most recently started save of the node's state, and the callers that wait for saves to finish.
 #[derive(Debug)]
@@ -304,7 +306,7 @@ impl StateSaver<'_> {
     /// has gone. That decides whether the next start waits for a cluster.
     pub(super) fn save_peers_if_first_or_last(&mut self) {
         let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
-        if (live_count + unreachable_count > 1) == self.saved_peers.0.is_empty() {
+        if (live_count + unreachable_count > 1) == self.saved_peers.addresses.is_empty() {
             self.save_peers();
         }
     }
@@ -319,6 +321,11 @@ impl StateSaver<'_> {
         let mut members: Vec<_> = present.into_iter().map(|member| member.name).collect();
         members.sort_unstable();
         // Members from before the restart stay in the saved list until this node learns what became of them.
+        let mut just_departed: Vec<_> = departed
+            .iter()
+            .filter(|member| self.may_be_restarting(member))
+            .map(|member| member.name.clone())
+            .collect();
         let departed_names = departed.into_iter().map(|member| member.name);
         let gone_names: BTreeSet<_> = departed_names
             .chain(self.core.forgotten_nodes(now).into_iter().map(|forgotten| forgotten.name))
@@ -329,23 +336,36 @@ impl StateSaver<'_> {
         if self.core.knows_all_recent_members() {
             self.stats.missing_previous_members.clear();
         }
-        members.extend(self.stats.missing_previous_members.iter().cloned());
+        for name in &self.stats.missing_previous_members {
+            let list =
+                if self.stats.previously_departed.contains(name) { &mut just_departed } else { &mut members };
+            list.push(name.clone());
+        }
         members.sort_unstable();
-        let peers = (self.core.peer_addresses(MAX_SAVED_PEERS), members);
+        just_departed.sort_unstable();
+        let peers = SavedPeers {
+            addresses: self.core.peer_addresses(MAX_SAVED_PEERS),
+            members,
+            departed: just_departed,
+        };
         // The saved addresses are the only way to find the remembered nodes, so they stay until this node has
         // found its cluster, and are not dropped while a member is missing.
         let is_searching = self.stats.remembers_peers
             && !self.core.has_joined()
             && self.peer_save_waiters.for_next_save.is_empty();
-        let would_lose_members = peers.0.is_empty() && !peers.1.is_empty();
+        let would_lose_members = peers.addresses.is_empty() && !peers.members.is_empty();
         if !is_searching && !would_lose_members && peers != *self.saved_peers {
             let disk = Arc::clone(disk);
-            let save = move || {
-                disk.save_member_names(&peers.1)?;
-                disk.save_peer_addresses(&peers.0).map(|()| peers)
-            };
+            let save = move || disk.save_peers(&peers).map(|()| peers);
             *self.peers_save_task = Some(tokio::task::spawn_blocking(save));
         }
+    }
+
+    /// Returns whether the departed `member` has only just left, and would bring its keys back.
+    fn may_be_restarting(&self, member: &Member) -> bool {
+        let forget_after = self.core.config().effective_forget_after();
+        let absence = forget_after.saturating_sub(member.forgotten_in.unwrap_or_default());
+        absence < JOINT_SHUTDOWN_WINDOW && self.stats.nodes_with_disk.contains(&member.name)
     }
 
     pub(super) fn on_peers_saved(&mut self, result: io::Result<SavedPeers>) {

@@ -157,6 +157,11 @@ impl Driver {
             let envelope = self.codec.decode_envelope(bytes, 0).map_err(|error| error.reason());
             envelope.map(|envelope| Some((envelope, bytes.len())))
         };
+        let is_hint_of_unknown_key = matches!(bytes, [ENCRYPTED_PREFIX_BYTE, 3, ..])
+            && self.stats.unknown_peer_key_fingerprint.is_some();
+        if is_hint_of_unknown_key || matches!(decoded, Err("key" | "plain" | "encrypted")) {
+            self.stats.last_key_mismatch_at = Some(Instant::now());
+        }
         match decoded {
             Ok(Some((envelope, len))) => {
                 let message = &envelope.message;

@@ -36,9 +36,9 @@ impl Node {
         self.inspect_state(|view| view.status_without_digest()).await
     }
 
-    /// Returns whether this node has lately met a node with other encryption keys, or with none. Such a node may belong
-    /// to the same cluster, so check this before you call [`found`](Self::found). The [status](Self::status) has the
-    /// details.
+    /// Returns whether this node has met a node with other encryption keys, or with none, in the last 30 seconds.
+    /// Such a node may belong to the same cluster, so check this before you call [`found`](Self::found). The
+    /// [status](Self::status) has the details.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.
@@ -46,10 +46,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn has_key_mismatch(&self) -> Result<bool, Error> {
-        self.inspect_state(|view| {
-            view.key_mismatch_warning(&view.stats.total_drop_counts(view.core)).is_some()
-        })
-        .await
+        self.inspect_state(|view| view.stats.had_key_mismatch_within(Duration::from_secs(30))).await
     }
 
     /// Adds the application's own `warnings` to the [status](Self::status), so that operators find all

@@ -125,6 +125,24 @@ async fn a_missing_cluster_key_causes_a_status_warning() {
     assert_eq!(ann.status().await.expect("the node is running").live, 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn key_mismatch_ends_on_a_node_that_hears_nothing_more() {
+    let network = Network::new();
+    let start = |name, key| Node::builder(name).network(&network).seeds(["ann"]).encryption_keys(key).start();
+    let ann = start("ann", FIRST_KEY).await.unwrap();
+    let bob = start("bob", SECOND_KEY).await.unwrap();
+    for _ in 0..60 {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert!(ann.has_key_mismatch().await.unwrap() && bob.has_key_mismatch().await.unwrap());
+    }
+    ann.stop().await;
+    tokio::time::sleep(Duration::from_secs(31)).await;
+    assert!(!bob.has_key_mismatch().await.unwrap());
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    let warnings = bob.status().await.unwrap().warnings;
+    assert!(!warnings.iter().any(|warning| warning.contains("their fingerprint")), "{warnings:?}");
+}
+
 #[tokio::test]
 async fn key_file_error_shows_the_path_but_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -168,6 +168,36 @@ async fn remembered_member_is_missing_until_it_is_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_that_left_in_the_same_shutdown_is_missing_but_delays_no_start() {
+    let network = Network::new();
+    let dirs = TempDir::new().unwrap();
+    let on_disk = |name| builder(name, &network).data_dir(dirs.path().join(name));
+    let ann = on_disk("ann").start().await.unwrap();
+    let retired = on_disk("retired").seeds(["ann"]).start().await.unwrap();
+    let diskless = builder("diskless", &network).seeds(["ann"]).start().await.unwrap();
+    let bob = on_disk("bob").seeds(["ann"]).start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    retired.leave().await.unwrap();
+    tokio::time::sleep(11 * MINUTE).await;
+    for node in [&diskless, &bob, &ann] {
+        node.leave().await.unwrap();
+        tokio::time::sleep(MINUTE).await;
+    }
+
+    for _ in 0..2 {
+        let ann = on_disk("ann").start().await.unwrap();
+        assert!(ann.status().await.unwrap().joined);
+        tokio::time::sleep(MINUTE).await;
+        assert_eq!(ann.missing_members().await.unwrap(), [bob.name().clone()]);
+        ann.leave().await.unwrap();
+    }
+    let ann = on_disk("ann").start().await.unwrap();
+    ann.remove("bob").await.unwrap();
+    ann.stop().await;
+    assert!(on_disk("ann").start().await.unwrap().missing_members().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_a_long_running_peer_does_not_know_is_not_missing() {
     let network = Network::new();
     let dir = TempDir::new().unwrap();

@@ -14,7 +14,11 @@ const FULL_STORE_ADVICE: &str = "store fewer and smaller values, and reuse the n
 
 /// Advice that replaces the library's, for each problem whose message contains the given words.
 const ADVICE: [(&str, &str); 9] = [
-    ("encrypt", "pass the same `key` on every host, and give agents a key file with the same content"),
+    (
+        "encrypt",
+        "pass the same `key` on every host, give agents a key file with the same content, and keep \
+        applications at least sixteen ports apart",
+    ),
     (
         "the node name",
         "if this host's data directory was copied from another, stop the program, and delete the file `host` in it",

@@ -6,14 +6,18 @@ use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+use std::{panic, thread};
 
 use pyo3::IntoPyObjectExt as _;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
+use tokio::runtime::Handle;
 
 use crate::process_local::ProcessLocal;
 
-type BoxFuture = Pin<Box<dyn std::future::Future<Output = PyResult<Py<PyAny>>> + Send>>;
+type BoxFuture = Pin<Box<dyn std::future::Future<Output = PyResult<Output>> + Send>>;
+/// Converts a future's result to Python. That is a separate step, because another thread may have polled the future.
+type Output = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 #[pyclass(frozen, module = "tidings._native")]
 pub(crate) struct Future(ProcessLocal<Mutex<State>>);
@@ -33,13 +37,12 @@ struct Wakeup {
 }
 
 impl Future {
-    pub(crate) fn new<T: for<'py> IntoPyObject<'py>>(
+    pub(crate) fn new<T: for<'py> IntoPyObject<'py> + Send + 'static>(
         future: impl std::future::Future<Output = PyResult<T>> + Send + 'static,
     ) -> Self {
         let converted = async {
             let output = future.await?;
-            // Only `poll` runs this, so the thread is attached already.
-            Python::attach(|py| output.into_py_any(py))
+            Ok(Box::new(|py: Python<'_>| output.into_py_any(py)) as Output)
         };
         Self(ProcessLocal::new(Mutex::new(State { future: Some(Box::pin(converted)), wakeup: None })))
     }
@@ -51,20 +54,20 @@ impl Future {
 
 #[pymethods]
 impl Future {
-    fn poll(&self) -> PyResult<Option<(Py<PyAny>,)>> {
+    fn poll(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
         let State { future, wakeup } = &mut *self.lock()?;
         let future = future.as_mut().ok_or_else(|| PyRuntimeError::new_err("the future was cancelled"))?;
         let wakeup = match wakeup {
             Some(wakeup) => wakeup,
-            None => match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(output) => return Ok(Some((output?,))),
+            None => match poll_future(future, Waker::noop()) {
+                Poll::Ready(output) => return Ok(Some((output?(py)?,))),
                 Poll::Pending => wakeup.insert(Arc::new(Wakeup::new()?)),
             },
         };
         // Bytes that remain only cause another poll.
         let _ = (&wakeup.reader).read(&mut [0; 64]);
-        match future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(wakeup)))) {
-            Poll::Ready(output) => Ok(Some((output?,))),
+        match poll_future(future, &Waker::from(Arc::clone(wakeup))) {
+            Poll::Ready(output) => Ok(Some((output?(py)?,))),
             Poll::Pending => Ok(None),
         }
     }
@@ -79,6 +82,16 @@ impl Future {
             *state = State::default();
         }
     }
+}
+
+/// Polls `future`, on another thread if this one has lost the thread-local variables that tokio needs. That happens
+/// in `atexit` handlers under uWSGI, which finalises Python only while the process is exiting.
+fn poll_future(future: &mut BoxFuture, waker: &Waker) -> Poll<PyResult<Output>> {
+    let mut poll = || future.as_mut().poll(&mut Context::from_waker(waker));
+    if !Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+        return poll();
+    }
+    thread::scope(|scope| scope.spawn(poll).join()).unwrap_or_else(|payload| panic::resume_unwind(payload))
 }
 
 impl Wakeup {

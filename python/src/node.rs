@@ -57,7 +57,7 @@ pub(crate) fn start(
 impl Node {
     fn call<T, F>(&self, operation: impl FnOnce(tidings::Node) -> F) -> PyResult<Future>
     where
-        T: for<'py> IntoPyObject<'py>,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
         F: std::future::Future<Output = Result<T, Error>> + Send + 'static,
     {
         let future = operation(self.node.get()?.clone());

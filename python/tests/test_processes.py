@@ -4,7 +4,7 @@ import os
 import signal
 
 import pytest
-from harness import KEY, PATIENCE, free_port, run_script, wait_until
+from harness import KEY, OTHER_KEY, PATIENCE, free_port, run_script, wait_until
 
 from tidings import Gap, Message
 
@@ -113,6 +113,28 @@ def test_exit_with_active_readers_leaves_the_cluster(node):
     assert log == ""
     # A crashed peer would still count as live here.
     assert node.members() == [node.name]
+
+
+def test_multiprocessing_child_delivers_its_last_messages(node):
+    stream = node.start().subscribe("news")
+    run_script("""
+        import multiprocessing
+
+        node = tidings.Node("shop")
+        context = multiprocessing.get_context("fork")
+        child = context.Process(target=lambda: [node.publish("news", letter) for letter in "abc"])
+        child.start()
+        child.join()
+    """)
+    assert [stream.get(PATIENCE).value for _ in range(3)] == [b"a", b"b", b"c"]
+    assert node.members() == [node.name]
+
+
+def test_application_on_a_nearby_port_does_not_block_a_start(new_node):
+    port = free_port()
+    # No other test uses this address, so the second port is free too.
+    new_node("blog", listen=f"127.0.0.7:{port}", key=OTHER_KEY).start()
+    assert new_node("shop", listen=f"127.0.0.7:{port - 10}", key=KEY).get("color") is None
 
 
 def test_close_from_a_callback_and_from_a_signal_handler():

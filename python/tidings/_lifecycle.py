@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 import time
 import weakref
@@ -11,7 +12,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from . import _native
-from ._native import Closed
+from ._native import Closed, Error
 from ._runner import Runner
 from ._settings import Settings
 from ._waiting import wait, wait_async
@@ -68,6 +69,8 @@ class Lifecycle:
             runner = self._runner
             if runner and runner.pid == os.getpid() and (runner.has_joined or runner.failure is None):
                 return runner
+            _check_not_uwsgi_master()
+            _close_with_multiprocessing_child()
             runner = self._runner = Runner(self._settings, self._on_joined)
             _launched.add(self)
         runner.launch()
@@ -123,6 +126,27 @@ class Lifecycle:
 def _start_timeout(runner: Runner, timeout: float | None) -> float:
     # Implicit starts share one deadline, so that requests fail at once while the node stays unready.
     return runner.created_at + START_TIMEOUT - time.monotonic() if timeout is None else timeout
+
+
+def _check_not_uwsgi_master() -> None:
+    # uWSGI forks without taking the GIL, so a worker deadlocks if the node's thread has it just then.
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi and hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid()):
+        raise Error(
+            "the node cannot start before uWSGI has forked its workers: pass --lazy-apps to uWSGI, or do not use the "
+            "node at import time"
+        )
+
+
+def _close_with_multiprocessing_child() -> None:
+    """Closes the nodes when a child of `multiprocessing` ends, because that skips `atexit`."""
+
+    def close_unless_threads_remain() -> None:
+        if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
+            _close_all()
+
+    if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing"].parent_process():
+        util.Finalize(None, close_unless_threads_remain, exitpriority=-100)
 
 
 def _forget_parents_nodes() -> None:

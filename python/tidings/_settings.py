@@ -75,7 +75,13 @@ class Settings:
         """Returns all addresses that the seeds stand for, with the most promising ones first."""
         # Without any seed, the library would found a cluster before other hosts can contact this one.
         seeds = self.seeds or ([self.listen] if self.listen else [])
-        addresses = (Address(host, port + offset) for offset in range(PORTS_PER_SEED) for host, port in seeds)
+        # This host's processes find each other through the directory, and its other ports may be another application's.
+        addresses = (
+            Address(seed.host, seed.port + offset)
+            for offset in range(PORTS_PER_SEED)
+            for seed in seeds
+            if offset == 0 or seed != self.listen
+        )
         return [str(address) for address in addresses if address.port <= _MAX_PORT]
 
 

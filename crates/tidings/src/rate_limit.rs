@@ -106,7 +106,7 @@ struct SyncTaskSignal {
 const DEFAULT_UNREACHABLE_SHARE_TTL: Duration = Duration::from_secs(60);
 /// How long a limit without handles is kept after its last request, so that a program may ask for it by name in
 /// every request.
-const DROPPED_LIMIT_RETENTION: Duration = Duration::from_secs(3);
+const DROPPED_LIMIT_RETENTION: Duration = Duration::from_secs(60);
 /// The retry delay that rejected requests get once the node has stopped.
 const RETRY_DELAY_AFTER_STOP: Duration = Duration::from_secs(1);
 /// The maximum length of a limit's name, in bytes.
@@ -248,7 +248,8 @@ impl RateLimit {
     /// Reserves the share of an unreachable node until that node returns or is [removed](Node::remove).
     ///
     /// A network partition then never admits more than the limit, but the share of a crashed node stays
-    /// unused.
+    /// unused. The limit must exist before the partition, so keep its handle: if both sides create it only
+    /// afterwards, each takes the whole rate.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;

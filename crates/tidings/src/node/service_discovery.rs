@@ -344,8 +344,8 @@ impl Node {
     /// Calling this again with the same name returns the same limit, and updates its rate. If nodes disagree
     /// on the rate, the lowest applies to all, and their [status](Self::status) has a warning.
     ///
-    /// Keep the handle if you can. Without one, the node gives up its share a few seconds after the last request, or
-    /// once it has saved up its burst again.
+    /// Keep the handle if you can. Without one, the limit ends once it has had no request for a minute and
+    /// has saved up its burst again. The next call then creates a new limit, which has saved up nothing.
     ///
     /// # Examples
     /// ```

@@ -105,6 +105,7 @@ async fn node_departure_or_dropped_limit_releases_the_share() {
     count_admitted_requests(&remaining, [1_000], 5).await;
     let ([admitted], _) = count_admitted_requests(&remaining, [1_000], 5).await;
     assert!((1_950..2_050).contains(&admitted), "{admitted} of 2000");
+    sleep(Duration::from_secs(60)).await;
     assert_eq!(cid.get("node-2", "limit/api").await.unwrap(), None);
 }
 
@@ -112,12 +113,13 @@ async fn node_departure_or_dropped_limit_releases_the_share() {
 async fn limit_holds_if_each_request_asks_for_it_by_name() {
     let node = Node::builder("ann").network(&Network::new()).start().await.unwrap();
     // The second limit's requests are so rare that it outlives a pause only because it is not replenished yet.
-    for (name, per_second, pause, expected) in [
-        ("frequent", 5.0, Duration::from_millis(100), 53..=56),
-        ("rare", 0.02, Duration::from_secs(5), 9..=11),
-    ] {
+    let cases = [
+        ("frequent", 5.0, 100, Duration::from_millis(100), 53..=56),
+        ("rare", 0.005, 7, Duration::from_secs(70), 3..=3),
+    ];
+    for (name, per_second, request_count, pause, expected) in cases {
         let mut admitted = 0;
-        for _ in 0..100 {
+        for _ in 0..request_count {
             let limit = node.rate_limit(name, per_second).await.unwrap().with_burst(Duration::from_secs(1));
             admitted += u32::from(limit.try_acquire(1).is_ok());
             drop(limit);
@@ -126,6 +128,21 @@ async fn limit_holds_if_each_request_asks_for_it_by_name() {
         assert!(expected.contains(&admitted), "{name}: {admitted}");
     }
     assert_eq!(node.get("ann", "limit/frequent").await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_without_a_handle_keeps_its_burst_between_requests() {
+    let nodes = start_nodes_with_limit::<2>(&Network::new()).await.map(|(node, _)| node);
+    let limit = async || {
+        nodes[1].rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap().with_burst(Duration::from_secs(1))
+    };
+    limit().await;
+    for _ in 0..3 {
+        sleep(Duration::from_secs(20)).await;
+        for _ in 0..6 {
+            assert_eq!(limit().await.try_acquire(1), Ok(()));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

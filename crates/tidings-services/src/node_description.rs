@@ -58,8 +58,8 @@ pub struct NodeDescription {
     /// releases do not report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_failing: bool,
-    /// Whether the node has a data directory, and so returns with its keys. Releases before 0.1.4 do not report
-    /// this.
+    /// Whether the node saves its keys and its peers, so that it can be expected back after a shutdown.
+    /// Releases before 0.1.4 do not report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk: bool,
 }

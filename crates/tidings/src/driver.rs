@@ -282,6 +282,7 @@ impl Driver {
         let names: BTreeSet<_> = peers.members.iter().chain(&peers.departed).cloned().collect();
         self.stats.missing_previous_members = names.into_iter().collect();
         self.stats.previously_departed = peers.departed.iter().cloned().collect();
+        self.stats.nodes_with_disk.clone_from(&self.stats.previously_departed);
         self.stats.expects_other_nodes = expects_others;
         self.saved_peers = peers;
         self
@@ -516,6 +517,7 @@ impl Driver {
                 NetworkAction::Close { stream } => self.streams.close(stream),
             }
         }
+        self.shared_keys.merge_remains_if_ready(&mut self.core, &mut self.clock);
         self.shared_keys.flush(&mut self.core);
         self.stats.shared_warnings.sample(&self.core);
         self.start_port_checks();

@@ -20,8 +20,8 @@ use crate::snapshot_reader::SnapshotReader;
 ///
 /// Any thread can read the list without `await`. Clones track changes independently. If no instance is live,
 /// the list falls back to the [doubtful](Instance::is_doubtful) ones, whose nodes are unreachable or
-/// unresponsive but may still be running. After a sleep of the machine, other nodes' instances are doubtful until
-/// the node has checked them.
+/// unresponsive but may still be running. After a sleep of five seconds or more, other nodes' instances are
+/// doubtful until the node has checked them.
 ///
 /// A `LiveService` does not keep the node running, so keep a [`Node`] as well.
 ///

@@ -85,7 +85,7 @@ pub(crate) struct DriverStats {
     pub(crate) missing_previous_members: Vec<NodeName>,
     /// The nodes that had left just before this node restarted. They can be missing, but no start waits for them.
     pub(crate) previously_departed: BTreeSet<NodeName>,
-    /// The other nodes that have a data directory. A node's own description of that ends when it leaves.
+    /// The other nodes that save their keys and peers. A node's own description of that ends when it leaves.
     pub(crate) nodes_with_disk: BTreeSet<NodeName>,
     /// Whether the data directory listed other nodes at startup, and they have not all been removed since.
     pub(crate) remembers_peers: bool,

@@ -129,7 +129,9 @@ impl AppState {
     }
 
     async fn is_only_participant(&self) -> Result<bool, Error> {
-        Ok(!self.node.shared()?.status().await?.has_peers && self.catalog.state_gaps().await?.is_empty())
+        Ok(!self.node.shared()?.status().await?.has_peers
+            && self.catalog.state_gaps().await?.has_joined
+            && !self.node.may_miss_running_member().await?)
     }
 
     /// Waits for `event` as a blocking query, and returns whether it came within `wait`.

@@ -52,7 +52,7 @@ impl Builder {
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(dir.into());
-        self.node_description.disk = true;
+        self.node_description.disk = self.remembers_peers;
         self
     }
 
@@ -61,6 +61,7 @@ impl Builder {
     #[must_use]
     pub fn remember_peers(mut self, is_enabled: bool) -> Self {
         self.remembers_peers = is_enabled;
+        self.node_description.disk = is_enabled && self.data_dir.is_some();
         self
     }
 

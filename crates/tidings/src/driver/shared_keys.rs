@@ -8,6 +8,8 @@ use tidings_core::{Gossiper, Time};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::clock::Clock;
+use crate::shared::SharedRecord;
 use crate::shared::link::SharedLink;
 use crate::shared::reader::SharedSnapshot;
 use crate::shared::store::{SavedMap, SharedStore};
@@ -23,6 +25,8 @@ pub(super) struct SharedKeysIo {
     store: Option<SharedStore>,
     pub(super) save_task: Option<JoinHandle<SaveResult>>,
     has_last_save_failed: bool,
+    /// The intact records of a damaged map, until a peer has supplied the rest.
+    damaged_map_remains: Vec<SharedRecord>,
     changes: watch::Sender<()>,
     snapshots: watch::Sender<SharedSnapshot>,
     watchers: Arc<SharedWatchers>,
@@ -43,6 +47,7 @@ impl SharedKeysIo {
         let saved = store.as_ref().map_or(Some(Vec::new()), SharedStore::loaded_records);
         core.enable_shared_keys(now, saved);
         if let Some(store) = &store {
+            self.damaged_map_remains = store.remains();
             for warning in &store.warnings {
                 tracing::warn!("{warning}");
             }
@@ -55,6 +60,13 @@ impl SharedKeysIo {
             snapshots: self.snapshots.subscribe(),
             watchers: Arc::downgrade(&self.watchers),
             saved_map: self.store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map),
+        }
+    }
+
+    /// Adds what is left of a damaged map once the node is ready, because its peers' copies may be older.
+    pub(super) fn merge_remains_if_ready(&mut self, core: &mut Gossiper, clock: &mut Clock) {
+        if !self.damaged_map_remains.is_empty() && core.check_shared_ready().is_ok() {
+            core.merge_saved_shared(clock.now(), &std::mem::take(&mut self.damaged_map_remains));
         }
     }
 

@@ -77,6 +77,11 @@ impl SharedStore {
         (!self.has_lost_map).then(|| self.records.values().cloned().collect())
     }
 
+    /// Returns the intact records of a damaged map, and nothing for any other map.
+    pub(crate) fn remains(&self) -> Vec<SharedRecord> {
+        if self.has_lost_map { self.records.values().cloned().collect() } else { Vec::new() }
+    }
+
     /// Adds `records` to the saved map. The cost does not depend on the size of the map, unless the journal is full.
     pub(crate) fn save(&mut self, mut records: Vec<SharedRecord>) -> io::Result<()> {
         // Records that appeared only now would stay hidden from the node.
@@ -101,8 +106,8 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Opens the directory. What is left of a damaged map is not used, because the node would deny the lost keys.
-    /// It is saved again, so the next start uses it like an old backup.
+    /// Opens the directory. What is left of a damaged map is not used alone, because the node would deny the
+    /// lost keys. It is saved again, so the next start uses it like an old backup.
     fn open(&mut self) -> Result<(), Error> {
         let (disk, RecoveredState { saved_state, damage, .. }) = Disk::open(&self.dir, &owner_name(), None)?;
         damage.log();

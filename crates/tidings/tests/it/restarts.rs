@@ -175,11 +175,12 @@ async fn member_that_left_in_the_same_shutdown_is_missing_but_delays_no_start() 
     let ann = on_disk("ann").start().await.unwrap();
     let retired = on_disk("retired").seeds(["ann"]).start().await.unwrap();
     let diskless = builder("diskless", &network).seeds(["ann"]).start().await.unwrap();
+    let worker = on_disk("worker").remember_peers(false).seeds(["ann"]).start().await.unwrap();
     let bob = on_disk("bob").seeds(["ann"]).start().await.unwrap();
     tokio::time::sleep(MINUTE).await;
     retired.leave().await.unwrap();
     tokio::time::sleep(11 * MINUTE).await;
-    for node in [&diskless, &bob, &ann] {
+    for node in [&diskless, &worker, &bob, &ann] {
         node.leave().await.unwrap();
         tokio::time::sleep(MINUTE).await;
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidings::shared::{SharedError, read_saved_records};
+use tidings::shared::{SharedError, SharedRecord, read_saved_records};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Node, Value};
 use tokio::time::{Instant, sleep, timeout};
@@ -258,6 +258,33 @@ async fn damaged_map_is_unknown_rather_than_empty() -> Result<(), Error> {
     assert!(matches!(node.shared()?.get("color").await, Err(Error::Shared(SharedError::NotReady { .. }))));
     node.stop().await;
     assert_eq!(start_on_disk(&dir, "shop").await?.shared()?.get("color").await?, None);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn remains_of_a_damaged_map_are_added_to_a_peers_older_copy() -> Result<(), Error> {
+    let dirs = [TempDir::new().unwrap(), TempDir::new().unwrap()];
+    for (dir, name, keys) in
+        [(&dirs[0], "ann", &["only-ann", "in-journal"][..]), (&dirs[1], "bob", &["only-bob"])]
+    {
+        let node = builder(name, &Network::new()).data_dir(dir.path()).start().await?;
+        node.shared()?.ready().await?;
+        for key in keys {
+            node.shared()?.set(key, "").await?;
+        }
+        node.stop().await;
+    }
+    fs::remove_file(map_dir(dirs[0].path()).join("journal")).unwrap();
+
+    let network = Network::new();
+    let bob = builder("bob", &network).data_dir(dirs[1].path()).start().await?;
+    let ann = builder("ann", &network).data_dir(dirs[0].path()).seeds(["bob"]).start().await?;
+    sleep(MINUTE).await;
+    for node in [ann, bob] {
+        let listing = node.shared()?.list("").await?;
+        let names: Vec<_> = listing.records.iter().map(SharedRecord::name).collect();
+        assert_eq!(names, ["only-ann", "only-bob"]);
+    }
     Ok(())
 }
 

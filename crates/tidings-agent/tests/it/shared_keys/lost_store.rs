@@ -84,3 +84,22 @@ fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
     renamed.run_cli_ok(&["shared", "set", "unrelated", "1"]);
     renamed.run_cli(&["shared", "export"]).assert_failed(1, "another name");
 }
+
+#[test]
+fn survivor_does_not_wait_for_a_missing_member_that_had_left() {
+    let dirs = [TempDir::new().unwrap(), TempDir::new().unwrap()];
+    let [ann_flags, bob_flags] = dirs.each_ref().map(|dir| ["--data-dir", dir.path().to_str().unwrap()]);
+    let mut ann = Agent::start("ann", &ann_flags);
+    let mut bob = Agent::start_with_seed("bob", &ann, &bob_flags);
+    bob.run_cli_ok(&["wait", "--shared"]);
+    bob.run_cli_ok(&["shared", "set", "color", "red"]);
+    ann.wait_for_live_members(2);
+    for agent in [&mut bob, &mut ann] {
+        agent.run_cli_ok(&["leave"]);
+        agent.wait_for_exit();
+    }
+
+    let ann = Agent::start("ann", &ann_flags);
+    assert_eq!(ann.get_json("/v1/status")["missing"], json!(["bob"]));
+    ann.run_cli_ok(&["shared", "set", "color", "green"]);
+}

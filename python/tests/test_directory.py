@@ -69,11 +69,13 @@ def test_renamed_host_gets_new_names_and_keeps_the_keys(new_node, monkeypatch):
         assert node.get("color") == b"red"
 
 
-def test_damaged_keys_are_not_taken_for_an_empty_store(new_node, directory):
+@pytest.mark.parametrize("files", ["state-*", "journal"])
+def test_damaged_keys_are_not_taken_for_the_whole_store(new_node, directory, files):
     with new_node() as node:
+        node.set("size", "9")
         node.set("color", "red")
     [saved_keys] = directory.glob("slot-0/shared-*")
-    for file in saved_keys.glob("state-*"):
+    for file in saved_keys.glob(files):
         file.write_text("garbage")
     node = new_node()
     for _ in range(2):

@@ -2,6 +2,7 @@
 
 import os
 import signal
+from pathlib import Path
 
 import pytest
 from harness import KEY, OTHER_KEY, PATIENCE, free_port, run_script, wait_until
@@ -115,14 +116,30 @@ def test_exit_with_active_readers_leaves_the_cluster(node):
     assert node.members() == [node.name]
 
 
-def test_multiprocessing_child_delivers_its_last_messages(node):
+@pytest.mark.parametrize(
+    ("method", "body"),
+    [("fork", "publish()"), ("fork", "executor.submit(publish).result()"), ("spawn", "atexit.register(publish)")],
+)
+def test_multiprocessing_child_delivers_its_last_messages(node, method, body):
     stream = node.start().subscribe("news")
-    run_script("""
-        import multiprocessing
+    Path("job.py").write_text(f"""
+import atexit, concurrent.futures, tidings
 
-        node = tidings.Node("shop")
-        context = multiprocessing.get_context("fork")
-        child = context.Process(target=lambda: [node.publish("news", letter) for letter in "abc"])
+node = tidings.Node("shop")
+executor = concurrent.futures.ThreadPoolExecutor()
+
+def publish():
+    for letter in "abc":
+        node.publish("news", letter)
+
+def run():
+    node.start()
+    {body}
+""")
+    run_script(f"""
+        import job, multiprocessing
+
+        child = multiprocessing.get_context("{method}").Process(target=job.run)
         child.start()
         child.join()
     """)

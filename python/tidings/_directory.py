@@ -6,6 +6,7 @@ It has these files:
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `key` is the generated encryption key.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
+- `slot-N/shared-*/damaged` marks keys that were found damaged, whose remains must not pass for the whole store.
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node.
 """
 
@@ -93,6 +94,13 @@ class Directory:
     def data_dir(self, slot: int) -> Path:
         return self.path / f"slot-{slot}"
 
+    def mark_as_damaged(self, slot: int) -> None:
+        for keys_dir in self.data_dir(slot).glob("shared-*"):
+            (keys_dir / "damaged").touch()
+
+    def damage_mark(self, slot: int) -> Path | None:
+        return next(self.data_dir(slot).glob("shared-*/damaged"), None)
+
     def last_address(self, slot: int) -> str:
         return _read(self.path / f"slot-{slot}.address")
 
@@ -119,7 +127,7 @@ class Directory:
         """
         for slot in itertools.count():
             descriptor = os.open(self.path / f"slot-{slot}.lock", os.O_RDWR | os.O_CREAT, 0o600)
-            if _try_lock(descriptor, fcntl.LOCK_EX):
+            if not self.damage_mark(slot) and _try_lock(descriptor, fcntl.LOCK_EX):
                 break
             os.close(descriptor)
         return slot, descriptor

@@ -139,14 +139,24 @@ def _check_not_uwsgi_master() -> None:
 
 
 def _close_with_multiprocessing_child() -> None:
-    """Closes the nodes when a child of `multiprocessing` ends, because that skips `atexit`."""
+    """Closes the nodes when a forked child of `multiprocessing` ends, because that skips `atexit`."""
 
-    def close_unless_threads_remain() -> None:
-        if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
+    def close_after(threads: list[threading.Thread]) -> None:
+        for thread in threads:
+            thread.join()
+        _close_all()
+
+    def finalize() -> None:
+        # The child waits for its non-daemon threads only after its finalizers, and they may still use the node.
+        current = threading.current_thread()
+        if threads := [thread for thread in threading.enumerate() if not thread.daemon and thread is not current]:
+            threading.Thread(target=close_after, args=(threads,)).start()
+        else:
             _close_all()
 
-    if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing"].parent_process():
-        util.Finalize(None, close_unless_threads_remain, exitpriority=-100)
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing and multiprocessing.parent_process() and multiprocessing.get_start_method(True) != "spawn":
+        multiprocessing.util.Finalize(None, finalize, exitpriority=-100)
 
 
 def _forget_parents_nodes() -> None:

@@ -12,6 +12,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 from . import _native
 from ._directory import Directory, FileLock
@@ -54,6 +55,8 @@ class Member:
                 if node is None or first_seeds.isdisjoint(peers.values()):
                     first_seeds = set(peers.values())
                     node = self._node = self._start_node(peers)
+                    if node.found_damage():
+                        self._directory.mark_as_damaged(self._slot)
                     self._merge_saved_keys(node, peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)
@@ -98,6 +101,9 @@ class Member:
         return [*warnings, reason] if reason else warnings
 
     def _announce(self, node: _native.Node) -> _native.Node:
+        # An intact copy has replaced any damaged keys.
+        if mark := self._directory.damage_mark(self._slot):
+            mark.unlink()
         self._announcement = self._directory.announce(self._slot, node.address, self._pause)
         return node
 
@@ -132,8 +138,12 @@ class Member:
 
     def _merge_saved_keys(self, node: _native.Node, peers: dict[int, str]) -> None:
         """Loads the keys of the slots without a running node, any of which may have the only copy of a write."""
-        data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot not in peers]
-        failures = [wait(node.merge_saved(data_dir)) for data_dir in data_dirs]
+        failures: list[tuple[Path, str] | None] = []
+        for slot in self._directory.slots():
+            if mark := self._directory.damage_mark(slot):
+                failures.append((mark.parent, "they are damaged"))
+            elif slot not in peers:
+                failures.append(wait(node.merge_saved(self._directory.data_dir(slot))))
         self._damage = [
             f"cannot read the saved keys in {path} ({reason}): restore that directory from a backup, or delete it to "
             "go on without them, and then restart"

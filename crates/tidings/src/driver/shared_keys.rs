@@ -4,12 +4,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidings_core::{Gossiper, Time};
+use tidings_core::{Gossiper, SharedRecord, Time};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
-use crate::shared::SharedRecord;
 use crate::shared::link::SharedLink;
 use crate::shared::reader::SharedSnapshot;
 use crate::shared::store::{SavedMap, SharedStore};

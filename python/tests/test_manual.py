@@ -1,6 +1,7 @@
 """Runs the Python examples of the README and of `docs/python.md`. `test_install.py` covers the installation."""
 
 import subprocess
+import sys
 import urllib.request
 
 import pytest
@@ -45,7 +46,7 @@ def serve(cleanup, marker):
 
 def test_readme():
     [program] = manual_blocks("python", "README.md")
-    assert subprocess.check_output(["python", "-c", program], text=True, timeout=PATIENCE) == "b'on' True\n"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=PATIENCE) == "b'on' True\n"
 
 
 def test_flask_and_the_shell(cleanup, node):

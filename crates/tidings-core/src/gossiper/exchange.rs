@@ -180,16 +180,16 @@ impl Gossiper {
         if !syn.sketch.is_empty() {
             self.maintain_sketch();
         }
+        let is_validated = self.address_validator.is_validated(from, now.moment);
         // A peer that relays heartbeats expects heartbeats in return.
         let mut piggyback = if syn.summary == self.cluster.summary() && syn.heads.is_empty() {
-            self.piggyback_for_in_sync_peer(now, sender)
+            self.piggyback_for_in_sync_peer(now, sender, is_validated)
         } else {
             self.liveness_piggyback(now, Some(sender))
         };
         piggyback
             .evidence
             .splice(..0, self.detection_rules(now.moment).evidence_missed_by_peer(&syn.unreachable));
-        let is_validated = self.address_validator.is_validated(from, now.moment);
         let is_trusted_peer = is_validated && self.routes().is_live_at(sender.id, from);
         if is_trusted_peer {
             piggyback.write_quota = self.flow_control.exchange_quotas(syn.share, now.moment);

@@ -43,6 +43,7 @@ macro_rules! regression_tests {
 }
 
 regression_tests! {
+    starved_sleepers_do_not_prolong_an_overload: "starved-sleepers-do-not-prolong-an-overload";
     checker_allows_a_publisher_to_push_a_write_at_once: "checker-allows-a-publisher-to-push-a-write-at-once";
     slow_node_detects_a_crash_despite_late_datagrams: "slow-node-detects-a-crash-despite-late-datagrams";
     new_nodes_that_know_only_each_other_have_not_joined: "new-nodes-that-know-only-each-other-have-not-joined";

@@ -38,6 +38,8 @@ pub(crate) struct DetectorState {
     pub(super) restart_heartbeats: BTreeMap<NodeId, (HeartbeatState, Moment)>,
     /// When this node started, or last woke from sleep.
     pub woke_at: Moment,
+    /// Until when this node relays more heartbeats, because its peers may have slept too.
+    pub extra_heartbeats_until: Moment,
     /// For each peer that may have run while this node slept, the time of its last heartbeat plus that sleep.
     pub may_have_run_until: BTreeMap<NodeId, Moment>,
     /// No node is marked as unreachable before this time.
@@ -83,6 +85,7 @@ impl DetectorState {
             recent_contacts: RecentContacts::new(now),
             restart_heartbeats: BTreeMap::new(),
             woke_at: now,
+            extra_heartbeats_until: now,
             may_have_run_until: BTreeMap::new(),
             verdicts_suspended_until: now,
             expecting_recoveries_until: now,

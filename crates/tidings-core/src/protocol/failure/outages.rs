@@ -56,7 +56,7 @@ impl FailureDetection<'_> {
     /// was proof.
     pub(super) fn on_news(&mut self, id: NodeId, alive_at: Moment) -> bool {
         let Some(outage) = self.rules().outage(id) else { return false };
-        if self.is_proof(outage, alive_at) {
+        if self.is_proof(id, outage, alive_at) {
             self.end_outage(id, alive_at);
             return true;
         }
@@ -79,7 +79,7 @@ impl FailureDetection<'_> {
     }
 
     /// Returns whether a sign of life that claims to be from `alive_at` was produced after the news.
-    fn is_proof(&self, outage: &Outage, alive_at: Moment) -> bool {
+    fn is_proof(&self, id: NodeId, outage: &Outage, alive_at: Moment) -> bool {
         // Another copy of the news looks younger if it has waited longer, most of all under overload.
         // Each round of relaying also hides another transit, so an old sign needs a wider margin.
         let relay_rounds =
@@ -87,8 +87,16 @@ impl FailureDetection<'_> {
         let round_trips = u32::try_from(relay_rounds).unwrap_or(u32::MAX).saturating_add(4);
         let transit_time =
             self.smoothed_rtt.unwrap_or_default().saturating_mul(round_trips).max(MIN_PROBE_SPACING);
-        let margin = self.detector.local_health.scale_delay(transit_time);
-        let stalled_relays_until = outage.unanswered_since + STALLED_RELAY_INTERVALS * self.config.interval;
+        let max_relay_stall = STALLED_RELAY_INTERVALS * self.config.interval;
+        let mut margin = self.detector.local_health.scale_delay(transit_time);
+        // A starved node has often slept too. Without this cap, it would have to probe every one of its peers.
+        let is_only_due_to_sleep = outage.began_at <= self.detector.woke_at
+            && !outage.is_conclusive
+            && self.rules().suspicion(id).is_none();
+        if is_only_due_to_sleep {
+            margin = margin.min(transit_time.max(max_relay_stall));
+        }
+        let stalled_relays_until = outage.unanswered_since + max_relay_stall;
         planted!(RevivesOnOldHeartbeat)
             || outage.news_at.is_some_and(|news_at| alive_at > news_at + margin)
                 && alive_at > stalled_relays_until

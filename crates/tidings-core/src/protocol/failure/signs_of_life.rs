@@ -26,6 +26,9 @@ const MIN_ASSUMED_UNKNOWN_NODES: usize = 32;
 /// The heartbeat from which a node counts as a witness. A short-lived node is gone before it can confirm a failure.
 const MIN_WITNESS_HEARTBEAT: Heartbeat = Heartbeat(3);
 
+/// The number of gossip intervals after a sleep in which this node relays more heartbeats.
+const EXTRA_HEARTBEAT_INTERVALS: u32 = 20;
+
 impl FailureDetection<'_> {
     /// Handles the end of a pause of this process, which delayed a round by `pause_duration` and ended
     /// `time_since_last_call` without any input. After two gossip intervals without input, the peers get as long
@@ -48,6 +51,7 @@ impl FailureDetection<'_> {
     fn on_wake(&mut self, sleep: Duration) {
         let now = self.now.moment;
         self.detector.woke_at = now;
+        self.detector.extra_heartbeats_until = now + EXTRA_HEARTBEAT_INTERVALS * self.config.interval;
         for id in [self.cluster.live_members(), self.cluster.members_in(MemberState::Unreachable)].concat() {
             if let Some(absent_since) = self.detector.absent_since(self.cluster, id)
                 && self.rules().outage(id).is_none_or(|outage| outage.crash.is_none())

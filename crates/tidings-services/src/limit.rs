@@ -115,6 +115,10 @@ pub struct Quota {
     burst: Duration,
     /// Whether this node has held the whole limit from the start, and has had no request.
     is_unused_and_alone: bool,
+    /// The number of nodes that may be using the limit, although their ledgers are unknown.
+    unheard_count: usize,
+    /// The fraction of the limit that is left free for those nodes.
+    reserved_fraction: f64,
     rng: Rng,
 }
 
@@ -245,6 +249,8 @@ impl Quota {
             bucket: TokenBucket::new(now),
             burst: DEFAULT_BURST,
             is_unused_and_alone: is_alone,
+            unheard_count: 0,
+            reserved_fraction: 0.0,
             rng,
         };
         quota.configure_bucket(limit, 1, now);
@@ -272,6 +278,13 @@ impl Quota {
         if self.is_unused_and_alone {
             self.bucket.fill(self.limit * burst.as_secs_f64());
         }
+    }
+
+    /// Leaves an equal share free for each of `unheard_count` out of `cluster_size` nodes, which may be using the
+    /// limit behind a partition. Capacity that a ledger already holds is not affected.
+    pub fn reserve_for_unheard_nodes(&mut self, unheard_count: usize, cluster_size: usize) {
+        self.unheard_count = unheard_count;
+        self.reserved_fraction = count_as_f64(unheard_count) / count_as_f64(cluster_size.max(1));
     }
 
     /// Tries to admit a request that counts as `cost` requests, and records it as demand.
@@ -366,7 +379,7 @@ impl Quota {
             should_publish |= !is_provisional && self.transfer_surplus_capacity(limit, demand, &active_peers);
             should_publish |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
-        self.configure_bucket(limit, 1 + active_peers.len(), now);
+        self.configure_bucket(limit, 1 + active_peers.len() + self.unheard_count, now);
         if !should_publish {
             return None;
         }
@@ -437,6 +450,12 @@ impl Quota {
         ledgers.map(|ledger| ledger.start - given_to_absent(ledger)).sum()
     }
 
+    /// Returns the capacity that is neither held nor reserved. It is negative only if more than `limit` is held.
+    fn free_capacity(&self, limit: f64, active_peers: &[&PeerLedger]) -> f64 {
+        let unheld = limit - self.total_capacity_held(active_peers);
+        unheld - (limit * self.reserved_fraction).min(unheld.max(0.0))
+    }
+
     /// Reduces the recorded free capacity when a new ledger has started with some of it.
     ///
     /// This must happen as soon as the ledger appears. Later, the ledger may include its node's part of the
@@ -445,7 +464,7 @@ impl Quota {
         let Some(mut imbalance) = self.imbalance.take() else { return };
         let ledger_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
         if !ledger_ids.is_subset(&imbalance.counted_ledger_ids) {
-            let free_capacity = limit - self.total_capacity_held(active_peers);
+            let free_capacity = self.free_capacity(limit, active_peers);
             if free_capacity > 0.0 {
                 imbalance.unheld_capacity = imbalance.unheld_capacity.min(free_capacity);
                 imbalance.counted_ledger_ids = ledger_ids;
@@ -459,7 +478,7 @@ impl Quota {
     /// [`Ledger`] changed.
     fn correct_capacity_imbalance(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> bool {
         let total_held = self.total_capacity_held(active_peers);
-        let free_capacity = limit - total_held;
+        let free_capacity = self.free_capacity(limit, active_peers);
         // Just after this node has acquired its part, the rest belongs to nodes that are about to acquire
         // theirs.
         let is_reserved_for_peers = free_capacity > 0.0
@@ -510,7 +529,7 @@ impl Quota {
         // All nodes do this at about the same time. A late node sees less free capacity than there was, so
         // the part is computed from the original amount, and capped at what is still free.
         let mut acquired =
-            (imbalance.unheld_capacity / live_count).min(limit - self.total_capacity_held(active_peers));
+            (imbalance.unheld_capacity / live_count).min(self.free_capacity(limit, active_peers));
         if self.fast_start.is_some() {
             // Leave enough for nodes that started without a provisional share, such as those of earlier
             // releases, because they acquire a whole equal share.

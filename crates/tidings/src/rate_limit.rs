@@ -81,6 +81,8 @@ struct RateLimitState {
     needs_initial_share: bool,
     /// When the limit was created, or last had a request.
     last_used_at: Moment,
+    /// When the limit was created. `None` once every other node has been heard from since then.
+    awaits_contact_since: Option<Moment>,
 }
 
 /// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
@@ -143,6 +145,7 @@ impl RateLimit {
             is_idle: false,
             needs_initial_share: true,
             last_used_at: task_signal.now(),
+            awaits_contact_since: Some(task_signal.now()),
         });
         let limit = Self(Arc::new(SharedRateLimit {
             name: name.to_owned(),
@@ -248,8 +251,8 @@ impl RateLimit {
     /// Reserves the share of an unreachable node until that node returns or is [removed](Node::remove).
     ///
     /// A network partition then never admits more than the limit, but the share of a crashed node stays
-    /// unused. The limit must exist before the partition, so keep its handle: if both sides create it only
-    /// afterwards, each takes the whole rate.
+    /// unused. A new limit also leaves an equal share free for each node that has not been heard from since its
+    /// creation, because that node may have created the same limit behind a partition.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;

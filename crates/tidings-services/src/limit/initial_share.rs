@@ -104,7 +104,7 @@ impl Quota {
         if self.fast_start.is_none() {
             return;
         }
-        let free_capacity = limit - self.total_capacity_held(active_peers);
+        let free_capacity = self.free_capacity(limit, active_peers);
         let share = self.share();
         let Some(startup) = &mut self.fast_start else { return };
         let Some(started_at) = startup.started_at else {

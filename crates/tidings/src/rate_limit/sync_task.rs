@@ -98,6 +98,7 @@ impl RateLimitSyncTask {
         while let Ok(notice) = timeout(Duration::ZERO, self.share_ledger_watch.next()).await {
             self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now());
         }
+        self.reserve_for_unheard_nodes(limits, signal).await?;
         let is_busy = self.update_limits(limits, cluster_size, signal.now()).await?;
         self.publish_share_ledgers().await?;
         self.request_share_confirmation(limits).await?;
@@ -147,6 +148,49 @@ impl RateLimitSyncTask {
             }
         })
         .await
+    }
+
+    /// Makes each strict limit leave capacity for the nodes that have no ledger, and have not been heard from since
+    /// the limit was created. Waiting for a verdict on them would take longer than taking their capacity does.
+    async fn reserve_for_unheard_nodes(
+        &self,
+        limits: &RateLimitRegistry,
+        signal: &SyncTaskSignal,
+    ) -> Result<(), Error> {
+        let mut new_limits = limits.active_limits();
+        new_limits.retain(|limit| {
+            let state = limit.lock_state();
+            state.unreachable_share_ttl.is_none() && state.awaits_contact_since.is_some()
+        });
+        if new_limits.is_empty() || !self.has_joined {
+            return Ok(());
+        }
+        let now = signal.now();
+        let contact_ages = self
+            .upgrade_node()?
+            .inspect_state(|view| {
+                let mut ages = view.core.contact_ages(view.now.moment);
+                ages.retain(|name, _| view.core.member_state(name.id()) != Some(MemberState::Departed));
+                ages
+            })
+            .await?;
+        for limit in new_limits {
+            let mut state = limit.lock_state();
+            let Some(created_at) = state.awaits_contact_since else { continue };
+            let ledgers = self.peer_share_ledgers.get(&limit.name);
+            let unheard_count = contact_ages
+                .iter()
+                .filter(|(_, (age, _))| *age >= now.since(created_at))
+                .filter(|(name, _)| ledgers.is_none_or(|ledgers| !ledgers.contains_key(*name)))
+                .count();
+            if let Some(quota) = &mut state.local_quota {
+                quota.reserve_for_unheard_nodes(unheard_count, contact_ages.len() + 1);
+            }
+            if unheard_count == 0 {
+                state.awaits_contact_since = None;
+            }
+        }
+        Ok(())
     }
 
     /// Starts one query that asks the other nodes to confirm that they have seen the rate limit shares that
@@ -262,6 +306,9 @@ impl RateLimitSyncTask {
             {
                 is_busy = true;
                 continue;
+            }
+            if unreachable_share_ttl.is_some() {
+                quota.reserve_for_unheard_nodes(0, 1);
             }
             match cluster_size {
                 // The limit was created during this step, and has already woken the task for another step.

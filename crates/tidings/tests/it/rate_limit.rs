@@ -94,6 +94,25 @@ async fn limit_holds_during_a_partition_until_reserved_shares_expire() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn strict_limit_holds_if_it_is_created_during_a_partition() {
+    // The first delay ends before any node has noticed the partition.
+    for delay in [Duration::from_millis(100), Duration::from_secs(30)] {
+        let network = Network::new();
+        let mut nodes = start_nodes_with_limit::<4>(&network).await;
+        sleep(Duration::from_secs(10)).await;
+        network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
+        sleep(delay).await;
+        for (node, limit) in &mut nodes[..3] {
+            *limit = node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+        }
+        let (admitted, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 1_000, 0], 20).await;
+        assert!(peak_per_second <= 424, "{peak_per_second} in a second");
+        // Node 2 also takes the part of node 3, which is within reach and does not use the limit.
+        assert!(admitted[2] > 15 * 200, "{admitted:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_departure_or_dropped_limit_releases_the_share() {
     let nodes = start_nodes_with_limit::<3>(&Network::new()).await;
     count_admitted_requests(&nodes, [300, 300, 300], 5).await;

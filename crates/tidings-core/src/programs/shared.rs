@@ -292,6 +292,7 @@ impl Participant {
             has_disk: self.saves.has_disk,
             is_keeper: self.role.is_keeper(),
             is_available: !self.is_leaving && self.is_able(now),
+            has_lost_map: self.readiness.has_lost_map(),
         }
     }
 

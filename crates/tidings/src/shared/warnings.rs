@@ -23,7 +23,7 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
              seeds and run `tidings reload`, and `tidings remove` each that is missing"
         }
         SharedError::NotReady { awaited } if awaited.is_empty() => {
-            "try again later, or start a node that has them; if this node found the only copy damaged, restart it \
+            "try again later, or start a node that has them; if a node found the only copy damaged, restart it \
              to use what is left, and import a backup"
         }
         SharedError::NotReady { .. } => {

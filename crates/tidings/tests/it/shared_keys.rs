@@ -262,6 +262,32 @@ async fn damaged_map_is_unknown_rather_than_empty() -> Result<(), Error> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn empty_peer_of_a_damaged_map_does_not_take_the_cluster_for_new() -> Result<(), Error> {
+    let dir = TempDir::new().unwrap();
+    let network = Network::new();
+    let on_disk = builder("ann", &network).data_dir(dir.path());
+    let ann = on_disk.clone().start().await?;
+    ann.shared()?.ready().await?;
+    ann.shared()?.set("in-slot", "").await?;
+    ann.shared()?.set("in-journal", "").await?;
+    ann.stop().await;
+    fs::remove_file(map_dir(dir.path()).join("journal")).unwrap();
+
+    let ann = on_disk.clone().start().await?;
+    let bob = builder("bob", &network).seeds(["ann"]).start().await?;
+    for _ in 0..300 {
+        let read = bob.shared()?.get("in-journal").await;
+        assert!(matches!(read, Err(Error::Shared(_))), "{read:?}");
+        sleep(Duration::from_millis(100)).await;
+    }
+    ann.stop().await;
+    let _ann = on_disk.rng_seed(1).start().await?;
+    sleep(MINUTE).await;
+    assert!(bob.shared()?.get("in-slot").await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn remains_of_a_damaged_map_are_added_to_a_peers_older_copy() -> Result<(), Error> {
     let dirs = [TempDir::new().unwrap(), TempDir::new().unwrap()];
     for (dir, name, keys) in

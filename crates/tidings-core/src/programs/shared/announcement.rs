@@ -31,6 +31,8 @@ pub(super) struct Header {
     pub is_keeper: bool,
     /// Whether the node is staying, and can save and publish the map.
     pub is_available: bool,
+    /// Whether the node found its saved map damaged, and has no other copy yet.
+    pub has_lost_map: bool,
 }
 
 /// The entry that follows a keeper's copy.
@@ -58,12 +60,21 @@ impl Header {
     }
 
     pub(super) fn encode(self) -> Value {
-        [u8::from(self.has_disk) | u8::from(self.is_keeper) << 1 | u8::from(self.is_available) << 2].into()
+        let flags = u8::from(self.has_disk)
+            | u8::from(self.is_keeper) << 1
+            | u8::from(self.is_available) << 2
+            | u8::from(self.has_lost_map) << 3;
+        [flags].into()
     }
 
     fn decode(value: &Value) -> Option<Self> {
         let flags = value.first()?;
-        Some(Self { has_disk: flags & 1 != 0, is_keeper: flags & 2 != 0, is_available: flags & 4 != 0 })
+        Some(Self {
+            has_disk: flags & 1 != 0,
+            is_keeper: flags & 2 != 0,
+            is_available: flags & 4 != 0,
+            has_lost_map: flags & 8 != 0,
+        })
     }
 }
 

@@ -47,6 +47,10 @@ impl Readiness {
         self.is_holder
     }
 
+    pub(super) fn has_lost_map(&self) -> bool {
+        self.has_lost_map && !self.is_holder
+    }
+
     pub(super) fn mark(&self) -> Option<Mark> {
         self.is_holder.then_some(Mark { is_provisional: self.is_provisional })
     }
@@ -92,6 +96,7 @@ impl Readiness {
             || !survey.absent_holders.is_empty()
             || survey.has_rejected_owners
             || self.has_lost_map
+            || survey.live.iter().any(|peer| peer.header.has_lost_map)
             || survey.join_stage == JoinStage::Alone && self.founder_waits_until.is_some();
         self.is_holder || !may_have_map
     }

@@ -40,7 +40,7 @@ fn review(participant: &mut Participant, seconds: u64, count: u64, names: &[&str
         Identity { name: NodeName::new("ann").unwrap(), address: ([127, 0, 0, 1], 1).into(), saved: None };
     let node = Gossiper::new(Config::new("test"), identity, 1, NOW).unwrap();
     let replica = &replica(names);
-    let header = Header { has_disk: true, is_keeper: true, is_available: true };
+    let header = Header { has_disk: true, is_keeper: true, is_available: true, has_lost_map: false };
     let mut survey =
         Survey::new(node.cluster(), &BTreeMap::new(), node.config().interval, JoinStage::Synced, false);
     survey.live =

@@ -62,6 +62,10 @@ pub struct NodeDescription {
     /// Releases before 0.1.4 do not report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk: bool,
+    /// Some of the members that the node remembers from before its restart, and has not heard of since.
+    /// Releases before 0.1.4 do not report this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

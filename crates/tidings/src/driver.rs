@@ -13,6 +13,7 @@ mod keyring_manager;
 pub(crate) mod local_address;
 mod lookup_changes;
 mod maintenance;
+mod missing_members;
 mod pending_replies;
 mod persistence;
 mod receive;
@@ -64,6 +65,7 @@ use crate::topics::Subscriptions;
 pub(crate) use self::command::{Command, ResumableRead};
 use self::join_probes::JoinProbe;
 use self::local_address::LocalAddressState;
+use self::missing_members::MissingMemberSync;
 use self::persistence::{PeerSaveWaiters, PendingSave};
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
@@ -120,6 +122,7 @@ pub(crate) struct Driver {
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
     peer_save_deadline: Instant,
     has_saved_peers_since_join: bool,
+    missing_member_sync: MissingMemberSync,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
     /// `None` if they all match.
     maintenance_sync_at: Option<Instant>,
@@ -241,6 +244,7 @@ impl Driver {
             peer_save_waiters: PeerSaveWaiters::default(),
             peer_save_deadline: Instant::now(),
             has_saved_peers_since_join: false,
+            missing_member_sync: MissingMemberSync::Adopt,
             maintenance_sync_at: Some(Instant::now()),
             pending_writes: Vec::new(),
             pending_change_requests: BTreeMap::new(),
@@ -280,6 +284,9 @@ impl Driver {
     pub(crate) fn with_previous_peers(mut self, peers: SavedPeers, expects_others: bool) -> Self {
         self.stats.remembers_peers = !peers.addresses.is_empty() || !peers.members.is_empty();
         let names: BTreeSet<_> = peers.members.iter().chain(&peers.departed).cloned().collect();
+        if !names.is_empty() {
+            self.missing_member_sync = MissingMemberSync::Publish;
+        }
         self.stats.missing_previous_members = names.into_iter().collect();
         self.stats.previously_departed = peers.departed.iter().cloned().collect();
         self.stats.nodes_with_disk.clone_from(&self.stats.previously_departed);
@@ -495,6 +502,7 @@ impl Driver {
         self.update_cluster_founder_flag();
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();
+        self.sync_missing_members();
         self.emit_events();
         self.sync_maintenance_if_due();
         let now = self.clock.now();

@@ -425,7 +425,7 @@ impl DriverStateView<'_> {
         let known_count: usize = self.core.member_counts().iter().map(|(_, count)| count).sum();
         (!missing.is_empty()).then(|| {
             format!(
-                "{} {} in the cluster before this node restarted, but {} now missing: check that {}",
+                "{} {} in the cluster before this node started, but {} now missing: check that {}",
                 missing.join(", "),
                 if missing.len() == 1 { "was" } else { "were" },
                 if missing.len() == 1 { "is" } else { "are" },

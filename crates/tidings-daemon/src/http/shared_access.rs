@@ -94,7 +94,7 @@ impl AppState {
         if self.catalog.is_cut_off().await? {
             return Ok(Some("possibly stale: this node is cut off from its cluster"));
         }
-        let warning = "possibly stale: some members have been missing since this node restarted";
+        let warning = "possibly stale: some members have been missing since this node started";
         Ok((!self.catalog.state_gaps().await?.missing.is_empty()).then_some(warning))
     }
 

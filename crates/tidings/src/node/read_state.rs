@@ -116,8 +116,8 @@ impl Node {
         self.inspect_state(|view| view.core.unresponsive_nodes(view.now.moment)).await
     }
 
-    /// Returns the members that this node remembers from before its restart, but whose state it has not received
-    /// since, sorted by name. Their keys are unknown rather than absent. A member stays missing until it returns,
+    /// Returns the members that this node or its peers remember from before a restart, but whose state it has not
+    /// received, sorted by name. Their keys are unknown rather than absent. A member stays missing until it returns,
     /// is [removed](Self::remove), or has been absent for [`forget_after`](crate::Builder::forget_after).
     ///
     /// # Errors

@@ -168,6 +168,42 @@ async fn remembered_member_is_missing_until_it_is_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_node_learns_of_missing_members_when_it_joins() {
+    let network = Network::new();
+    let dirs = TempDir::new().unwrap();
+    let diskless = |name| builder(name, &network).seeds(["ann", "bob"]);
+    let on_disk = |name| diskless(name).data_dir(dirs.path().join(name));
+    let ann = on_disk("ann").start().await.unwrap();
+    let bob = on_disk("bob").start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    bob.stop().await;
+    ann.stop().await;
+
+    // The first new node takes part in the cold start, and the second joins a running cluster.
+    let ann = on_disk("ann").rng_seed(1).start().await.unwrap();
+    let mut new_nodes = Vec::new();
+    for builder in [diskless("cid"), on_disk("dan")] {
+        let node = builder.start().await.unwrap();
+        node.joined().await.unwrap();
+        assert_eq!(node.missing_members().await.unwrap(), [bob.name().clone()], "{}", node.name());
+        new_nodes.push(node);
+        tokio::time::sleep(MINUTE).await;
+    }
+
+    ann.remove("bob").await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    let eve = diskless("eve").start().await.unwrap();
+    eve.joined().await.unwrap();
+    assert!(eve.missing_members().await.unwrap().is_empty());
+
+    let _bob = on_disk("bob").rng_seed(2).start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    for node in new_nodes {
+        assert!(node.missing_members().await.unwrap().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_left_in_the_same_shutdown_is_missing_but_delays_no_start() {
     let network = Network::new();
     let dirs = TempDir::new().unwrap();

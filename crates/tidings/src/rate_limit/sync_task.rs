@@ -171,6 +171,7 @@ impl RateLimitSyncTask {
             .inspect_state(|view| {
                 let mut ages = view.core.contact_ages(view.now.moment);
                 ages.retain(|name, _| view.core.member_state(name.id()) != Some(MemberState::Departed));
+                ages.extend(view.missing_members().into_iter().map(|name| (name, (Duration::MAX, None))));
                 ages
             })
             .await?;

@@ -113,6 +113,27 @@ async fn strict_limit_holds_if_it_is_created_during_a_partition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn strict_limit_leaves_a_share_for_a_missing_member() {
+    let network = Network::new();
+    let dir = tempfile::tempdir().unwrap();
+    let builder = |name| Node::builder(name).network(&network).seeds(["ann", "cid"]);
+    let ann = builder("ann").data_dir(dir.path()).start().await.unwrap();
+    let bob = builder("bob").start().await.unwrap();
+    sleep(Duration::from_secs(30)).await;
+    bob.stop().await;
+    ann.stop().await;
+
+    let ann = builder("ann").data_dir(dir.path()).rng_seed(1).start().await.unwrap();
+    let _cid = builder("cid").start().await.unwrap();
+    let limit = ann.rate_limit("api", 300.0).await.unwrap().strict();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(limit.share().round(), 200.0);
+    ann.remove("bob").await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(limit.share().round(), 300.0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_departure_or_dropped_limit_releases_the_share() {
     let nodes = start_nodes_with_limit::<3>(&Network::new()).await;
     count_admitted_requests(&nodes, [300, 300, 300], 5).await;

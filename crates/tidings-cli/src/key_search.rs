@@ -39,7 +39,7 @@ pub(crate) fn warn_of_gaps(has_joined: bool, missing: &[String]) {
     } else if !missing.is_empty() {
         let names = format_truncated_list(missing, MAX_LISTED_OWNERS);
         print_warning(&format!(
-            "the keys of {names} are unknown since the agent restarted: see `tidings status`"
+            "the keys of {names} are unknown since the agent started: see `tidings status`"
         ));
     }
 }

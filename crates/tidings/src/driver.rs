@@ -244,7 +244,7 @@ impl Driver {
             peer_save_waiters: PeerSaveWaiters::default(),
             peer_save_deadline: Instant::now(),
             has_saved_peers_since_join: false,
-            missing_member_sync: MissingMemberSync::Adopt,
+            missing_member_sync: MissingMemberSync::Done,
             maintenance_sync_at: Some(Instant::now()),
             pending_writes: Vec::new(),
             pending_change_requests: BTreeMap::new(),
@@ -285,6 +285,7 @@ impl Driver {
         self.stats.remembers_peers = !peers.addresses.is_empty() || !peers.members.is_empty();
         let names: BTreeSet<_> = peers.members.iter().chain(&peers.departed).cloned().collect();
         if !names.is_empty() {
+            self.stats.has_loaded_members = true;
             self.missing_member_sync = MissingMemberSync::Publish;
         }
         self.stats.missing_previous_members = names.into_iter().collect();

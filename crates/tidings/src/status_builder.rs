@@ -83,8 +83,11 @@ pub(crate) struct DriverStats {
     /// The nodes that were members before this node restarted, and that it has not heard of since the
     /// restart.
     pub(crate) missing_previous_members: Vec<NodeName>,
-    /// The nodes that had left just before this node restarted. They can be missing, but no start waits for them.
+    /// The nodes that had left just before this node restarted, or that only its peers remember. They can be
+    /// missing, but no start waits for them.
     pub(crate) previously_departed: BTreeSet<NodeName>,
+    /// Whether the data directory named any member at startup.
+    pub(crate) has_loaded_members: bool,
     /// The other nodes that save their keys and peers. A node's own description of that ends when it leaves.
     pub(crate) nodes_with_disk: BTreeSet<NodeName>,
     /// Whether the data directory listed other nodes at startup, and they have not all been removed since.

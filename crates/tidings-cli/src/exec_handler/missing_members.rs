@@ -27,7 +27,7 @@ impl MissingMembers {
         let may_be_starting = |name| agent_uptime < MAX_WAIT && !self.reported.contains(name);
         if missing.iter().any(|name| may_be_starting(name) || self.delivered.contains(name)) {
             return Err(
-                "a member has been missing since the agent restarted, so its keys are unknown; run `tidings status` \
+                "a member has been missing since the agent started, so its keys are unknown; run `tidings status` \
                  to see which, and start or remove it",
             );
         }
@@ -35,7 +35,7 @@ impl MissingMembers {
         self.reported = missing.to_vec();
         Ok(is_new.then(|| {
             format!(
-                "the list lacks the members that have been missing since the agent restarted ({}); start them, or \
+                "the list lacks the members that have been missing since the agent started ({}); start them, or \
                  run `tidings remove NODE` for each",
                 missing.join(", ")
             )

@@ -166,7 +166,7 @@ impl ConsulApi {
         if let Some(node) = read_request.node_name().filter(|_| is_empty)
             && self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_missing(node))
         {
-            return Err(no_leader_response("that node has been missing since this agent restarted"));
+            return Err(no_leader_response("that node has been missing since this agent started"));
         }
         if is_empty
             && let Some(WatchScope::Service(name)) = &read_request.subject

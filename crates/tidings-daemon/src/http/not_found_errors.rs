@@ -36,9 +36,7 @@ impl AppState {
         // Clients already retry after this kind of problem.
         Err(Problem::new(
             ProblemKind::AgentStarting,
-            format!(
-                "the state of {name} is unknown: that member has been missing since this agent restarted"
-            ),
+            format!("the state of {name} is unknown: that member has been missing since this agent started"),
             format!("start {name}, or run `tidings remove {name}` on each agent if it is gone for good"),
         ))
     }

@@ -5,7 +5,6 @@
 //! the agent refuses lookups, because it is starting or stopping. It also notifies blocking queries of
 //! changes, and caches load balancers.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -82,6 +81,8 @@ impl StateGaps {
 
 /// How long contact with the cluster is assumed to last, so that a busy publisher does not ask for each message.
 const CONTACT_CACHE_TIME: Duration = Duration::from_millis(250);
+/// How long the state is assumed to stay complete. A peer can report a missing member after the join.
+const COMPLETENESS_CACHE_TIME: Duration = Duration::from_millis(250);
 
 /// The service instances of all nodes, as far as this agent knows them.
 #[derive(Debug)]
@@ -93,8 +94,8 @@ pub struct ServiceCatalog {
     /// Whether the node has been asked to leave. This is set before the node drains its instances, and so
     /// before the [`LookupState`] shows it.
     is_leaving: watch::Sender<bool>,
-    /// Whether the [`StateGaps`] of the start have closed.
-    is_complete: AtomicBool,
+    /// When there were last no [`StateGaps`].
+    complete_at: Mutex<Option<Instant>>,
     /// This is wall-clock time, because an `Instant` stands still while the machine is suspended.
     in_contact_at: Mutex<Option<SystemTime>>,
     reader: OnceCell<DirectoryReader>,
@@ -107,7 +108,7 @@ impl ServiceCatalog {
             node,
             ready_without_join_at: OnceLock::new(),
             is_leaving: watch::Sender::new(false),
-            is_complete: AtomicBool::new(false),
+            complete_at: Mutex::new(None),
             in_contact_at: Mutex::new(None),
             reader: OnceCell::new(),
             balancers: Mutex::new(BalancerCache::new()),
@@ -143,13 +144,16 @@ impl ServiceCatalog {
     }
 
     pub(crate) async fn state_gaps(&self) -> Result<StateGaps, Error> {
-        if self.is_complete.load(Ordering::Relaxed) {
+        let complete_at = *self.complete_at.lock().await;
+        if complete_at.is_some_and(|at| at.elapsed() < COMPLETENESS_CACHE_TIME) {
             return Ok(StateGaps { has_joined: true, missing: Vec::new() });
         }
-        let membership = self.node.membership().await?;
+        let has_joined = complete_at.is_some() || self.node.membership().await?.has_joined();
         let missing = self.node.missing_members().await?.iter().map(ToString::to_string).collect();
-        let gaps = StateGaps { has_joined: membership.has_joined(), missing };
-        self.is_complete.store(gaps.is_empty(), Ordering::Relaxed);
+        let gaps = StateGaps { has_joined, missing };
+        if gaps.is_empty() {
+            *self.complete_at.lock().await = Some(Instant::now());
+        }
         Ok(gaps)
     }
 

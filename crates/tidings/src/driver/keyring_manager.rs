@@ -12,6 +12,7 @@ use tidings_core::{Member, MemberState, Moment, NodeName};
 use tidings_services::NodeDescription;
 
 use super::Driver;
+use super::missing_members::adopt_missing_members;
 use crate::clock::Clock;
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
@@ -190,8 +191,9 @@ impl KeyringManager<'_> {
             if node == *self.core.name() {
                 continue;
             }
-            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, .. } =
+            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, missing, .. } =
                 NodeDescription::from_value(&description);
+            adopt_missing_members(self.core, self.stats, &node, &missing);
             if disk {
                 self.stats.nodes_with_disk.insert(node.clone());
             } else {

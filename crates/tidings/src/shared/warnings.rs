@@ -23,8 +23,8 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
              seeds and run `tidings reload`, and `tidings remove` each that is missing"
         }
         SharedError::NotReady { awaited } if awaited.is_empty() => {
-            "try again later, or start a node that has them; if a node found the only copy damaged, restart it \
-             to use what is left, and import a backup"
+            "try again later, or start a node that has them; if a node's status reports the only copy as damaged, \
+             repair its disk, restart it to use what is left, and import a backup"
         }
         SharedError::NotReady { .. } => {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \

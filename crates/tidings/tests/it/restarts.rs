@@ -204,6 +204,35 @@ async fn new_node_learns_of_missing_members_when_it_joins() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn diskless_founder_learns_of_missing_members_but_only_from_live_peers() {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let joiner = |name| builder(name, &network).seeds(["seed"]);
+    let seed = builder("seed", &network).start().await.unwrap();
+    let ann = joiner("ann").data_dir(dir.path()).start().await.unwrap();
+    let bob = joiner("bob").start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    for node in [&seed, &ann, &bob] {
+        node.stop().await;
+    }
+
+    let seed = builder("seed", &network).rng_seed(1).start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    let ann = joiner("ann").data_dir(dir.path()).rng_seed(2).start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    assert_eq!(seed.missing_members().await.unwrap(), [bob.name().clone()]);
+
+    ann.stop().await;
+    seed.remove("bob").await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    let cid = joiner("cid").start().await.unwrap();
+    cid.joined().await.unwrap();
+    for node in [seed, cid] {
+        assert!(node.missing_members().await.unwrap().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_left_in_the_same_shutdown_is_missing_but_delays_no_start() {
     let network = Network::new();
     let dirs = TempDir::new().unwrap();

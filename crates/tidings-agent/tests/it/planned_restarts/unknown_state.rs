@@ -127,3 +127,20 @@ fn isolated_agent_does_not_confirm_a_drain() {
     drop(agent);
     machine.start("api-1", &[]).run_cli(&drain).assert_failed(4, "peer");
 }
+
+#[test]
+fn ready_agent_learns_of_a_missing_member_from_a_later_peer() {
+    let dir = TempDir::new().unwrap();
+    let flags = ["--data-dir", dir.path().to_str().unwrap()];
+    let bob = Agent::start("bob", &[]);
+    let mut ann = Agent::start_with_seed("ann", &bob, &flags);
+    ann.run_cli_ok(&["wait", "--ready", "--members", "2"]);
+    ann.run_cli_ok(&["leave"]);
+    ann.wait_for_exit();
+    drop(bob);
+
+    let seed = Agent::start("seed", &[]);
+    assert!(seed.get_json("/v1/status")["missing"][0].is_null());
+    let _ann = Agent::start_with_seed("ann", &seed, &flags);
+    wait_until("the seed misses bob", || seed.get_json("/v1/status")["missing"] == json!(["bob"]));
+}

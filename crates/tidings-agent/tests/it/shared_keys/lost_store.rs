@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::process::Process;
-use crate::harness::{Agent, reserve_address, tidings_command, wait_for_log, wait_until};
+use crate::harness::{Agent, reserve_address, tidings_command, wait_for_log};
 
 #[test]
 fn listing_tells_a_new_store_from_an_emptied_one() {
@@ -102,21 +102,4 @@ fn survivor_does_not_wait_for_a_missing_member_that_had_left() {
     let ann = Agent::start("ann", &ann_flags);
     assert_eq!(ann.get_json("/v1/status")["missing"], json!(["bob"]));
     ann.run_cli_ok(&["shared", "set", "color", "green"]);
-}
-
-#[test]
-fn ready_agent_learns_of_a_missing_member_from_a_later_peer() {
-    let dir = TempDir::new().unwrap();
-    let flags = ["--data-dir", dir.path().to_str().unwrap()];
-    let bob = Agent::start("bob", &[]);
-    let mut ann = Agent::start_with_seed("ann", &bob, &flags);
-    ann.run_cli_ok(&["wait", "--ready", "--members", "2"]);
-    ann.run_cli_ok(&["leave"]);
-    ann.wait_for_exit();
-    drop(bob);
-
-    let seed = Agent::start("seed", &[]);
-    assert_eq!(seed.get_json("/v1/status")["missing"][0], Value::Null);
-    let _ann = Agent::start_with_seed("ann", &seed, &flags);
-    wait_until("the seed misses bob", || seed.get_json("/v1/status")["missing"] == json!(["bob"]));
 }

@@ -164,6 +164,19 @@ impl Gossiper {
         )
     }
 
+    fn piggyback_for_ack(&mut self, now: Time, sender: Sender, syn: &Syn) -> digest::LivenessPiggyback {
+        // A peer that relays heartbeats expects heartbeats in return.
+        let mut piggyback = if syn.summary == self.cluster.summary() && syn.heads.is_empty() {
+            self.piggyback_for_in_sync_peer(now, sender)
+        } else {
+            self.liveness_piggyback(now, Some(sender))
+        };
+        piggyback
+            .evidence
+            .splice(..0, self.detection_rules(now.moment).evidence_missed_by_peer(&syn.unreachable));
+        piggyback
+    }
+
     fn receive_syn(&mut self, received: &DatagramMetadata, syn: &Syn) {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         if let Some(cookie) = syn.cookie {
@@ -180,16 +193,8 @@ impl Gossiper {
         if !syn.sketch.is_empty() {
             self.maintain_sketch();
         }
+        let mut piggyback = self.piggyback_for_ack(now, sender, syn);
         let is_validated = self.address_validator.is_validated(from, now.moment);
-        // A peer that relays heartbeats expects heartbeats in return.
-        let mut piggyback = if syn.summary == self.cluster.summary() && syn.heads.is_empty() {
-            self.piggyback_for_in_sync_peer(now, sender, is_validated)
-        } else {
-            self.liveness_piggyback(now, Some(sender))
-        };
-        piggyback
-            .evidence
-            .splice(..0, self.detection_rules(now.moment).evidence_missed_by_peer(&syn.unreachable));
         let is_trusted_peer = is_validated && self.routes().is_live_at(sender.id, from);
         if is_trusted_peer {
             piggyback.write_quota = self.flow_control.exchange_quotas(syn.share, now.moment);
@@ -208,6 +213,9 @@ impl Gossiper {
         let (outdated, max_ack_bytes) =
             self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
         let (health_notice, max_ack_bytes) = self.health_notice_handler().notice_for_ack(max_ack_bytes);
+        if syn.summary == self.cluster.summary() {
+            self.heartbeat_relay().fill_ack_after_sleep(now.moment, &mut piggyback, max_ack_bytes);
+        }
         let limits =
             AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams };
         let SynResponse {

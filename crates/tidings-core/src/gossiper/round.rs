@@ -368,21 +368,15 @@ impl Gossiper {
 
     /// Returns the liveness data to piggyback on a response to a `requester` that is in sync with this node.
     /// Uses short (compactly encoded) heartbeats where possible.
-    pub(super) fn piggyback_for_in_sync_peer(
-        &mut self,
-        now: Time,
-        requester: Sender,
-        is_validated: bool,
-    ) -> LivenessPiggyback {
+    pub(super) fn piggyback_for_in_sync_peer(&mut self, now: Time, requester: Sender) -> LivenessPiggyback {
         if !self.heartbeat_relay().can_use_short_heartbeats() {
             return self.liveness_piggyback(now, Some(requester));
         }
         let heartbeats = self.heartbeat_relay().next_heartbeats(now.moment, Some(requester), 0);
-        let relays_extra = is_validated && now.moment < self.detector.extra_heartbeats_until;
-        let min_count = if relays_extra { HEARTBEATS_AFTER_SLEEP } else { 0 };
+        let count = self.config.heads;
         LivenessPiggyback {
             heartbeats,
-            short_heartbeats: self.heartbeat_relay().next_short_heartbeats(now.moment, min_count),
+            short_heartbeats: self.heartbeat_relay().next_short_heartbeats(now.moment, count),
             ..self.evidence_piggyback(now)
         }
     }
@@ -394,9 +388,6 @@ const SYNS_PER_DEEP_DIGEST_WHEN_BUSY: u8 = 4;
 /// The number of cells in the small sketch (an invertible Bloom lookup table), which usually suffices for ten
 /// differing owners. Each such owner contributes two digest entries, one from each node.
 const SMALL_SKETCH_CELLS: usize = 40;
-/// The number of short heartbeats in an ACK after a sleep. Nodes on one machine sleep together, and then each needs
-/// proof of all others.
-const HEARTBEATS_AFTER_SLEEP: usize = 128;
 
 /// Chooses which heartbeats a message relays, rotating through all nodes.
 pub(super) struct HeartbeatRelay<'a> {
@@ -418,12 +409,40 @@ impl HeartbeatRelay<'_> {
         is_unquestioned && !self.address_book.has_neighbours()
     }
 
+    /// Fills an ACK of up to `max_bytes` to a peer that is in sync with short heartbeats, if this node has just slept.
+    /// The nodes of one machine sleep together, and then each needs proof of all the others.
+    pub(super) fn fill_ack_after_sleep(
+        &mut self,
+        now: Moment,
+        piggyback: &mut LivenessPiggyback,
+        max_bytes: usize,
+    ) {
+        // The rounded age of a short heartbeat would make peers forget an unreachable node early.
+        if now >= self.detector.extra_heartbeats_until
+            || !self.cluster.members_in(MemberState::Unreachable).is_empty()
+            || self.address_book.has_neighbours()
+        {
+            return;
+        }
+        let count = digest::max_short_heartbeats(piggyback, max_bytes);
+        if count > self.config.heads {
+            if let Some(replaced) = &piggyback.short_heartbeats {
+                *self.short_heartbeat_cursor = replaced.first as usize;
+            }
+            // A batch cannot wrap around, so the last one overlaps its predecessor instead of being short.
+            let node_count = self.cluster.endpoints().len();
+            *self.short_heartbeat_cursor =
+                (*self.short_heartbeat_cursor % node_count).min(node_count.saturating_sub(count));
+            piggyback.short_heartbeats = self.next_short_heartbeats(now, count);
+        }
+    }
+
     /// Returns the next batch of short (compactly encoded) heartbeats, rotating through all nodes in order of
     /// id.
-    fn next_short_heartbeats(&mut self, now: Moment, min_count: usize) -> Option<ShortHeartbeats> {
+    fn next_short_heartbeats(&mut self, now: Moment, count: usize) -> Option<ShortHeartbeats> {
         let endpoints = self.cluster.endpoints();
         let start_index = *self.short_heartbeat_cursor % endpoints.len();
-        let selected_nodes = endpoints.iter_from_index(start_index).take(self.config.heads.max(min_count));
+        let selected_nodes = endpoints.iter_from_index(start_index).take(count);
         let to_short_heartbeat = |(_, endpoint): (NodeId, &EndpointState)| {
             #[allow(clippy::cast_possible_truncation)] // Only the low 16 bits are sent.
             let round = endpoint.heartbeat.0 as u16;

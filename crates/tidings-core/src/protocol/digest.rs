@@ -33,7 +33,7 @@ pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprint
 
 /// The failure detection and flow control data that is piggybacked on gossip messages, in addition to digests
 /// and deltas.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct LivenessPiggyback {
     pub heartbeats: Vec<HeartbeatEntry>,
     pub evidence: Vec<Evidence>,
@@ -357,6 +357,14 @@ pub(crate) fn build_ack(
         is_truncated,
         is_initiator_lagging,
     }
+}
+
+/// Returns how many short heartbeats fit beside the rest of `piggyback`, in an ACK to a peer that is in sync.
+pub(crate) fn max_short_heartbeats(piggyback: &LivenessPiggyback, max_ack_bytes: usize) -> usize {
+    let mut remaining_bytes = max_ack_bytes.saturating_sub(size::MESSAGE_OVERHEAD);
+    trim_piggyback(piggyback.clone(), &mut remaining_bytes);
+    let empty_len = size::short_heartbeats_len(&ShortHeartbeats { first: 0, beats: Vec::new() });
+    remaining_bytes.saturating_sub(empty_len) / size::SHORT_HEARTBEAT_LEN
 }
 
 /// Builds the response to a SYN whose summary (digest hash) equals this node's. The two nodes hold the same

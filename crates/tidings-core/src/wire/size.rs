@@ -97,9 +97,10 @@ pub(crate) fn heartbeat_len(entry: &HeartbeatEntry) -> usize {
         + varint_len(saturating_millis(entry.age))
 }
 
+pub(crate) const SHORT_HEARTBEAT_LEN: usize = 3;
+
 /// Returns the maximum size in bytes of the section that carries the compact heartbeats in `run`.
 pub(crate) fn short_heartbeats_len(run: &ShortHeartbeats) -> usize {
-    const SHORT_HEARTBEAT_LEN: usize = 3;
     LIST_OVERHEAD + MAX_VARINT_LEN + run.beats.len() * SHORT_HEARTBEAT_LEN
 }
 

@@ -503,7 +503,7 @@ impl Driver {
         self.update_cluster_founder_flag();
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();
-        self.sync_missing_members();
+        self.publish_missing_members_if_due();
         self.emit_events();
         self.sync_maintenance_if_due();
         let now = self.clock.now();

@@ -362,7 +362,7 @@ impl Driver {
             let departed = &self.stats.previously_departed;
             self.stats.remembers_peers &=
                 self.stats.missing_previous_members.iter().any(|missing| !departed.contains(missing));
-            self.on_missing_member_removed();
+            self.missing_member_sync.on_member_removed();
             return Ok(RemovedNode {
                 was: None,
                 quiet: Duration::ZERO,

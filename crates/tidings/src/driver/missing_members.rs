@@ -2,8 +2,6 @@
 
 use tidings_core::{Gossiper, Heartbeat, MemberState, NodeName};
 
-use super::Driver;
-use super::keyring_manager::publish_own_description;
 use crate::status_builder::{DriverStateView, DriverStats};
 
 /// The maximum number of names in a description. In a cold start, every node misses almost all others at first.
@@ -21,46 +19,35 @@ const MAX_ADOPTED_NAMES: usize = 1_024;
 /// When a node next publishes the missing members that it has loaded from its disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum MissingMemberSync {
-    /// The node remembers members, and has not published its list yet.
+    /// The node remembers members, and has not published its current list yet.
     Publish,
     /// The node updates its published list in this round.
     UpdateAt(Heartbeat),
     Done,
 }
 
-impl Driver {
-    pub(super) fn sync_missing_members(&mut self) {
-        let round = self.core.heartbeat();
-        match self.missing_member_sync {
-            MissingMemberSync::Publish if self.core.has_joined() || round >= FIRST_PUBLICATION_ROUND => {
-                self.publish_missing_members();
-            }
-            MissingMemberSync::UpdateAt(due) if round >= due => self.publish_missing_members(),
-            MissingMemberSync::Publish | MissingMemberSync::UpdateAt(_) | MissingMemberSync::Done => {}
+impl MissingMemberSync {
+    pub(super) fn is_due(self, core: &Gossiper) -> bool {
+        match self {
+            Self::Publish => core.has_joined() || core.heartbeat() >= FIRST_PUBLICATION_ROUND,
+            Self::UpdateAt(round) => core.heartbeat() >= round,
+            Self::Done => false,
         }
     }
 
-    /// Withdraws a removed member's name at once, because a new node would otherwise adopt it.
-    pub(super) fn on_missing_member_removed(&mut self) {
-        if !self.own_description.missing.is_empty() {
-            self.publish_missing_members();
+    /// Makes the next update due at once, because a new node would otherwise adopt the removed member's name.
+    pub(super) fn on_member_removed(&mut self) {
+        if let Self::UpdateAt(_) = self {
+            *self = Self::Publish;
         }
     }
 
-    fn publish_missing_members(&mut self) {
-        let now = self.clock.now();
-        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
-        let names: Vec<_> =
-            view.missing_members().iter().take(MAX_PUBLISHED_NAMES).map(ToString::to_string).collect();
-        self.missing_member_sync = if names.is_empty() {
-            MissingMemberSync::Done
-        } else {
-            MissingMemberSync::UpdateAt(Heartbeat(self.core.heartbeat().0 + UPDATE_ROUNDS))
-        };
-        if names != self.own_description.missing {
-            self.own_description.missing = names;
-            publish_own_description(&mut self.core, now, &self.own_description);
-        }
+    /// Returns the names to publish, and schedules the next update.
+    pub(super) fn next_names(&mut self, view: &DriverStateView<'_>) -> Vec<String> {
+        let missing = view.missing_members();
+        let next_round = Heartbeat(view.core.heartbeat().0 + UPDATE_ROUNDS);
+        *self = if missing.is_empty() { Self::Done } else { Self::UpdateAt(next_round) };
+        missing.iter().take(MAX_PUBLISHED_NAMES).map(ToString::to_string).collect()
     }
 }
 

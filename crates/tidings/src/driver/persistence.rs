@@ -17,7 +17,7 @@ use super::{Driver, WriteReplySender, join_task_if_running, respond};
 use crate::clock::Clock;
 use crate::disk::{Disk, SavedPeers};
 use crate::error::Error;
-use crate::status_builder::DriverStats;
+use crate::status_builder::{DriverStateView, DriverStats};
 use tidings_core::{Gossiper, Member, MemberState, PersistMark, SavePayload, SaveRequest, Version};
 use tokio::task::JoinHandle;
 
@@ -111,6 +111,20 @@ impl Driver {
         let is_failing = self.stats.state_save_error.is_some();
         if std::mem::replace(&mut self.own_description.disk_failing, is_failing) != is_failing {
             publish_own_description(&mut self.core, self.clock.now(), &self.own_description);
+        }
+    }
+
+    /// Tells the other nodes which of the saved members have not returned.
+    pub(super) fn publish_missing_members_if_due(&mut self) {
+        if !self.missing_member_sync.is_due(&self.core) {
+            return;
+        }
+        let now = self.clock.now();
+        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
+        let names = self.missing_member_sync.next_names(&view);
+        if names != self.own_description.missing {
+            self.own_description.missing = names;
+            publish_own_description(&mut self.core, now, &self.own_description);
         }
     }
 

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Driver;
+use super::missing_members::adopt_missing_members;
 use crate::live_nodes::LiveSnapshot;
 
 impl Driver {
@@ -39,6 +40,9 @@ impl Driver {
         }
         if matches!(event.kind, EventKind::Live | EventKind::Departed | EventKind::Forgotten { .. }) {
             self.state_saver().save_peers_if_first_or_last();
+        }
+        if matches!(event.kind, EventKind::Live) {
+            adopt_missing_members(&self.core, &mut self.stats, &event.node);
         }
         if matches!(event.kind, EventKind::Forgotten { .. }) {
             self.saved_key_fingerprints_by_node.remove(&event.node);

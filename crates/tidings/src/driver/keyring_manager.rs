@@ -191,9 +191,9 @@ impl KeyringManager<'_> {
             if node == *self.core.name() {
                 continue;
             }
-            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, missing, .. } =
+            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, .. } =
                 NodeDescription::from_value(&description);
-            adopt_missing_members(self.core, self.stats, &node, &missing);
+            adopt_missing_members(self.core, self.stats, &node);
             if disk {
                 self.stats.nodes_with_disk.insert(node.clone());
             } else {

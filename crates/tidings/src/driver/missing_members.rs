@@ -1,6 +1,7 @@
 //! Passes the names of missing members on to new nodes, which would otherwise deny those members' keys.
 
 use tidings_core::{Gossiper, Heartbeat, MemberState, NodeName};
+use tidings_services::NodeDescription;
 
 use crate::status_builder::{DriverStateView, DriverStats};
 
@@ -52,17 +53,16 @@ impl MissingMemberSync {
 }
 
 /// Takes over the missing members that `peer` lists, if this node is new and remembers no members itself.
-pub(super) fn adopt_missing_members(
-    core: &Gossiper,
-    stats: &mut DriverStats,
-    peer: &NodeName,
-    names: &[String],
-) {
+///
+/// Call this when the peer's description changes, and when the peer becomes live.
+pub(super) fn adopt_missing_members(core: &Gossiper, stats: &mut DriverStats, peer: &NodeName) {
     // Nobody can remove a name from the list of a peer that is down.
     let is_peer_live = core.member_state(peer.id()) == Some(MemberState::Live);
     if stats.has_loaded_members || core.heartbeat() > LAST_ADOPTION_ROUND || !is_peer_live {
         return;
     }
+    let Some(description) = core.description_of(peer) else { return };
+    let names = NodeDescription::from_value(&description).missing;
     for name in names.iter().take(MAX_PUBLISHED_NAMES).filter_map(|name| NodeName::new(name).ok()) {
         // Like a departed member, this one must not delay the next start. Its name stays in that set after a removal,
         // so it is adopted only once.

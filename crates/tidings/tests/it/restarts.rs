@@ -233,6 +233,31 @@ async fn diskless_founder_learns_of_missing_members_but_only_from_live_peers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_node_learns_of_missing_members_when_their_only_witness_recovers() {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let joiner = |name| builder(name, &network).seeds(["seed"]);
+    let seed = builder("seed", &network).start().await.unwrap();
+    let ann = joiner("ann").data_dir(dir.path()).start().await.unwrap();
+    let bob = joiner("bob").start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    for node in [&seed, &ann, &bob] {
+        node.stop().await;
+    }
+
+    let _seed = builder("seed", &network).rng_seed(1).start().await.unwrap();
+    let _ann = joiner("ann").data_dir(dir.path()).rng_seed(2).start().await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+    network.cut(["ann"], ["seed", "dan"]);
+    tokio::time::sleep(MINUTE).await;
+    let dan = joiner("dan").start().await.unwrap();
+    dan.joined().await.unwrap();
+    network.heal();
+    tokio::time::sleep(MINUTE).await;
+    assert_eq!(dan.missing_members().await.unwrap(), [bob.name().clone()]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_left_in_the_same_shutdown_is_missing_but_delays_no_start() {
     let network = Network::new();
     let dirs = TempDir::new().unwrap();

@@ -20,10 +20,12 @@ use tidings_core::{Moment, Rng, Value};
 
 use demand_estimator::DemandEstimator;
 use initial_share::FastStartState;
+use reserved_parts::ReservedPart;
 use token_bucket::TokenBucket;
 
 mod demand_estimator;
 mod initial_share;
+mod reserved_parts;
 mod token_bucket;
 // Former names, kept so that existing programs still compile.
 #[doc(hidden)]
@@ -119,6 +121,9 @@ pub struct Quota {
     unheard_count: usize,
     /// The fraction of the limit that is left free for those nodes.
     reserved_fraction: f64,
+    /// Whether the other nodes' parts of free capacity stay reserved until this node has heard from them.
+    is_strict: bool,
+    reserved_parts_by_ledger_id: BTreeMap<u32, ReservedPart>,
     rng: Rng,
 }
 
@@ -251,6 +256,8 @@ impl Quota {
             is_unused_and_alone: is_alone,
             unheard_count: 0,
             reserved_fraction: 0.0,
+            is_strict: false,
+            reserved_parts_by_ledger_id: BTreeMap::new(),
             rng,
         };
         quota.configure_bucket(limit, 1, now);
@@ -361,6 +368,8 @@ impl Quota {
                 *received = received.max(*amount);
             }
         }
+        self.reserved_parts_by_ledger_id
+            .retain(|id, _| active_peers.iter().any(|peer| peer.ledger.id == *id));
         let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
         let limit = live_peers.map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
@@ -453,7 +462,7 @@ impl Quota {
     /// Returns the capacity that is neither held nor reserved. It is negative only if more than `limit` is held.
     fn free_capacity(&self, limit: f64, active_peers: &[&PeerLedger]) -> f64 {
         let unheld = limit - self.total_capacity_held(active_peers);
-        unheld - (limit * self.reserved_fraction).min(unheld.max(0.0))
+        unheld - (limit * self.reserved_fraction + self.reserved_parts_total()).min(unheld.max(0.0))
     }
 
     /// Reduces the recorded free capacity when a new ledger has started with some of it.
@@ -525,11 +534,17 @@ impl Quota {
     /// one such portion to this node's share. Returns the amount added, in requests per second.
     fn acquire_free_capacity(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> f64 {
         let Some(imbalance) = self.imbalance.take() else { return 0.0 };
-        let live_count = count_as_f64(1 + active_peers.iter().filter(|peer| peer.lost.is_none()).count());
+        // A node that has only just become unreachable may have seen the free capacity too.
+        let may_take_part = |peer: &&PeerLedger| {
+            peer.lost.is_none_or(|lost_at| self.is_strict && lost_at > imbalance.detected_at)
+        };
+        let takers: Vec<_> = active_peers.iter().copied().filter(may_take_part).collect();
+        let live_count = count_as_f64(1 + takers.len());
         // All nodes do this at about the same time. A late node sees less free capacity than there was, so
         // the part is computed from the original amount, and capped at what is still free.
-        let mut acquired =
-            (imbalance.unheld_capacity / live_count).min(self.free_capacity(limit, active_peers));
+        let part = imbalance.unheld_capacity / live_count;
+        let mut acquired = part.min(self.free_capacity(limit, active_peers));
+        self.reserve_parts(&takers, part, now);
         if self.fast_start.is_some() {
             // Leave enough for nodes that started without a provisional share, such as those of earlier
             // releases, because they acquire a whole equal share.

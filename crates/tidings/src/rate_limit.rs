@@ -252,8 +252,9 @@ impl RateLimit {
     ///
     /// A network partition then never admits more than the limit, but the share of a crashed node stays
     /// unused. A new limit also leaves an equal share free for each node that has not been heard from since its
-    /// creation, because that node may have created the same limit behind a partition. The sides can exceed the
-    /// limit only if they count different members when they create it, as after a new node has joined one side.
+    /// creation, because that node may have created the same limit behind a partition. The sides can still exceed
+    /// the limit if they count different members when they create it, as after a new node has joined one side. They
+    /// can also do so if the partition began while capacity was free, and another node then starts to use the limit.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;

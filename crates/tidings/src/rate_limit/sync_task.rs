@@ -152,17 +152,20 @@ impl RateLimitSyncTask {
 
     /// Makes each strict limit leave capacity for the nodes that have no ledger, and have not been heard from since
     /// the limit was created. Waiting for a verdict on them would take longer than taking their capacity does.
+    /// Also releases the parts of free capacity that were reserved for nodes that have since been heard from.
     async fn reserve_for_unheard_nodes(
         &self,
         limits: &RateLimitRegistry,
         signal: &SyncTaskSignal,
     ) -> Result<(), Error> {
-        let mut new_limits = limits.active_limits();
-        new_limits.retain(|limit| {
+        let mut waiting_limits = limits.active_limits();
+        waiting_limits.retain(|limit| {
             let state = limit.lock_state();
-            state.unreachable_share_ttl.is_none() && state.awaits_contact_since.is_some()
+            let has_reserved_parts = state.local_quota.as_ref().is_some_and(Quota::has_reserved_parts);
+            state.unreachable_share_ttl.is_none()
+                && (state.awaits_contact_since.is_some() || has_reserved_parts)
         });
-        if new_limits.is_empty() || !self.has_joined {
+        if waiting_limits.is_empty() || !self.has_joined {
             return Ok(());
         }
         let now = signal.now();
@@ -175,10 +178,15 @@ impl RateLimitSyncTask {
                 ages
             })
             .await?;
-        for limit in new_limits {
+        for limit in waiting_limits {
             let mut state = limit.lock_state();
-            let Some(created_at) = state.awaits_contact_since else { continue };
             let ledgers = self.peer_share_ledgers.get(&limit.name);
+            for (name, ledger) in ledgers.into_iter().flatten() {
+                if let (Some(quota), Some((age, _))) = (&mut state.local_quota, contact_ages.get(name)) {
+                    quota.record_contact(ledger, *age, now);
+                }
+            }
+            let Some(created_at) = state.awaits_contact_since else { continue };
             let unheard_count = contact_ages
                 .iter()
                 .filter(|(_, (age, _))| *age >= now.since(created_at))
@@ -308,6 +316,7 @@ impl RateLimitSyncTask {
                 is_busy = true;
                 continue;
             }
+            quota.set_strict(unreachable_share_ttl.is_none());
             if unreachable_share_ttl.is_some() {
                 quota.reserve_for_unheard_nodes(0, 1);
             }

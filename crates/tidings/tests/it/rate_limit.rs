@@ -113,6 +113,32 @@ async fn strict_limit_holds_if_it_is_created_during_a_partition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn strict_limit_holds_if_a_partition_begins_while_capacity_is_free() {
+    for (has_user_left, delay_ms) in [(false, 100), (false, 1_200), (true, 100), (true, 900)] {
+        let network = Network::new();
+        let mut nodes = start_nodes_with_limit::<4>(&network).await;
+        sleep(Duration::from_secs(10)).await;
+        // The share of node 3 is free because that node either leaves, or never uses the limit.
+        for (node, limit) in &mut nodes[..3 + usize::from(has_user_left)] {
+            *limit = node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+        }
+        if has_user_left {
+            sleep(Duration::from_secs(10)).await;
+            nodes[3].0.leave().await.unwrap();
+        }
+        sleep(Duration::from_millis(delay_ms)).await;
+        network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
+        let (_, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 1_000, 0], 20).await;
+        assert!(peak_per_second <= 424, "{peak_per_second} in a second: {has_user_left}, {delay_ms} ms");
+
+        network.heal();
+        sleep(Duration::from_secs(30)).await;
+        let total_share: f64 = nodes[..3].iter().map(|(_, limit)| limit.share()).sum();
+        assert_eq!(total_share.round(), RATE_LIMIT_PER_SECOND, "{has_user_left}, {delay_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn strict_limit_leaves_a_share_for_a_missing_member() {
     let network = Network::new();
     let dir = tempfile::tempdir().unwrap();

@@ -119,7 +119,7 @@ fn follow(
     loop {
         let Snapshot { json, fingerprint, members } =
             wait_for_complete_list(purpose, client, source, &mut join_tracker, &mut missing_members)?;
-        missing_members.delivered = members;
+        missing_members.delivered = Some(members);
         if last_fingerprint.as_ref() != Some(&fingerprint) {
             handle(&json)?;
         }

@@ -24,7 +24,7 @@ pub(crate) fn retain_key(body: &str, key: &str) -> Result<String, CliError> {
     Ok(Value::Array(nodes).to_string())
 }
 
-/// Warns if a search of all nodes misses keys, because the agent does not have them.
+/// Warns if a search of all nodes misses keys or services, because the agent does not have them.
 pub(crate) fn warn_if_incomplete(client: &AgentClient) {
     let status =
         client.get("/v1/status").ok().and_then(|body| serde_json::from_str::<StatusBody>(&body).ok());
@@ -39,7 +39,7 @@ pub(crate) fn warn_of_gaps(has_joined: bool, missing: &[String]) {
     } else if !missing.is_empty() {
         let names = format_truncated_list(missing, MAX_LISTED_OWNERS);
         print_warning(&format!(
-            "the keys of {names} are unknown since the agent started: see `tidings status`"
+            "the keys and services of {names} are unknown since the agent started: see `tidings status`"
         ));
     }
 }

@@ -26,6 +26,7 @@ use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::drain_command::{self, DrainArgs};
 use crate::exec_handler;
 use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
+use crate::key_search;
 use crate::output::{self, Column, OutputFormat};
 use crate::service_health::{health_label, reason_suffix};
 use crate::watch_command::{self, BLOCKING_QUERY_WAIT};
@@ -364,6 +365,7 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
         } else {
             client.get(&path)?
         };
+        key_search::warn_if_incomplete(&client);
         if matches!(args.name.as_deref(), Some("list" | "ls")) && body.trim() == "[]" {
             print_warning(
                 "`tidings services` has no subcommands: to list all services, run it without a name",

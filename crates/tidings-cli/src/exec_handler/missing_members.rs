@@ -1,17 +1,17 @@
 //! Decides how long a watch waits for members whose keys the agent has lacked since its restart.
 //!
 //! Such a member may be slow to start, or retired. A handler that has had its keys would drop them, so its watch keeps
-//! waiting. Any other watch has nothing to lose, and gives the member only the time to start.
+//! waiting. A new watch gives the member only the time to start, and a handler that has run without it does not wait.
 
 use std::time::Duration;
 
-/// How long after the agent's start a watch waits for a member that it has not seen.
+/// How long after the agent's start a new watch waits for a member.
 const MAX_WAIT: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Default)]
 pub(super) struct MissingMembers {
-    /// The members in the last list that the handler got.
-    pub(super) delivered: Vec<String>,
+    /// The members in the last list that the handler got, or `None` before its first run.
+    pub(super) delivered: Option<Vec<String>>,
     /// The members that the last warning named.
     reported: Vec<String>,
 }
@@ -24,8 +24,11 @@ impl MissingMembers {
         missing: &[String],
         agent_uptime: Duration,
     ) -> Result<Option<String>, &'static str> {
-        let may_be_starting = |name| agent_uptime < MAX_WAIT && !self.reported.contains(name);
-        if missing.iter().any(|name| may_be_starting(name) || self.delivered.contains(name)) {
+        let must_wait = match &self.delivered {
+            Some(delivered) => missing.iter().any(|name| delivered.contains(name)),
+            None => !missing.is_empty() && agent_uptime < MAX_WAIT,
+        };
+        if must_wait {
             return Err(
                 "a member has been missing since the agent started, so its keys are unknown; run `tidings status` \
                  to see which, and start or remove it",
@@ -54,8 +57,9 @@ mod tests {
         assert_eq!(members.check(&[], Duration::ZERO), Ok(None));
         assert!(members.check(&missing, Duration::from_secs(299)).is_err());
         assert!(members.check(&missing, Duration::from_secs(300)).unwrap().unwrap().contains("(worker)"));
+        members.delivered = Some(Vec::new());
         assert_eq!(members.check(&missing, Duration::ZERO), Ok(None), "a restart does not renew the wait");
-        members.delivered = missing.to_vec();
+        members.delivered = Some(missing.to_vec());
         assert!(members.check(&missing, Duration::MAX).is_err());
     }
 }

@@ -16,6 +16,8 @@ use crate::services::InstanceFilter;
 const MAX_LISTED_ZONES: usize = 5;
 /// The maximum number of services that a message about a shared label lists.
 const MAX_LISTED_SERVICES: usize = 5;
+/// The maximum number of missing members that an error response lists.
+const MAX_LISTED_MEMBERS: usize = 5;
 
 impl AppState {
     /// Returns an error response unless the node has joined its cluster. Until then, it cannot tell whether
@@ -77,7 +79,14 @@ impl AppState {
         let suggestion =
             directory.names_with_label(name.label()).next().or_else(|| closest_match(name.as_str(), others));
         let fix = format_suggestion(suggestion, "tidings services");
-        Problem::new(ProblemKind::NoSuchService, format!("no service named {name} is registered"), fix)
+        let missing = self.catalog.state_gaps().await.map(|gaps| gaps.missing).unwrap_or_default();
+        let detail = if missing.is_empty() {
+            format!("no service named {name} is registered")
+        } else {
+            let names = format_truncated_list(&missing, MAX_LISTED_MEMBERS);
+            format!("no service named {name} was found, but the services of {names} are unknown")
+        };
+        Problem::new(ProblemKind::NoSuchService, detail, fix)
     }
 
     /// Returns a note for each label that one of this node's Consul instances shares with another service.

@@ -89,6 +89,12 @@ fn missing_member_is_unknown_until_it_is_removed() {
     let request = "GET /v1/catalog/node/owner HTTP/1.1";
     assert_eq!(http_request(agent.consul_address.unwrap(), request, &["Host: localhost"], b"").status, 500);
     assert!(open_stream(&agent, "/v1/events")("synced").contains(r#""missing":["owner"]"#));
+    let lookups: [&[&str]; 4] =
+        [&["services"], &["services", "web"], &["pick", "web"], &["route", "key", "--service", "web"]];
+    for lookup in lookups {
+        let stderr = agent.run_cli(lookup).stderr;
+        assert!(stderr.contains("services of owner are unknown"), "{lookup:?}: {stderr}");
+    }
 
     let log = machine.dir.path().join("log");
     let mut command = tidings_command();
@@ -141,6 +147,14 @@ fn ready_agent_learns_of_a_missing_member_from_a_later_peer() {
 
     let seed = Agent::start("seed", &[]);
     assert!(seed.get_json("/v1/status")["missing"][0].is_null());
+    let mut command = tidings_command();
+    command.args(["watch", "--exec", "cat; echo", "--api", &seed.api_address.to_string()]);
+    let watch = Process::spawn_reading(&mut command);
+    watch.next_line();
     let _ann = Agent::start_with_seed("ann", &seed, &flags);
     wait_until("the seed misses bob", || seed.get_json("/v1/status")["missing"] == json!(["bob"]));
+
+    // The handler has already run without bob, so it has nothing to wait for.
+    seed.run_cli_ok(&["set", "color", "green"]);
+    while !watch.next_line().contains("green") {}
 }

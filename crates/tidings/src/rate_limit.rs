@@ -250,11 +250,16 @@ impl RateLimit {
 
     /// Reserves the share of an unreachable node until that node returns or is [removed](Node::remove).
     ///
-    /// A network partition then never admits more than the limit, but the share of a crashed node stays
-    /// unused. A new limit also leaves an equal share free for each node that has not been heard from since its
-    /// creation, because that node may have created the same limit behind a partition. The sides can still exceed
-    /// the limit if they count different members when they create it, as after a new node has joined one side. They
-    /// can also do so if the partition began while capacity was free, and another node then starts to use the limit.
+    /// The sides of a network partition then stay within the limit together, but the share of a crashed node stays
+    /// unused. So does its part of any capacity that became free just before the crash. A new limit also leaves an
+    /// equal share free for each node that has not been heard from since its creation, because that node may have
+    /// created the same limit behind a partition.
+    ///
+    /// The sides can still exceed the limit in these cases:
+    ///
+    /// - They count different members when they create it, as after a new node has joined one side.
+    /// - Both raise its rate during the partition.
+    /// - The partition began while capacity was free, and another node then starts to use the limit.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;

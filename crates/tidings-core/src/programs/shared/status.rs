@@ -102,15 +102,15 @@ pub enum SharedError {
         /// The nodes that have the keys, or may have them.
         awaited: Vec<NodeName>,
     },
-    /// The node is not ready, and its limits are too low for it to become a keeper.
-    #[error("the shared keys are unavailable, because they are too large for this node's limits")]
-    Overgrown,
     /// The node cannot save shared keys.
     #[error("cannot save the shared keys to the data directory")]
     Disk,
     /// The node is stopping.
     #[error("the node is stopping and no longer accepts writes")]
     Leaving,
+    /// The node is not ready, and its limits are too low for it to become a keeper.
+    #[error("the shared keys are unavailable, because they are too large for this node's limits")]
+    Overgrown,
 }
 
 fn list_nodes(nodes: &[NodeName]) -> String {

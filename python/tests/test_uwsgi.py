@@ -28,9 +28,9 @@ def start_uwsgi(cleanup, *flags):
 
 def test_workers_publish_and_leave_at_exit(cleanup, node):
     stream = node.start().subscribe("news")
-    server = start_uwsgi(cleanup, "--lazy-apps")
-    # A worker handles signals only once it has loaded the application.
-    ready_lines = (line for line in server.stderr if "WSGI app 0" in line)
+    server = start_uwsgi(cleanup, "--lazy-apps", "--hook-accepting=print:accepting")
+    # A worker loses signals until it accepts requests, even after it has reported its application as ready.
+    ready_lines = (line for line in server.stderr if line == "accepting\n")
     assert next(ready_lines) and next(ready_lines)
     server.terminate()
     assert "Panic" not in server.communicate(timeout=PATIENCE)[1]

@@ -20,13 +20,15 @@ use tidings_core::{Moment, Rng, Value};
 
 use demand_estimator::DemandEstimator;
 use initial_share::FastStartState;
-use reserved_parts::ReservedPart;
+use strict::StrictClaim;
 use token_bucket::TokenBucket;
 
 mod demand_estimator;
 mod initial_share;
-mod reserved_parts;
+mod strict;
 mod token_bucket;
+
+pub use strict::Membership;
 // Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {MIN_PUBLISH_INTERVAL as APART, PeerLedger as Other, fair_shares as shares, validate_rate as check};
@@ -52,6 +54,10 @@ pub struct Ledger {
     /// keyed by the `id` of the recipient's record.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub given: BTreeMap<u32, f64>,
+    /// The total capacity that this node has received from each other node, keyed by the giver's `id`. Only a strict
+    /// limit publishes it, so that an unreachable node's share is still known after a giver's record has disappeared.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub received: BTreeMap<u32, f64>,
 }
 
 /// Another node's record of its share of a rate limit (its ledger), and whether that node is reachable.
@@ -117,13 +123,9 @@ pub struct Quota {
     burst: Duration,
     /// Whether this node has held the whole limit from the start, and has had no request.
     is_unused_and_alone: bool,
-    /// The number of nodes that may be using the limit, although their ledgers are unknown.
-    unheard_count: usize,
-    /// The fraction of the limit that is left free for those nodes.
-    reserved_fraction: f64,
-    /// Whether the other nodes' parts of free capacity stay reserved until this node has heard from them.
-    is_strict: bool,
-    reserved_parts_by_ledger_id: BTreeMap<u32, ReservedPart>,
+    /// The other members, if the limit is strict.
+    strict_membership: Option<Membership>,
+    strict_claim: Option<StrictClaim>,
     rng: Rng,
 }
 
@@ -167,7 +169,7 @@ const IDLE_SHARE_FRACTION: f64 = 0.02;
 /// The smallest change in request rate that is worth transferring to another node or gossiping, as a fraction
 /// of an equal share (the rate limit divided by the number of nodes).
 const MIN_TRANSFER_FRACTION: f64 = 0.02;
-/// The maximum number of entries in [`Ledger::given`] that a valid ledger may have.
+/// The maximum number of entries in [`Ledger::given`] or [`Ledger::received`] that a valid ledger may have.
 const MAX_LEDGER_RECIPIENTS: usize = 4_096;
 
 impl Ledger {
@@ -185,9 +187,10 @@ impl Ledger {
     #[must_use]
     pub fn from_value(value: &Value) -> Option<Self> {
         let ledger: Self = serde_json::from_slice(value.as_bytes()).ok()?;
-        let amounts = [ledger.demand, ledger.start].into_iter().chain(ledger.given.values().copied());
+        let transfers = ledger.given.values().chain(ledger.received.values()).copied();
+        let amounts = [ledger.demand, ledger.start].into_iter().chain(transfers);
         let is_valid = validate_rate(ledger.limit).is_ok()
-            && ledger.given.len() <= MAX_LEDGER_RECIPIENTS
+            && ledger.given.len().max(ledger.received.len()) <= MAX_LEDGER_RECIPIENTS
             && amounts.into_iter().all(|amount| (0.0..=1e15).contains(&amount));
         is_valid.then_some(ledger)
     }
@@ -240,6 +243,7 @@ impl Quota {
             id: random_ledger_id(&mut rng),
             start: initial_share,
             given: BTreeMap::new(),
+            received: BTreeMap::new(),
         };
         let mut quota = Self {
             limit,
@@ -254,10 +258,8 @@ impl Quota {
             bucket: TokenBucket::new(now),
             burst: DEFAULT_BURST,
             is_unused_and_alone: is_alone,
-            unheard_count: 0,
-            reserved_fraction: 0.0,
-            is_strict: false,
-            reserved_parts_by_ledger_id: BTreeMap::new(),
+            strict_membership: None,
+            strict_claim: None,
             rng,
         };
         quota.configure_bucket(limit, 1, now);
@@ -285,13 +287,6 @@ impl Quota {
         if self.is_unused_and_alone {
             self.bucket.fill(self.limit * burst.as_secs_f64());
         }
-    }
-
-    /// Leaves an equal share free for each of `unheard_count` out of `cluster_size` nodes, which may be using the
-    /// limit behind a partition. Capacity that a ledger already holds is not affected.
-    pub fn reserve_for_unheard_nodes(&mut self, unheard_count: usize, cluster_size: usize) {
-        self.unheard_count = unheard_count;
-        self.reserved_fraction = count_as_f64(unheard_count) / count_as_f64(cluster_size.max(1));
     }
 
     /// Tries to admit a request that counts as `cost` requests, and records it as demand.
@@ -342,6 +337,7 @@ impl Quota {
     pub fn is_idle(&self, now: Moment) -> bool {
         self.published_at.is_some()
             && self.imbalance.is_none()
+            && self.strict_claim.is_none()
             && !self.has_unpublished_change
             && self.demand_estimator.is_idle(now)
     }
@@ -368,11 +364,11 @@ impl Quota {
                 *received = received.max(*amount);
             }
         }
-        self.reserved_parts_by_ledger_id
-            .retain(|id, _| active_peers.iter().any(|peer| peer.ledger.id == *id));
+        self.has_unpublished_change |= self.ledger.received != self.receipts_to_publish();
         let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
         let limit = live_peers.map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
+        self.advance_strict_claim(limit, &active_peers, now);
         self.advance_fast_start(limit, &active_peers, now);
         self.deduct_shares_of_new_ledgers(limit, &active_peers);
         let mut should_publish = self.published_at.is_none();
@@ -388,11 +384,12 @@ impl Quota {
             should_publish |= !is_provisional && self.transfer_surplus_capacity(limit, demand, &active_peers);
             should_publish |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
-        self.configure_bucket(limit, 1 + active_peers.len() + self.unheard_count, now);
+        self.configure_bucket(limit, 1 + active_peers.len() + self.unknown_user_count(&active_peers), now);
         if !should_publish {
             return None;
         }
         self.ledger.limit = self.limit;
+        self.ledger.received = self.receipts_to_publish();
         self.ledger.demand = round_capacity(demand, limit);
         self.published_at = Some(now);
         Some(self.ledger.clone())
@@ -446,23 +443,28 @@ impl Quota {
         self.ledger.given = BTreeMap::new();
         self.received_capacity_by_ledger_id.clear();
         self.fast_start = None;
+        self.strict_claim = None;
     }
 
     /// Returns the sum of the shares of the rate limit that this node and `active_peers` hold.
     fn total_capacity_held(&self, active_peers: &[&PeerLedger]) -> f64 {
         let active_ids: BTreeSet<_> =
             active_peers.iter().map(|peer| peer.ledger.id).chain([self.ledger.id]).collect();
-        let given_to_absent = |ledger: &Ledger| -> f64 {
-            ledger.given.iter().filter(|(id, _)| !active_ids.contains(id)).map(|(_, amount)| amount).sum()
+        let total_with_absent = |transfers: &BTreeMap<u32, f64>| -> f64 {
+            transfers.iter().filter(|(id, _)| !active_ids.contains(id)).map(|(_, amount)| amount).sum()
         };
-        let ledgers = active_peers.iter().map(|peer| &peer.ledger).chain([&self.ledger]);
-        ledgers.map(|ledger| ledger.start - given_to_absent(ledger)).sum()
+        let held = |ledger: &Ledger, received| {
+            ledger.start + total_with_absent(received) - total_with_absent(&ledger.given)
+        };
+        let held_by_peers: f64 =
+            active_peers.iter().map(|peer| held(&peer.ledger, &peer.ledger.received)).sum();
+        held_by_peers + held(&self.ledger, &self.received_capacity_by_ledger_id)
     }
 
     /// Returns the capacity that is neither held nor reserved. It is negative only if more than `limit` is held.
     fn free_capacity(&self, limit: f64, active_peers: &[&PeerLedger]) -> f64 {
         let unheld = limit - self.total_capacity_held(active_peers);
-        unheld - (limit * self.reserved_fraction + self.reserved_parts_total()).min(unheld.max(0.0))
+        unheld - self.reserved_capacity(limit, active_peers).min(unheld.max(0.0))
     }
 
     /// Reduces the recorded free capacity when a new ledger has started with some of it.
@@ -494,7 +496,7 @@ impl Quota {
             && self
                 .free_capacity_acquired_at
                 .is_some_and(|acquired_at| now.since(acquired_at) < ACQUIRE_FREE_CAPACITY_DELAY);
-        if free_capacity.abs() < limit / 1_000.0 || is_reserved_for_peers {
+        if free_capacity.abs() < limit / 1_000.0 || is_reserved_for_peers || self.strict_claim.is_some() {
             self.imbalance = None;
             return false;
         }
@@ -516,7 +518,11 @@ impl Quota {
         }
         if free_capacity > 0.0 {
             let acquired = self.acquire_free_capacity(limit, active_peers, now);
-            self.add_provisional_share(acquired);
+            if self.strict_membership.is_some() {
+                self.strict_claim = Some(StrictClaim { requests_per_second: acquired, claimed_at: now });
+            } else {
+                self.add_provisional_share(acquired);
+            }
         } else {
             let excess = -imbalance.unheld_capacity;
             let released = (excess * self.share() / total_held).min(-free_capacity);
@@ -534,17 +540,11 @@ impl Quota {
     /// one such portion to this node's share. Returns the amount added, in requests per second.
     fn acquire_free_capacity(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> f64 {
         let Some(imbalance) = self.imbalance.take() else { return 0.0 };
-        // A node that has only just become unreachable may have seen the free capacity too.
-        let may_take_part = |peer: &&PeerLedger| {
-            peer.lost.is_none_or(|lost_at| self.is_strict && lost_at > imbalance.detected_at)
-        };
-        let takers: Vec<_> = active_peers.iter().copied().filter(may_take_part).collect();
-        let live_count = count_as_f64(1 + takers.len());
+        let live_count = count_as_f64(1 + active_peers.iter().filter(|peer| peer.lost.is_none()).count());
         // All nodes do this at about the same time. A late node sees less free capacity than there was, so
         // the part is computed from the original amount, and capped at what is still free.
         let part = imbalance.unheld_capacity / live_count;
         let mut acquired = part.min(self.free_capacity(limit, active_peers));
-        self.reserve_parts(&takers, part, now);
         if self.fast_start.is_some() {
             // Leave enough for nodes that started without a provisional share, such as those of earlier
             // releases, because they acquire a whole equal share.
@@ -581,20 +581,28 @@ impl Quota {
         let own_surplus = live_balances[0].share_rate - fair_share[0];
         let has_demand_changed = (self.ledger.demand - demand).abs() > MIN_TRANSFER_FRACTION * equal_share;
         let recipients: Vec<_> = (1..live_balances.len()).filter(|index| is_short(*index)).collect();
-        if own_surplus < MIN_TRANSFER_FRACTION * equal_share || recipients.is_empty() {
+        // Among many nodes, each has only a small surplus, but together they may owe a new node its whole share.
+        let is_starved =
+            |index: &usize| live_balances[*index].share_rate < demands[*index].min(fair_share[*index]) / 2.0;
+        let is_worth_giving = own_surplus >= MIN_TRANSFER_FRACTION * equal_share
+            || own_surplus > 0.0 && recipients.iter().any(is_starved);
+        let total_surplus = (0..live_balances.len())
+            .map(|index| (live_balances[index].share_rate - fair_share[index]).max(0.0))
+            .sum::<f64>();
+        let amount_for = |index: usize| {
+            (fair_share[index] - live_balances[index].share_rate) * own_surplus / total_surplus
+        };
+        if !is_worth_giving || !recipients.iter().any(|index| round_capacity(amount_for(*index), limit) > 0.0)
+        {
             // If the published demands add up to the limit, no node looks short. Peers whose demand has fallen
             // then stay silent until they learn that this node wants more.
             let sufficient_rate = live_balances[0].share_rate + MIN_TRANSFER_FRACTION * equal_share;
             let has_outgrown_share = self.ledger.demand <= sufficient_rate && demand > sufficient_rate;
             return has_outgrown_share || has_demand_changed && (is_short(0) || !recipients.is_empty());
         }
-        let total_surplus = (0..live_balances.len())
-            .map(|index| (live_balances[index].share_rate - fair_share[index]).max(0.0))
-            .sum::<f64>();
         for index in recipients {
-            let amount = (fair_share[index] - live_balances[index].share_rate) * own_surplus / total_surplus;
             let given = self.ledger.given.entry(live_balances[index].ledger_id).or_default();
-            *given = round_capacity(*given + amount, limit);
+            *given = round_capacity(*given + amount_for(index), limit);
         }
         true
     }

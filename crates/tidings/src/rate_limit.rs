@@ -81,8 +81,6 @@ struct RateLimitState {
     needs_initial_share: bool,
     /// When the limit was created, or last had a request.
     last_used_at: Moment,
-    /// When the limit was created. `None` once every other node has been heard from since then.
-    awaits_contact_since: Option<Moment>,
 }
 
 /// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
@@ -145,7 +143,6 @@ impl RateLimit {
             is_idle: false,
             needs_initial_share: true,
             last_used_at: task_signal.now(),
-            awaits_contact_since: Some(task_signal.now()),
         });
         let limit = Self(Arc::new(SharedRateLimit {
             name: name.to_owned(),
@@ -240,26 +237,25 @@ impl RateLimit {
 
     /// Sets how long this node reserves the share of an unreachable node. The default is one minute.
     ///
-    /// During a network partition, the two sides together stay within the limit for this long. After that,
-    /// each side uses the whole limit.
+    /// During a network partition, the two sides together stay within the limit for this long, unless
+    /// capacity becomes free meanwhile (see [`strict`](Self::strict)). After that, each side uses the whole limit.
     #[must_use]
     pub fn with_unreachable_share_ttl(self, ttl: Duration) -> Self {
         self.0.lock_state().unreachable_share_ttl = Some(ttl);
         self
     }
 
-    /// Reserves the share of an unreachable node until that node returns or is [removed](Node::remove).
+    /// Reserves the share of an unreachable node until that node returns, is [removed](Node::remove) or is forgotten.
     ///
     /// The sides of a network partition then stay within the limit together, but the share of a crashed node stays
-    /// unused. So does its part of any capacity that became free just before the crash. A new limit also leaves an
-    /// equal share free for each node that has not been heard from since its creation, because that node may have
-    /// created the same limit behind a partition.
+    /// unused. An unreachable node may also start to use the limit behind a partition, so the others take free capacity
+    /// only if that leaves it an equal share. They take a few seconds longer to do so, because they first wait to hear
+    /// from every live node.
     ///
-    /// The sides can still exceed the limit in these cases:
+    /// The sides can still exceed the limit in two cases, because one side cannot know what the other has seen:
     ///
-    /// - They count different members when they create it, as after a new node has joined one side.
-    /// - Both raise its rate during the partition.
-    /// - The partition began while capacity was free, and another node then starts to use the limit.
+    /// - A new node joins one side while capacity is free, so the sides disagree on what an equal share is.
+    /// - A node leaves or restarts after the partition has swallowed the receipt for its last transfer of capacity.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;

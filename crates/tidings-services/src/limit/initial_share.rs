@@ -82,6 +82,7 @@ impl Quota {
     /// may not use yet, in requests per second.
     pub(super) fn claimed_capacity(&self) -> f64 {
         self.capacity_claim().map_or(0.0, |claim| claim.requests_per_second)
+            + self.strict_claim.map_or(0.0, |claim| claim.requests_per_second)
     }
 
     /// Marks `amount`, a newly acquired part of the rate limit, as provisional: this node gives it up if all
@@ -105,12 +106,13 @@ impl Quota {
             return;
         }
         let free_capacity = self.free_capacity(limit, active_peers);
+        let uncontested_capacity = self.uncontested_capacity(limit, active_peers);
         let share = self.share();
         let Some(startup) = &mut self.fast_start else { return };
         let Some(started_at) = startup.started_at else {
             startup.started_at = Some(now);
             startup.provisional_share =
-                (limit / count_as_f64(startup.cluster_size)).min(free_capacity).max(0.0);
+                (limit / count_as_f64(startup.cluster_size)).min(uncontested_capacity).max(0.0);
             self.ledger.start = round_capacity(self.ledger.start + startup.provisional_share, limit);
             return;
         };
@@ -139,7 +141,9 @@ impl Quota {
         active_peers: &[&PeerLedger],
         now: Moment,
     ) -> bool {
-        if self.fast_start.as_ref().is_none_or(|startup| startup.capacity_claim.is_some()) {
+        if self.strict_membership.is_some()
+            || self.fast_start.as_ref().is_none_or(|startup| startup.capacity_claim.is_some())
+        {
             return false;
         }
         let total_held = self.total_capacity_held(active_peers);

@@ -334,13 +334,13 @@ fn cluster_nearly_reaches_the_rate_limit_without_overshooting() {
                                       a fixed eighth                   one limit
                                      busiest    used   busiest   used steady  told
         equal                            101      99       101     99     99   0.1
-        skewed                            38      34       100     96     96   0.1
+        skewed                            38      34       100     95     95   0.1
         one is busy                       23      19       100     95     97   0.2
-        random each second               101      81        99     85    NaN   1.9
-        random each 4 s                  101      82       101     94     96   0.7
-        random each 4 s, cut             101      84       101     95     97   0.6
-        skewed, a crash                   38      44       100     96     96   0.1
-        random each 4 s, a crash          92      83       101     94     96   0.7
+        random each second               101      81        98     85    NaN   2.0
+        random each 4 s                  101      82       101     94     96   0.8
+        random each 4 s, cut             101      84       101     95     97   0.7
+        skewed, a crash                   38      44        99     96     96   0.1
+        random each 4 s, a crash          92      83       101     94     97   0.7
     "#]]
     .assert_eq(&table);
 }
@@ -448,8 +448,33 @@ fn node_publishes_demand_that_outgrows_its_share_although_the_peer_seems_to_need
     let mut quota = fast_start_quota(2, 1);
     quota.update(&[], None, now);
     let half = RATE_LIMIT / 2.0;
-    let ledger = Ledger { limit: RATE_LIMIT, demand: half, id: 7, start: half, given: BTreeMap::new() };
+    let ledger = Ledger {
+        limit: RATE_LIMIT,
+        demand: half,
+        id: 7,
+        start: half,
+        given: BTreeMap::new(),
+        received: BTreeMap::new(),
+    };
     let published =
         run_with_excess_demand(&mut quota, &[&PeerLedger { ledger, lost: None }], &mut now, 1_000);
     assert!(published.is_some_and(|published| published.ledger.demand > half));
+}
+
+#[test]
+fn many_nodes_with_a_small_surplus_each_give_a_new_node_its_share() {
+    let now = Moment::default();
+    let busy_peer = |id, start| {
+        let ledger = Ledger { id, start, demand: RATE_LIMIT, ..Quota::new(RATE_LIMIT, 0, false, now).ledger };
+        PeerLedger { ledger, lost: None }
+    };
+    let peers: Vec<_> = (0..100).map(|id| busy_peer(id, if id == 0 { 0.0 } else { 5.0 })).collect();
+    let mut quota = Quota::new(RATE_LIMIT, 1, false, now);
+    quota.ledger.start = 5.0;
+    for _ in 0..100 {
+        let _ = quota.try_acquire(1, now);
+    }
+    let ledger = quota.update(&Vec::from_iter(&peers), None, now + Duration::from_millis(100)).unwrap();
+    // The new node's share is a 101st of the limit, and comes from 100 nodes.
+    assert_eq!(ledger.given, BTreeMap::from([(0, 0.05)]));
 }

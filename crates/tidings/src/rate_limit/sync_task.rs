@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{Event, EventKind, Lifetime, MemberState, Moment, NodeName, NodeView, Value, WriteError};
-use tidings_services::limit::{Ledger, PeerLedger, Quota};
+use tidings_services::limit::{Ledger, Membership, PeerLedger, Quota};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
@@ -95,11 +95,11 @@ impl RateLimitSyncTask {
     ) -> Result<(), Error> {
         // This comes first, so that the ledgers read next are at least as new as the node count.
         let cluster_size = self.cluster_size_for_new_limits(limits).await?;
+        let membership = self.membership_for_strict_limits(limits).await?;
         while let Ok(notice) = timeout(Duration::ZERO, self.share_ledger_watch.next()).await {
             self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now());
         }
-        self.reserve_for_unheard_nodes(limits, signal).await?;
-        let is_busy = self.update_limits(limits, cluster_size, signal.now()).await?;
+        let is_busy = self.update_limits(limits, cluster_size, membership, signal.now()).await?;
         self.publish_share_ledgers().await?;
         self.request_share_confirmation(limits).await?;
         tokio::select! {
@@ -150,56 +150,31 @@ impl RateLimitSyncTask {
         .await
     }
 
-    /// Makes each strict limit leave capacity for the nodes that have no ledger, and have not been heard from since
-    /// the limit was created. Waiting for a verdict on them would take longer than taking their capacity does.
-    /// Also releases the parts of free capacity that were reserved for nodes that have since been heard from.
-    async fn reserve_for_unheard_nodes(
+    /// Summarises the other members, if any limit is strict.
+    async fn membership_for_strict_limits(
         &self,
         limits: &RateLimitRegistry,
-        signal: &SyncTaskSignal,
-    ) -> Result<(), Error> {
-        let mut waiting_limits = limits.active_limits();
-        waiting_limits.retain(|limit| {
-            let state = limit.lock_state();
-            let has_reserved_parts = state.local_quota.as_ref().is_some_and(Quota::has_reserved_parts);
-            state.unreachable_share_ttl.is_none()
-                && (state.awaits_contact_since.is_some() || has_reserved_parts)
-        });
-        if waiting_limits.is_empty() || !self.has_joined {
-            return Ok(());
+    ) -> Result<Option<Membership>, Error> {
+        if limits.active_limits().iter().all(|limit| limit.lock_state().unreachable_share_ttl.is_some()) {
+            return Ok(None);
         }
-        let now = signal.now();
-        let contact_ages = self
-            .upgrade_node()?
-            .inspect_state(|view| {
-                let mut ages = view.core.contact_ages(view.now.moment);
-                ages.retain(|name, _| view.core.member_state(name.id()) != Some(MemberState::Departed));
-                ages.extend(view.missing_members().into_iter().map(|name| (name, (Duration::MAX, None))));
-                ages
-            })
-            .await?;
-        for limit in waiting_limits {
-            let mut state = limit.lock_state();
-            let ledgers = self.peer_share_ledgers.get(&limit.name);
-            for (name, ledger) in ledgers.into_iter().flatten() {
-                if let (Some(quota), Some((age, _))) = (&mut state.local_quota, contact_ages.get(name)) {
-                    quota.record_contact(ledger, *age, now);
+        let node = self.upgrade_node()?;
+        node.inspect_state(|view| {
+            let mut membership = Membership::default();
+            membership.absent_count = view.missing_members().len();
+            for (name, (silence, _)) in view.core.contact_ages(view.now.moment) {
+                match view.core.member_state(name.id()) {
+                    Some(MemberState::Live) => {
+                        membership.live_count += 1;
+                        membership.longest_silence = membership.longest_silence.max(silence);
+                    }
+                    Some(MemberState::Unreachable) => membership.absent_count += 1,
+                    Some(MemberState::Departed) | None => {}
                 }
             }
-            let Some(created_at) = state.awaits_contact_since else { continue };
-            let unheard_count = contact_ages
-                .iter()
-                .filter(|(_, (age, _))| *age >= now.since(created_at))
-                .filter(|(name, _)| ledgers.is_none_or(|ledgers| !ledgers.contains_key(*name)))
-                .count();
-            if let Some(quota) = &mut state.local_quota {
-                quota.reserve_for_unheard_nodes(unheard_count, contact_ages.len() + 1);
-            }
-            if unheard_count == 0 {
-                state.awaits_contact_since = None;
-            }
-        }
-        Ok(())
+            Some(membership)
+        })
+        .await
     }
 
     /// Starts one query that asks the other nodes to confirm that they have seen the rate limit shares that
@@ -294,6 +269,7 @@ impl RateLimitSyncTask {
         &mut self,
         limits: &RateLimitRegistry,
         cluster_size: NodeCountForNewLimits,
+        membership: Option<Membership>,
         now: Moment,
     ) -> Result<bool, Error> {
         let mut is_busy = false;
@@ -316,9 +292,14 @@ impl RateLimitSyncTask {
                 is_busy = true;
                 continue;
             }
-            quota.set_strict(unreachable_share_ttl.is_none());
-            if unreachable_share_ttl.is_some() {
-                quota.reserve_for_unheard_nodes(0, 1);
+            match (unreachable_share_ttl, membership) {
+                (Some(_), _) => quota.set_strict(None),
+                (None, Some(_)) => quota.set_strict(membership),
+                // The limit became strict during this step.
+                (None, None) => {
+                    is_busy = true;
+                    continue;
+                }
             }
             match cluster_size {
                 // The limit was created during this step, and has already woken the task for another step.

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 mod burst;
 mod first_second_admission;
+mod strict;
 
 const RATE_LIMIT_PER_SECOND: f64 = 400.0;
 
@@ -91,72 +92,6 @@ async fn limit_holds_during_a_partition_until_reserved_shares_expire() {
     count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
     let (_, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
     assert!(peak_per_second <= 424, "{peak_per_second} in a second");
-}
-
-#[tokio::test(start_paused = true)]
-async fn strict_limit_holds_if_it_is_created_during_a_partition() {
-    // The first delay ends before any node has noticed the partition.
-    for delay in [Duration::from_millis(100), Duration::from_secs(30)] {
-        let network = Network::new();
-        let mut nodes = start_nodes_with_limit::<4>(&network).await;
-        sleep(Duration::from_secs(10)).await;
-        network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
-        sleep(delay).await;
-        for (node, limit) in &mut nodes[..3] {
-            *limit = node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
-        }
-        let (admitted, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 1_000, 0], 20).await;
-        assert!(peak_per_second <= 424, "{peak_per_second} in a second");
-        // Node 2 also takes the part of node 3, which is within reach and does not use the limit.
-        assert!(admitted[2] > 15 * 200, "{admitted:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn strict_limit_holds_if_a_partition_begins_while_capacity_is_free() {
-    for (has_user_left, delay_ms) in [(false, 100), (false, 1_200), (true, 100), (true, 900)] {
-        let network = Network::new();
-        let mut nodes = start_nodes_with_limit::<4>(&network).await;
-        sleep(Duration::from_secs(10)).await;
-        // The share of node 3 is free because that node either leaves, or never uses the limit.
-        for (node, limit) in &mut nodes[..3 + usize::from(has_user_left)] {
-            *limit = node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
-        }
-        if has_user_left {
-            sleep(Duration::from_secs(10)).await;
-            nodes[3].0.leave().await.unwrap();
-        }
-        sleep(Duration::from_millis(delay_ms)).await;
-        network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
-        let (_, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 1_000, 0], 20).await;
-        assert!(peak_per_second <= 424, "{peak_per_second} in a second: {has_user_left}, {delay_ms} ms");
-
-        network.heal();
-        sleep(Duration::from_secs(30)).await;
-        let total_share: f64 = nodes[..3].iter().map(|(_, limit)| limit.share()).sum();
-        assert_eq!(total_share.round(), RATE_LIMIT_PER_SECOND, "{has_user_left}, {delay_ms} ms");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn strict_limit_leaves_a_share_for_a_missing_member() {
-    let network = Network::new();
-    let dir = tempfile::tempdir().unwrap();
-    let builder = |name| Node::builder(name).network(&network).seeds(["ann", "cid"]);
-    let ann = builder("ann").data_dir(dir.path()).start().await.unwrap();
-    let bob = builder("bob").start().await.unwrap();
-    sleep(Duration::from_secs(30)).await;
-    bob.stop().await;
-    ann.stop().await;
-
-    let ann = builder("ann").data_dir(dir.path()).rng_seed(1).start().await.unwrap();
-    let _cid = builder("cid").start().await.unwrap();
-    let limit = ann.rate_limit("api", 300.0).await.unwrap().strict();
-    sleep(Duration::from_secs(30)).await;
-    assert_eq!(limit.share().round(), 200.0);
-    ann.remove("bob").await.unwrap();
-    sleep(Duration::from_secs(10)).await;
-    assert_eq!(limit.share().round(), 300.0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -259,6 +194,19 @@ async fn a_late_node_with_little_demand_gets_a_share() {
     let nodes = [start("early").await, start("late").await];
     let (admitted, _) = count_admitted_requests(&nodes, [100, 100], 10).await;
     assert_eq!(admitted, [1_000, 1_000]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_idle_newcomer_gets_a_share_beside_a_busy_node() {
+    let nodes = start_nodes_with_limit::<5>(&Network::new()).await.map(|(node, _)| node);
+    let busy = [(nodes[0].clone(), nodes[0].rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap())];
+    count_admitted_requests(&busy, [1_000], 5).await;
+    let mut limits = Vec::new();
+    for node in &nodes[1..] {
+        limits.push(node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap());
+        count_admitted_requests(&busy, [1_000], 2).await;
+        assert!(limits.iter().all(|limit| limit.share() > 0.0), "{limits:?}");
+    }
 }
 
 /// Whether the published demands add up to exactly the limit depends on the phase of the updates.

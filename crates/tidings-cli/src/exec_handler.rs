@@ -21,16 +21,19 @@ mod shared_source;
 mod sources;
 
 use join_tracker::JoinTracker;
-use missing_members::MissingMembers;
+use missing_members::{ListedMember, MissingMembers};
 use shared_source::SharedSource;
 use sources::{InstanceSource, KeySource};
 
 /// A list that a handler can watch.
 trait WatchSource {
+    /// Whether a new watch waits for missing members, instead of only warning about them.
+    const WAITS_FOR_MEMBERS: bool = false;
+
     /// Fetches the current list.
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError>;
 
-    /// Returns whether the list would show the member `name` even while that member is down.
+    /// Returns whether the list is incomplete while the member `name` is missing.
     fn includes_absent_member(&self, name: &str) -> bool;
 
     /// Blocks until the list may no longer have this `fingerprint`. Spurious wakeups are allowed.
@@ -43,8 +46,8 @@ struct Snapshot {
     json: String,
     /// Identifies the list's contents, ignoring fields that change by themselves, such as a remaining TTL.
     fingerprint: String,
-    /// The members whose keys are listed.
-    members: Vec<String>,
+    /// The members that the agent knows, if this is a list of their keys.
+    members: Vec<ListedMember>,
 }
 
 /// The reason why there is no list to give to the handler.
@@ -52,9 +55,15 @@ enum FetchError {
     /// A request to the agent failed.
     Request(RequestError),
     /// The agent responds, but its list may be incomplete for this reason.
-    Incomplete(&'static str),
+    Incomplete(String),
     /// The agent's response cannot be parsed.
     InvalidResponse(CliError),
+}
+
+impl FetchError {
+    fn incomplete(reason: impl Into<String>) -> Self {
+        Self::Incomplete(reason.into())
+    }
 }
 
 impl From<RequestError> for FetchError {
@@ -102,10 +111,10 @@ fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result
 /// Calls `handle` with the current list of `source`, and again after each change. Warnings name the `purpose`.
 ///
 /// Returns only with an error: if the agent is unreachable at the start, or rejects a request for good.
-fn follow(
+fn follow<S: WatchSource>(
     purpose: &str,
     client: &AgentClient,
-    source: &impl WatchSource,
+    source: &S,
     mut handle: impl FnMut(&str) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     // Later outages are waited out, but this one probably means that `--api` is wrong.
@@ -114,12 +123,12 @@ fn follow(
         Err(error) => return Err(error.into()),
     }
     let mut join_tracker = JoinTracker::default();
-    let mut missing_members = MissingMembers::default();
+    let mut missing_members =
+        if S::WAITS_FOR_MEMBERS { MissingMembers::default() } else { MissingMembers::without_waiting() };
     let mut last_fingerprint = None;
     loop {
-        let Snapshot { json, fingerprint, members } =
+        let Snapshot { json, fingerprint, .. } =
             wait_for_complete_list(purpose, client, source, &mut join_tracker, &mut missing_members)?;
-        missing_members.delivered = Some(members);
         if last_fingerprint.as_ref() != Some(&fingerprint) {
             handle(&json)?;
         }
@@ -140,7 +149,7 @@ fn wait_for_complete_list(
     loop {
         let reason = match fetch_complete_list(client, source, join_tracker, missing_members) {
             Ok(snapshot) => return Ok(snapshot),
-            Err(FetchError::Incomplete(reason)) => reason.to_owned(),
+            Err(FetchError::Incomplete(reason)) => reason,
             Err(FetchError::Request(error)) => describe_transient_error(&error).ok_or(error)?,
             Err(FetchError::InvalidResponse(error)) => return Err(error),
         };
@@ -159,17 +168,22 @@ fn fetch_complete_list(
     missing_members: &mut MissingMembers,
 ) -> Result<Snapshot, FetchError> {
     let mut status = fetch_status_if_ready(client)?;
-    join_tracker.check(&status).map_err(FetchError::Incomplete)?;
+    join_tracker.check(&status).map_err(FetchError::incomplete)?;
     status.missing.retain(|name| source.includes_absent_member(name));
     // Earlier releases report only their rounds, which take a second by default.
     let uptime = status.uptime_ms.map_or(Duration::from_secs(status.rounds), Duration::from_millis);
-    if let Some(warning) = missing_members.check(&status.missing, uptime).map_err(FetchError::Incomplete)? {
-        print_warning(&warning);
-    }
+    missing_members
+        .check_missing(status.missing, status.generation, uptime)
+        .map_err(FetchError::incomplete)?;
     let snapshot = source.fetch(client)?;
     // The agent may have restarted, or begun to leave, between the two requests.
     if fetch_status_if_ready(client)?.generation != status.generation {
-        return Err(FetchError::Incomplete("the agent has restarted"));
+        return Err(FetchError::incomplete("the agent has restarted"));
+    }
+    for warning in
+        missing_members.deliver(snapshot.members.clone(), uptime).map_err(FetchError::Incomplete)?
+    {
+        print_warning(&warning);
     }
     Ok(snapshot)
 }

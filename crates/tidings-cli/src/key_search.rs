@@ -26,22 +26,33 @@ pub(crate) fn retain_key(body: &str, key: &str) -> Result<String, CliError> {
 
 /// Warns if a search of all nodes misses keys or services, because the agent does not have them.
 pub(crate) fn warn_if_incomplete(client: &AgentClient) {
-    let status =
-        client.get("/v1/status").ok().and_then(|body| serde_json::from_str::<StatusBody>(&body).ok());
-    if let Some(status) = status {
-        warn_of_gaps(status.joined != Some(false), &status.missing);
+    if let Some(warning) = fetch_gap_warning(client) {
+        print_warning(&warning);
     }
 }
 
+/// Returns the warning of [`warn_if_incomplete`], if there is one.
+pub(crate) fn fetch_gap_warning(client: &AgentClient) -> Option<String> {
+    let status: StatusBody = serde_json::from_str(&client.get("/v1/status").ok()?).ok()?;
+    describe_gaps(status.joined != Some(false), &status.missing)
+}
+
 pub(crate) fn warn_of_gaps(has_joined: bool, missing: &[String]) {
-    if !has_joined {
-        print_warning("the keys of other nodes may be missing: this node has not joined its cluster yet");
-    } else if !missing.is_empty() {
-        let names = format_truncated_list(missing, MAX_LISTED_OWNERS);
-        print_warning(&format!(
-            "the keys and services of {names} are unknown since the agent started: see `tidings status`"
-        ));
+    if let Some(warning) = describe_gaps(has_joined, missing) {
+        print_warning(&warning);
     }
+}
+
+fn describe_gaps(has_joined: bool, missing: &[String]) -> Option<String> {
+    if !has_joined {
+        let warning =
+            "the keys and services of other nodes may be missing: this node has not joined its cluster yet";
+        return Some(warning.to_owned());
+    }
+    let names = format_truncated_list(missing, MAX_LISTED_OWNERS);
+    (!missing.is_empty()).then(|| {
+        format!("the keys and services of {names} are unknown since the agent started: see `tidings status`")
+    })
 }
 
 /// Returns the full name of the node that `--owner` names, and warns if the agent knows no such node.

@@ -382,10 +382,16 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
     let path = format!("{path}&wait={}s", BLOCKING_QUERY_WAIT.as_secs());
     let mut etag = None;
     let mut reconnect_attempts = 0;
+    let mut last_gap_warning = None;
     loop {
         let (body, new_etag) = match client.get_if_changed(&path, etag.as_deref()) {
             Ok(response) => {
                 reconnect_attempts = 0;
+                let gap_warning = key_search::fetch_gap_warning(&client);
+                if let Some(warning) = gap_warning.as_ref().filter(|_| gap_warning != last_gap_warning) {
+                    print_warning(warning);
+                }
+                last_gap_warning = gap_warning;
                 let Some(response) = response else { continue };
                 response
             }
@@ -422,9 +428,10 @@ fn describe_empty_lookup(name: &str, client: &AgentClient) -> Result<String, Cli
         ));
     }
     let suggestion = closest_match(name, instances.iter().map(InstanceBody::service_name));
+    let outcome = if key_search::fetch_gap_warning(client).is_none() { "is registered" } else { "was found" };
     Ok(match suggestion.map(escape_for_terminal) {
-        Some(suggestion) => format!("no service named {name} is registered: did you mean {suggestion}?"),
-        None => format!("no service named {name} is registered"),
+        Some(suggestion) => format!("no service named {name} {outcome}: did you mean {suggestion}?"),
+        None => format!("no service named {name} {outcome}"),
     })
 }
 

@@ -41,7 +41,7 @@ fn search_warns_if_the_agent_has_not_joined() {
     let seed = reserve_address().to_string();
     let agent = Agent::start("api-1", &["--seed", &seed, "--ready-alone-after", "never"]);
     let stderr = agent.run_cli(&["state", "--key", "color"]).stderr;
-    assert!(stderr.starts_with("warning: the keys of other nodes may be missing"), "{stderr}");
+    assert!(stderr.starts_with("warning: the keys and services of other nodes may be missing"), "{stderr}");
 }
 
 #[test]

@@ -160,6 +160,25 @@ fn handler_gets_no_empty_list_from_a_restarted_agent() {
 }
 
 #[test]
+fn handler_keeps_the_keys_of_a_member_that_the_restarted_agents_have_forgotten() {
+    let api = reserve_address().to_string();
+    let seed = Agent::start("seed", &[]);
+    let agent = Agent::start_with_seed("api-1", &seed, &["--api", &api]);
+    let owner = Agent::start_with_seed("owner", &seed, &[]);
+    owner.run_cli_ok(&["set", "color", "green"]);
+    agent.wait_for_key("owner/color");
+    let watch = Watch::start(&agent, &["watch", "color"], "cat");
+    assert_eq!(key_paths(&watch.next_json()).len(), 1);
+    drop((agent, owner, seed));
+
+    let seed = Agent::start("seed", &[]);
+    let _agent = Agent::start_with_seed("api-1", &seed, &["--api", &api]);
+    watch.wait_for_warning("the keys of owner are unknown");
+    let _owner = Agent::start_with_seed("owner", &seed, &[]);
+    assert_eq!(watch.next_json()[1]["name"], "owner");
+}
+
+#[test]
 fn mistakes_fail_at_once() {
     let api = reserve_address().to_string();
     let run = |args: &[&str]| run_tidings(&[args, &["--api", &api]].concat());

@@ -34,7 +34,7 @@ impl WatchSource for SharedSource {
         let json = client.get(&self.path)?;
         let list: SharedListBody = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
         if list.index == UNWRITTEN_INDEX && self.had_keys.get() {
-            return Err(FetchError::Incomplete(
+            return Err(FetchError::incomplete(
                 "the agent has lost the shared keys; start a node that has them, or run `tidings shared import`",
             ));
         }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tidings_api::event::EventBody;
 use tidings_api::json_bodies::{MemberStateBody, NodeStateBody};
 
-use super::{FetchError, Snapshot, WatchSource};
+use super::{FetchError, ListedMember, Snapshot, WatchSource};
 use crate::client::{AgentClient, percent_encode};
 use crate::key_and_status_commands::REQUEST_TIMEOUT;
 use crate::output;
@@ -24,12 +24,12 @@ pub(super) struct InstanceSource {
 impl WatchSource for InstanceSource {
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
         let response = client.get_if_changed(&self.path, None)?;
-        let (json, fingerprint) = response.ok_or(FetchError::Incomplete("the agent sent no list"))?;
+        let (json, fingerprint) = response.ok_or(FetchError::incomplete("the agent sent no list"))?;
         Ok(Snapshot { json, fingerprint, members: Vec::new() })
     }
 
     fn includes_absent_member(&self, _name: &str) -> bool {
-        false
+        true
     }
 
     fn wait_for_change(&self, client: &AgentClient, fingerprint: &str) {
@@ -67,14 +67,24 @@ impl KeySource {
 }
 
 impl WatchSource for KeySource {
+    const WAITS_FOR_MEMBERS: bool = true;
+
     fn fetch(&self, client: &AgentClient) -> Result<Snapshot, FetchError> {
         let mut json = client.get(&self.path)?;
+        let mut nodes: Vec<NodeStateBody> =
+            output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
+        let to_member = |node: &NodeStateBody| ListedMember {
+            name: node.name.clone(),
+            generation: node.generation,
+            has_keys: !node.entries.is_empty() && self.includes_absent_member(&node.name),
+        };
+        let members = nodes.iter().map(to_member).collect();
         if let Some(owner) = &self.owner {
+            nodes.retain(|node| node.name == *owner);
             let mut nodes: Vec<Value> = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
             nodes.retain(|node| node["name"] == **owner);
             json = Value::Array(nodes).to_string();
         }
-        let nodes: Vec<NodeStateBody> = output::parse_response(&json).map_err(FetchError::InvalidResponse)?;
         let mut hasher = DefaultHasher::new();
         for node in &nodes {
             let state = node.state.map(MemberStateBody::as_str);
@@ -84,7 +94,6 @@ impl WatchSource for KeySource {
                 (&entry.key, entry.value.to_bytes().ok(), version).hash(&mut hasher);
             }
         }
-        let members = nodes.into_iter().map(|node| node.name).collect();
         Ok(Snapshot { json, fingerprint: hasher.finish().to_string(), members })
     }
 

@@ -203,24 +203,30 @@ async fn new_node_learns_of_missing_members_when_it_joins() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn diskless_founder_learns_of_missing_members_but_only_from_live_peers() {
-    let network = Network::new();
-    let dir = TempDir::new().unwrap();
-    let joiner = |name| builder(name, &network).seeds(["seed"]);
-    let seed = builder("seed", &network).start().await.unwrap();
+/// Runs `seed`, `ann` and `bob` for a minute, and stops them. Only `ann` has a data directory.
+async fn run_and_stop_cluster(network: &Network, dir: &TempDir) {
+    let joiner = |name| builder(name, network).seeds(["seed"]);
+    let seed = builder("seed", network).start().await.unwrap();
     let ann = joiner("ann").data_dir(dir.path()).start().await.unwrap();
     let bob = joiner("bob").start().await.unwrap();
     tokio::time::sleep(MINUTE).await;
     for node in [&seed, &ann, &bob] {
         node.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn diskless_founder_learns_of_missing_members_but_only_from_live_peers() {
+    let network = Network::new();
+    let dir = TempDir::new().unwrap();
+    let joiner = |name| builder(name, &network).seeds(["seed"]);
+    run_and_stop_cluster(&network, &dir).await;
 
     let seed = builder("seed", &network).rng_seed(1).start().await.unwrap();
     tokio::time::sleep(MINUTE).await;
     let ann = joiner("ann").data_dir(dir.path()).rng_seed(2).start().await.unwrap();
     tokio::time::sleep(MINUTE).await;
-    assert_eq!(seed.missing_members().await.unwrap(), [bob.name().clone()]);
+    assert_eq!(seed.missing_members().await.unwrap(), ["bob"]);
 
     ann.stop().await;
     seed.remove("bob").await.unwrap();
@@ -237,13 +243,7 @@ async fn new_node_learns_of_missing_members_when_their_only_witness_recovers() {
     let network = Network::new();
     let dir = TempDir::new().unwrap();
     let joiner = |name| builder(name, &network).seeds(["seed"]);
-    let seed = builder("seed", &network).start().await.unwrap();
-    let ann = joiner("ann").data_dir(dir.path()).start().await.unwrap();
-    let bob = joiner("bob").start().await.unwrap();
-    tokio::time::sleep(MINUTE).await;
-    for node in [&seed, &ann, &bob] {
-        node.stop().await;
-    }
+    run_and_stop_cluster(&network, &dir).await;
 
     let _seed = builder("seed", &network).rng_seed(1).start().await.unwrap();
     let _ann = joiner("ann").data_dir(dir.path()).rng_seed(2).start().await.unwrap();
@@ -254,7 +254,7 @@ async fn new_node_learns_of_missing_members_when_their_only_witness_recovers() {
     dan.joined().await.unwrap();
     network.heal();
     tokio::time::sleep(MINUTE).await;
-    assert_eq!(dan.missing_members().await.unwrap(), [bob.name().clone()]);
+    assert_eq!(dan.missing_members().await.unwrap(), ["bob"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,11 +95,21 @@ fn missing_member_is_unknown_until_it_is_removed() {
         let stderr = agent.run_cli(lookup).stderr;
         assert!(stderr.contains("services of owner are unknown"), "{lookup:?}: {stderr}");
     }
+    assert!(agent.run_cli(&["services", "web"]).stdout.contains("no service named web was found"));
 
     let log = machine.dir.path().join("log");
-    let mut command = tidings_command();
-    command.args(["watch", "--exec", "echo ran", "--api", &agent.api_address.to_string()]);
-    let watch = Process::spawn_reading(command.stderr(Stdio::from(fs::File::create(&log).unwrap())));
+    let start_watch = |args: &[&str]| {
+        let mut command = tidings_command();
+        command.args(args).args(["--api", &agent.api_address.to_string()]);
+        Process::spawn_reading(command.stderr(Stdio::from(fs::File::create(&log).unwrap())))
+    };
+    for flags in [["-o", "jsonl"], ["--exec", "cat"]] {
+        let watch = start_watch(&[&["services", "web", "--watch"][..], &flags].concat());
+        assert_eq!(watch.next_line(), "[]");
+        assert!(fs::read_to_string(&log).unwrap().contains("owner"), "{flags:?}");
+    }
+
+    let watch = start_watch(&["watch", "--exec", "echo ran"]);
     wait_for_log(&log, &["a member has been missing"]);
     agent.run_cli_ok(&["remove", "owner"]);
     assert_eq!(agent.request("GET", "/v1/kv/owner/rate", b"").status, 404);

@@ -121,7 +121,8 @@ async fn assert_shares_stay_within(rate: f64, users: &[(RateLimit, u32)], tenths
 
 #[tokio::test(start_paused = true)]
 async fn strict_limit_holds_through_random_changes_around_a_partition() {
-    for seed in 0..40 {
+    // In seed 93, a claim is pending when the partition heals. In seed 246, a transfer arrives only then.
+    for seed in (0..10).chain([93, 246]) {
         let mut rng = Rng::new(seed);
         let network = Network::new();
         let mut unused_nodes = start_nodes_with_limit::<6>(&network).await.map(|(node, _)| node).to_vec();

@@ -175,6 +175,10 @@ fn fetch_complete_list(
     missing_members
         .check_missing(status.missing, status.generation, uptime)
         .map_err(FetchError::incomplete)?;
+    // An agent with a data directory knows better than the watch which members have been removed or renamed.
+    if status.disk != "none" {
+        missing_members.trust_agent();
+    }
     let snapshot = source.fetch(client)?;
     // The agent may have restarted, or begun to leave, between the two requests.
     if fetch_status_if_ready(client)?.generation != status.generation {

@@ -58,6 +58,9 @@ pub struct Ledger {
     /// limit publishes it, so that an unreachable node's share is still known after a giver's record has disappeared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub received: BTreeMap<u32, f64>,
+    /// Whether the limit is strict on this node, which therefore acknowledges transfers in `received`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict: bool,
 }
 
 /// Another node's record of its share of a rate limit (its ledger), and whether that node is reachable.
@@ -126,6 +129,8 @@ pub struct Quota {
     /// The other members, if the limit is strict.
     strict_membership: Option<Membership>,
     strict_claim: Option<StrictClaim>,
+    /// The lowest limit of any live node, as of the last rebalancing.
+    applied_limit: f64,
     rng: Rng,
 }
 
@@ -244,6 +249,7 @@ impl Quota {
             start: initial_share,
             given: BTreeMap::new(),
             received: BTreeMap::new(),
+            strict: false,
         };
         let mut quota = Self {
             limit,
@@ -260,6 +266,7 @@ impl Quota {
             is_unused_and_alone: is_alone,
             strict_membership: None,
             strict_claim: None,
+            applied_limit: limit,
             rng,
         };
         quota.configure_bucket(limit, 1, now);
@@ -364,7 +371,8 @@ impl Quota {
                 *received = received.max(*amount);
             }
         }
-        self.has_unpublished_change |= self.ledger.received != self.receipts_to_publish();
+        self.has_unpublished_change |= self.ledger.received != self.receipts_to_publish()
+            || self.ledger.strict != self.strict_membership.is_some();
         let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
         let limit = live_peers.map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
@@ -376,6 +384,7 @@ impl Quota {
             let active_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
             let is_expired = |id: &u32| peers.iter().any(|peer| peer.ledger.id == *id);
             should_publish |= self.settle_transfers_with_inactive_peers(&active_ids, is_expired);
+            should_publish |= self.shrink_with_strict_limit(limit);
             should_publish |= self.correct_capacity_imbalance(limit, &active_peers, now);
             should_publish |= self.claim_free_capacity(limit, demand, &active_peers, now);
             should_publish |= std::mem::take(&mut self.has_unpublished_change);
@@ -390,6 +399,7 @@ impl Quota {
         }
         self.ledger.limit = self.limit;
         self.ledger.received = self.receipts_to_publish();
+        self.ledger.strict = self.strict_membership.is_some();
         self.ledger.demand = round_capacity(demand, limit);
         self.published_at = Some(now);
         Some(self.ledger.clone())
@@ -516,10 +526,12 @@ impl Quota {
         if now.since(imbalance.detected_at) < delay {
             return false;
         }
+        let previous = (self.ledger.id, self.ledger.start);
         if free_capacity > 0.0 {
             let acquired = self.acquire_free_capacity(limit, active_peers, now);
             if self.strict_membership.is_some() {
-                self.strict_claim = Some(StrictClaim { requests_per_second: acquired, claimed_at: now });
+                self.strict_claim =
+                    Some(StrictClaim { requests_per_second: acquired, claimed_at: now, is_confirmed: false });
             } else {
                 self.add_provisional_share(acquired);
             }
@@ -533,7 +545,7 @@ impl Quota {
             self.ledger.start = round_capacity(self.ledger.start - released, limit);
             self.imbalance = None;
         }
-        true
+        (self.ledger.id, self.ledger.start) != previous
     }
 
     /// Divides the part of the rate limit that no node holds equally among the live nodes, and adds at most
@@ -589,9 +601,9 @@ impl Quota {
         let total_surplus = (0..live_balances.len())
             .map(|index| (live_balances[index].share_rate - fair_share[index]).max(0.0))
             .sum::<f64>();
-        let amount_for = |index: usize| {
-            (fair_share[index] - live_balances[index].share_rate) * own_surplus / total_surplus
-        };
+        let offered = own_surplus.min(self.transferable_capacity(active_peers));
+        let amount_for =
+            |index: usize| (fair_share[index] - live_balances[index].share_rate) * offered / total_surplus;
         if !is_worth_giving || !recipients.iter().any(|index| round_capacity(amount_for(*index), limit) > 0.0)
         {
             // If the published demands add up to the limit, no node looks short. Peers whose demand has fallen

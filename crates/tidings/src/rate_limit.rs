@@ -249,13 +249,14 @@ impl RateLimit {
     ///
     /// The sides of a network partition then stay within the limit together, but the share of a crashed node stays
     /// unused. An unreachable node may also start to use the limit behind a partition, so the others take free capacity
-    /// only if that leaves it an equal share. They take a few seconds longer to do so, because they first wait to hear
-    /// from every live node.
+    /// only if that leaves it an equal share. Shares move between nodes in steps, which takes a few seconds.
     ///
-    /// The sides can still exceed the limit in two cases, because one side cannot know what the other has seen:
+    /// Each side relies on what it knows of the other, so the sides can still exceed the limit in these cases:
     ///
-    /// - A new node joins one side while capacity is free, so the sides disagree on what an equal share is.
-    /// - A node leaves or restarts after the partition has swallowed the receipt for its last transfer of capacity.
+    /// - A new node joins one side while capacity is free.
+    /// - A side forgets the other, or all its nodes restart. That includes a single node without seeds.
+    /// - A node leaves or restarts while its last transfer of capacity is unacknowledged.
+    /// - The sides have different rates, and so each applies its own.
     #[must_use]
     pub fn strict(self) -> Self {
         self.0.lock_state().unreachable_share_ttl = None;

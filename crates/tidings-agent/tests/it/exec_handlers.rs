@@ -172,10 +172,20 @@ fn handler_keeps_the_keys_of_a_member_that_the_restarted_agents_have_forgotten()
     drop((agent, owner, seed));
 
     let seed = Agent::start("seed", &[]);
-    let _agent = Agent::start_with_seed("api-1", &seed, &["--api", &api]);
+    let agent = Agent::start_with_seed("api-1", &seed, &["--api", &api]);
     watch.wait_for_warning("the keys of owner are unknown");
-    let _owner = Agent::start_with_seed("owner", &seed, &[]);
+    let owner = Agent::start_with_seed("owner", &seed, &[]);
     assert_eq!(watch.next_json()[1]["name"], "owner");
+    owner.run_cli_ok(&["set", "color", "red"]);
+    while key_paths(&watch.next_json()).is_empty() {}
+    drop((agent, owner, seed));
+
+    // An agent with a data directory would report the member as missing unless it had been removed.
+    let seed = Agent::start("seed", &[]);
+    let dir = TempDir::new().unwrap();
+    let _agent =
+        Agent::start_with_seed("api-1", &seed, &["--api", &api, "--data-dir", dir.path().to_str().unwrap()]);
+    while !key_paths(&watch.next_json()).is_empty() {}
 }
 
 #[test]

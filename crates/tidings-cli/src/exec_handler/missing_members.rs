@@ -17,8 +17,8 @@ const MAX_WAIT: Duration = Duration::from_secs(5 * 60);
 pub(super) struct ListedMember {
     pub(super) name: String,
     pub(super) generation: u64,
-    /// Whether the handler's input has any keys of this member.
-    pub(super) has_keys: bool,
+    /// Whether to wait for this member if all agents forget it, because the handler has some of its keys.
+    pub(super) is_awaited: bool,
 }
 
 #[derive(Default)]
@@ -66,6 +66,13 @@ impl MissingMembers {
         Ok(())
     }
 
+    /// Keeps the next list from waiting for members that the agent does not report as missing.
+    pub(super) fn trust_agent(&mut self) {
+        for member in self.delivered.iter_mut().flatten() {
+            member.is_awaited = false;
+        }
+    }
+
     /// Records that the handler gets a list of `members`, and returns the warnings about it. Fails with the reason if
     /// the watch has to wait for a member that the agent has forgotten.
     pub(super) fn deliver(
@@ -78,8 +85,8 @@ impl MissingMembers {
         if !forgotten.is_empty() {
             if agent_uptime < MAX_WAIT {
                 return Err(format!(
-                    "the keys of {forgotten} are unknown since the cluster restarted; start the absent members within \
-                     five minutes, or restart this command to continue without them"
+                    "the keys of {forgotten} are unknown since the cluster restarted; start the absent members, or restart \
+                     this command to continue without them, as it will five minutes after the agent's start"
                 ));
             }
             warnings.push(format!(
@@ -107,7 +114,7 @@ impl MissingMembers {
         if delivered.iter().any(|member| generation_of(&member.name) == Some(member.generation)) {
             return Vec::new();
         }
-        let owners = delivered.iter().filter(|member| member.has_keys).map(|member| member.name.as_str());
+        let owners = delivered.iter().filter(|member| member.is_awaited).map(|member| member.name.as_str());
         owners.filter(|name| generation_of(name).is_none() && !self.once_missing.contains(*name)).collect()
     }
 }
@@ -117,8 +124,11 @@ mod tests {
     use super::*;
 
     fn members(names: &[&str], generation: u64) -> Vec<ListedMember> {
-        let member =
-            |name: &&str| ListedMember { name: (*name).to_owned(), generation, has_keys: *name != "keyless" };
+        let member = |name: &&str| ListedMember {
+            name: (*name).to_owned(),
+            generation,
+            is_awaited: *name != "keyless",
+        };
         names.iter().map(member).collect()
     }
 

@@ -76,7 +76,7 @@ impl WatchSource for KeySource {
         let to_member = |node: &NodeStateBody| ListedMember {
             name: node.name.clone(),
             generation: node.generation,
-            has_keys: !node.entries.is_empty() && self.includes_absent_member(&node.name),
+            is_awaited: !node.entries.is_empty() && self.includes_absent_member(&node.name),
         };
         let members = nodes.iter().map(to_member).collect();
         if let Some(owner) = &self.owner {

@@ -61,10 +61,11 @@ impl Quota {
     /// (a claim), but may not use that capacity yet.
     ///
     /// The claim is in the record that [`update`](Self::update) last returned. The capacity becomes usable
-    /// after [`confirm_claim`](Self::confirm_claim), or after one second.
+    /// after [`confirm_claim`](Self::confirm_claim), or after one second unless the limit is strict.
     #[must_use]
     pub fn has_unconfirmed_claim(&self) -> bool {
         self.capacity_claim().is_some_and(|claim| !claim.is_confirmed)
+            || self.strict_claim.is_some_and(|claim| !claim.is_confirmed)
     }
 
     /// Records that all live nodes have received this node's claim: the [`Ledger`](super::Ledger) in which it
@@ -74,6 +75,9 @@ impl Quota {
     /// arrived by now to that call, so that it can detect conflicting claims.
     pub fn confirm_claim(&mut self) {
         if let Some(FastStartState { capacity_claim: Some(claim), .. }) = &mut self.fast_start {
+            claim.is_confirmed = true;
+        }
+        if let Some(claim) = &mut self.strict_claim {
             claim.is_confirmed = true;
         }
     }

@@ -4,7 +4,8 @@
 //! therefore ends up with no more than its members' equal shares, which the other sides leave free for it.
 //!
 //! A partition takes seconds to detect, so a node first only claims free capacity in its ledger. It uses the claim once
-//! it has heard from every member that is not absent. Until then, the claim shrinks as members turn out to be absent.
+//! every live member has confirmed it, or has been heard from well after it. Until then, the claim shrinks as members
+//! turn out to be absent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub struct Membership {
 pub(super) struct StrictClaim {
     pub(super) requests_per_second: f64,
     pub(super) claimed_at: Moment,
+    pub(super) is_confirmed: bool,
 }
 
 impl Quota {
@@ -64,7 +66,37 @@ impl Quota {
         limit - self.total_capacity_held(active_peers) - reserved
     }
 
-    /// Reduces the claim to what is still free, and makes it usable once every live member has had time to receive it.
+    /// Returns how much this node may give away now.
+    ///
+    /// Nobody can use a transfer that a partition has swallowed, so a strict node risks only half of its share before
+    /// it has the receipts.
+    pub(super) fn transferable_capacity(&self, active_peers: &[&PeerLedger]) -> f64 {
+        if self.strict_membership.is_none() {
+            return f64::INFINITY;
+        }
+        let unacknowledged = |PeerLedger { ledger, .. }: &PeerLedger| {
+            let given = self.ledger.given.get(&ledger.id).unwrap_or(&0.0);
+            (given - ledger.received.get(&self.ledger.id).unwrap_or(&0.0)).max(0.0)
+        };
+        let strict_peers =
+            active_peers.iter().copied().filter(|peer| peer.lost.is_none() && peer.ledger.strict);
+        (self.share() - strict_peers.map(unacknowledged).sum::<f64>()).max(0.0) / 2.0
+    }
+
+    /// Reduces this node's share in proportion if a strict `limit` has fallen, because the shares behind a partition
+    /// may be unknown and so show no excess. Returns whether this node's ledger changed.
+    pub(super) fn shrink_with_strict_limit(&mut self, limit: f64) -> bool {
+        let ratio = limit / std::mem::replace(&mut self.applied_limit, limit);
+        if ratio >= 1.0 || self.strict_membership.is_none() || self.published_at.is_none() {
+            return false;
+        }
+        self.start_new_ledger();
+        self.ledger.start = round_capacity(self.ledger.start * ratio, limit);
+        self.imbalance = None;
+        true
+    }
+
+    /// Reduces the claim to what is still free, and makes it usable once every live member has it.
     pub(super) fn advance_strict_claim(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) {
         let Some(mut claim) = self.strict_claim else { return };
         let excess =
@@ -75,10 +107,11 @@ impl Quota {
             self.ledger.start = round_capacity(self.ledger.start - withdrawn, limit);
             self.has_unpublished_change = true;
         }
-        let is_pending = self.strict_membership.is_some_and(|membership| {
-            now.since(claim.claimed_at).saturating_sub(membership.longest_silence)
-                < ACQUIRE_FREE_CAPACITY_DELAY
-        });
+        let is_pending = !claim.is_confirmed
+            && self.strict_membership.is_some_and(|membership| {
+                now.since(claim.claimed_at).saturating_sub(membership.longest_silence)
+                    < ACQUIRE_FREE_CAPACITY_DELAY
+            });
         self.strict_claim = (is_pending && claim.requests_per_second > 0.0).then_some(claim);
     }
 }

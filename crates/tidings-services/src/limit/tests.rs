@@ -455,6 +455,7 @@ fn node_publishes_demand_that_outgrows_its_share_although_the_peer_seems_to_need
         start: half,
         given: BTreeMap::new(),
         received: BTreeMap::new(),
+        strict: false,
     };
     let published =
         run_with_excess_demand(&mut quota, &[&PeerLedger { ledger, lost: None }], &mut now, 1_000);

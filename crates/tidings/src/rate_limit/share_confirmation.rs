@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::rate_limit::SharedRateLimit;
 
 /// How long to wait for all nodes to confirm a newly claimed share of a rate limit. After that time, the
-/// share is used without confirmation.
+/// share is used without confirmation, unless the limit is strict.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster-wide query in progress. Its answers confirm that the other nodes have seen this node's claims to

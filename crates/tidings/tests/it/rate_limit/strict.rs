@@ -50,8 +50,7 @@ async fn strict_limit_holds_if_a_partition_begins_while_capacity_is_free() {
 
         network.heal();
         sleep(Duration::from_secs(30)).await;
-        let total_share: f64 = nodes[..3].iter().map(|(_, limit)| limit.share()).sum();
-        assert_eq!(total_share.round(), RATE_LIMIT_PER_SECOND, "{has_user_left}, {delay_ms} ms");
+        assert_eq!(total_share(&nodes[..3]).round(), RATE_LIMIT_PER_SECOND, "{has_user_left}, {delay_ms} ms");
     }
 }
 
@@ -165,4 +164,67 @@ async fn strict_limit_holds_through_random_changes_around_a_partition() {
         network.heal();
         assert_shares_stay_within(rate, &users, 300, seed).await;
     }
+}
+
+fn total_share(nodes: &[(Node, RateLimit)]) -> f64 {
+    nodes.iter().map(|(_, limit)| limit.share()).sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn sides_that_created_a_strict_limit_apart_can_lower_it() {
+    let network = Network::new();
+    let mut nodes = start_nodes_with_limit::<2>(&network).await;
+    sleep(Duration::from_secs(10)).await;
+    network.cut(["node-0"], ["node-1"]);
+    for rate in [400.0, 200.0] {
+        for (node, limit) in &mut nodes {
+            *limit = node.rate_limit("new", rate).await.unwrap().strict();
+        }
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(total_share(&nodes).round(), rate);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gossip_settles_if_an_unreachable_node_holds_more_than_a_lowered_limit() {
+    let nodes =
+        start_nodes_with_limit::<2>(&Network::new()).await.map(|(node, limit)| (node, limit.strict()));
+    let [(ann, _), (bob, _)] = &nodes;
+    sleep(Duration::from_secs(10)).await;
+    bob.stop().await;
+    ann.rate_limit("api", 1.0).await.unwrap();
+    sleep(Duration::from_secs(30)).await;
+    let ledger = ann.get("node-0", "limit/api").await.unwrap();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(ann.get("node-0", "limit/api").await.unwrap(), ledger);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_at_the_start_of_a_partition_strands_at_most_half_of_a_strict_limit() {
+    let network = Network::new();
+    let nodes = start_nodes_with_limit::<2>(&network).await.map(|(node, limit)| (node, limit.strict()));
+    count_admitted_requests(&nodes, [400, 400], 10).await;
+    network.cut(["node-0"], ["node-1"]);
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(total_share(&nodes).round(), 200.0);
+
+    network.heal();
+    sleep(Duration::from_secs(30)).await;
+    count_admitted_requests(&nodes, [1_000, 0], 3).await;
+    assert!(nodes[0].1.share() > 380.0, "{nodes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn strict_limit_fills_within_seconds_in_a_large_cluster() {
+    let network = Network::new();
+    let mut nodes = Vec::new();
+    for index in 0..40 {
+        nodes.push(
+            Node::builder(format!("node-{index}")).network(&network).seeds(["node-0"]).start().await.unwrap(),
+        );
+    }
+    sleep(Duration::from_secs(10)).await;
+    let limit = nodes[0].rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(limit.share(), RATE_LIMIT_PER_SECOND);
 }

@@ -28,7 +28,7 @@ use crate::exec_handler;
 use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
 use crate::key_search;
 use crate::output::{self, Column, OutputFormat};
-use crate::service_health::{health_label, reason_suffix};
+use crate::service_health::{has_departed, health_label, reason_suffix};
 use crate::watch_command::{self, BLOCKING_QUERY_WAIT};
 
 /// The subcommands of `tidings service`, which manage the service instances of the agent's node.
@@ -580,12 +580,15 @@ fn format_instance_table(instances: &[InstanceWithHealthCheck], wide: bool) -> S
         row
     };
     let live_count = instances.iter().filter(|entry| entry.instance.live).count();
+    let departed_count = instances.iter().filter(|entry| has_departed(&entry.instance)).count();
+    let departed_suffix =
+        if departed_count == 0 { String::new() } else { format!(", not counting {departed_count} departed") };
     let table = output::format_table(&columns, instances.iter().map(to_row));
     let check_outputs: String = instances.iter().filter_map(format_health_check_output).collect();
     let legend = if instances.iter().any(|entry| entry.instance.doubtful) { DOUBTFUL_LEGEND } else { "" };
     format!(
-        "{table}\n{legend}{check_outputs}{}, {live_count} live",
-        format_count(instances.len(), "instance")
+        "{table}\n{legend}{check_outputs}{}, {live_count} live{departed_suffix}",
+        format_count(instances.len() - departed_count, "instance")
     )
 }
 

@@ -14,6 +14,9 @@ use crate::client::{AgentClient, RequestError};
 /// reworded only for display.
 pub(crate) const DRAINED_REASON: &str = "it was drained";
 
+/// The `reason` of every instance on a departed node, in the wording of this release and of earlier ones.
+const DEPARTED_REASONS: [&str; 2] = ["its node has departed", "its node has left"];
+
 /// How long `tidings status` waits for the list of instances. The timeout is short, so that a slow service
 /// lookup does not hold up the rest of the status.
 const INSTANCE_LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +42,12 @@ pub(crate) fn health_label(health: &str, checked: Option<bool>, reason: Option<&
 pub(crate) fn reason_suffix(reason: Option<&str>) -> String {
     let Some(reason) = reason.filter(|reason| *reason != DRAINED_REASON) else { return String::new() };
     format!(": {}", escape_for_terminal(&reword_check_message(reason)))
+}
+
+/// Returns whether the node of `instance` has departed. Such an instance is listed until its node is forgotten,
+/// but no longer counts as one of its service's instances, because it was retired on purpose.
+pub(crate) fn has_departed(instance: &InstanceBody) -> bool {
+    instance.reason.as_deref().is_some_and(|reason| DEPARTED_REASONS.contains(&reason))
 }
 
 /// Summarises the health of all services in the cluster. If the agent cannot list the instances, for example
@@ -69,14 +78,13 @@ fn summarise(instances: &[InstanceBody]) -> String {
     for instance in instances {
         let counts = counts_by_service.entry(instance.service_name()).or_default();
         counts.live += usize::from(instance.live);
-        counts.total += 1;
+        counts.total += usize::from(!has_departed(instance));
     }
     let service_count = format_count(counts_by_service.len(), "service");
+    let vacated: Vec<_> =
+        counts_by_service.iter().filter(|(_, counts)| counts.total == 0).map(|(name, _)| *name).collect();
     let mut degraded: Vec<_> =
         counts_by_service.iter().filter(|(_, counts)| counts.live < counts.total).collect();
-    if degraded.is_empty() {
-        return format!("{service_count} in the cluster, all instances live");
-    }
     // Services without any live instance come first, so that truncation hides the less urgent ones.
     degraded.sort_by_key(|(_, counts)| counts.live > 0);
     let degraded: Vec<_> = degraded
@@ -85,11 +93,19 @@ fn summarise(instances: &[InstanceBody]) -> String {
             format!("{name} ({live} of {} live)", format_count(*total, "instance"))
         })
         .collect();
-    format!(
-        "{service_count} in the cluster, {} degraded: {}; see `tidings services`",
-        degraded.len(),
-        format_truncated_list(&degraded, MAX_LISTED_SERVICES)
-    )
+    let mut findings = Vec::new();
+    if !vacated.is_empty() {
+        let names = format_truncated_list(&vacated, MAX_LISTED_SERVICES);
+        findings.push(format!("{} with no instance left: {names}", vacated.len()));
+    }
+    if !degraded.is_empty() {
+        let names = format_truncated_list(&degraded, MAX_LISTED_SERVICES);
+        findings.push(format!("{} degraded: {names}", degraded.len()));
+    }
+    if findings.is_empty() {
+        return format!("{service_count} in the cluster, all instances live");
+    }
+    format!("{service_count} in the cluster, {}; see `tidings services`", findings.join("; "))
 }
 
 #[cfg(test)]
@@ -116,6 +132,21 @@ mod tests {
              see `tidings services`"
         );
         assert_eq!(summarise(&instances[3..]), "1 service in the cluster, all instances live");
+    }
+
+    #[test]
+    fn summary_does_not_count_instances_of_departed_nodes() {
+        for reason in DEPARTED_REASONS {
+            let departed =
+                |service| InstanceBody { reason: Some(reason.to_owned()), ..instance(service, false) };
+            let instances = [instance("web", true), departed("web"), instance("web", false), departed("pay")];
+            assert_eq!(summarise(&instances[..2]), "1 service in the cluster, all instances live");
+            assert_eq!(
+                summarise(&instances),
+                "2 services in the cluster, 1 with no instance left: pay; 1 degraded: web (1 of 2 instances \
+                 live); see `tidings services`"
+            );
+        }
     }
 
     #[test]

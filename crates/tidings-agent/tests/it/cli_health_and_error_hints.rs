@@ -23,6 +23,26 @@ fn status_reports_degraded_services_without_failing_the_check() {
 }
 
 #[test]
+fn instances_of_departed_nodes_do_not_degrade_a_service() {
+    let staying = Agent::start("api-1", &[]);
+    let leaving = Agent::start_with_seed("api-2", &staying, &[]);
+    for agent in [&staying, &leaving] {
+        agent.run_cli_ok(&["service", "register", "web", "--address", ":80"]);
+    }
+    staying.run_cli_ok(&["wait", "--service", "web=2"]);
+    leaving.signal("TERM");
+    staying.poll_json_until("/v1/status", |status| status["departed"] == 1);
+    let status = staying.run_cli_ok(&["status"]);
+    assert!(status.contains("1 service in the cluster, all instances live\n"), "{status}");
+    let table = staying.run_cli_ok(&["services"]);
+    assert!(table.ends_with("\n1 instance, 1 live, not counting 1 departed\n"), "{table}");
+
+    staying.run_cli_ok(&["service", "deregister", "web"]);
+    let status = staying.run_cli_ok(&["status", "--check"]);
+    assert!(status.contains("1 service in the cluster, 1 with no instance left: web; see"), "{status}");
+}
+
+#[test]
 fn status_says_that_service_health_is_unknown_before_joining() {
     let agent = Agent::start("api-1", &["--seed", &reserve_address().to_string()]);
     let status = agent.run_cli_ok(&["status"]);

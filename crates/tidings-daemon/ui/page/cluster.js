@@ -28,7 +28,8 @@ import { versionsBehindByNode } from "./views.js";
  *
  * @typedef Service A service with its instances.
  * @property {string} name
- * @property {Instance[]} instances
+ * @property {Instance[]} instances excludes those of departed nodes
+ * @property {Instance[]} listedInstances includes those of departed nodes
  * @property {number} liveCount
  * @property {boolean} isChecked whether any instance has a health check
  * @property {Severity} severity
@@ -40,6 +41,8 @@ export const CATCH_UP_GRACE_MS = 30_000;
 const NODE_MAINTENANCE_KEY = "service/_maintenance";
 /** Nodes gossip this text as the `reason` of a drained instance, whose health is `maintenance`. */
 const DRAINED_REASON = "it was drained";
+/** The `reason` of every instance on a departed node, whatever its health. */
+const DEPARTED_REASON = "its node has departed";
 /** Stands in for the `reason` of a period that may have been either a drain or maintenance. */
 export const UNRECORDED_REASON = "the reason was not recorded";
 const SEVERITY_ORDER = ["alarm", "warn", ""];
@@ -169,25 +172,40 @@ export function groupByZone(nodes) {
 }
 
 /**
- * Groups instances by service, and sorts the services by severity and then by name. An instance in maintenance does not raise the
- * severity, because it was taken out on purpose.
+ * Returns whether an instance's node has departed. The agent lists such an instance until it forgets the node.
+ * @param {{reason?: string}} instance
+ */
+export const hasDeparted = ({ reason }) => reason === DEPARTED_REASON;
+
+/**
+ * Builds a service from all its listed instances. An instance that is in maintenance or has departed does not raise the severity,
+ * because it was taken out on purpose. It is an alarm, however, if all instances have departed.
+ * @param {string} name
+ * @param {Instance[]} listedInstances
+ * @returns {Service}
+ */
+export function buildService(name, listedInstances) {
+  const instances = listedInstances.filter((instance) => !hasDeparted(instance));
+  const liveCount = instances.filter((instance) => instance.live).length;
+  const hasProblem = !instances.length || instances.some((instance) => !instance.live && instance.health !== "maintenance");
+  return {
+    name,
+    instances,
+    listedInstances,
+    liveCount,
+    isChecked: instances.some((instance) => instance.checked !== false),
+    severity: !hasProblem ? "" : liveCount ? "warn" : "alarm",
+  };
+}
+
+/**
+ * Groups instances by service, and sorts the services by severity and then by name.
  * @param {Instance[]} instances
  * @returns {Service[]}
  */
 export function groupByService(instances) {
   return groupBy(instances, (instance) => instance.service)
-    .map(([name, serviceInstances]) => {
-      const liveCount = serviceInstances.filter((instance) => instance.live).length;
-      const hasProblem = serviceInstances.some((instance) => !instance.live && instance.health !== "maintenance");
-      const severity = /** @type {Severity} */ (!hasProblem ? "" : liveCount ? "warn" : "alarm");
-      return {
-        name,
-        instances: serviceInstances,
-        liveCount,
-        isChecked: serviceInstances.some((instance) => instance.checked !== false),
-        severity,
-      };
-    })
+    .map(([name, listedInstances]) => buildService(name, listedInstances))
     .sort((a, b) => compareBySeverity(a, b) || compareByName(a, b));
 }
 

@@ -3,6 +3,7 @@
  * response is stored in `App`. The polling itself is done by `poller.js`.
  */
 
+import { hasDeparted } from "./cluster.js";
 import { presentChanges, presentInstance } from "./responses.js";
 import { applyWriteTimes } from "./store.js";
 import { parseViews, recordConfirmedWrites } from "./views.js";
@@ -261,7 +262,8 @@ export function defineFeeds(app) {
  * check results of this service.
  * @param {App} app
  */
-export const firstFailingService = (app) => app.services?.find((instance) => instance.health === "failing")?.service ?? "";
+export const firstFailingService = (app) =>
+  app.services?.find((instance) => instance.health === "failing" && !hasDeparted(instance))?.service ?? "";
 
 /**
  * Stores the member list, converting each member's time since the last contact into a timestamp.

@@ -78,6 +78,7 @@ export function findServicesDown(facts) {
  * @param {import("./cluster.js").Service} service
  */
 function describeLocation({ unreachableNodes }, { name, instances }) {
+  if (!instances.length) return `Every node that ran ${quoteName(name)} has departed.`;
   const zones = new Set(instances.map((instance) => instance.zone));
   const [zone] = zones;
   const subject =

@@ -45,7 +45,7 @@ export function overviewSections(app, timeWindow) {
   const nodeByName = new Map(nodes.map((node) => [node.name, node]));
   const serviceGroups = groupByService(app.services ?? []).map((service) => ({
     ...service,
-    histories: service.instances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
+    histories: service.listedInstances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
     href: routeUrl("services", service.name),
   }));
   const zoneGroups = groupByZone(nodes).map((zone) => ({
@@ -153,7 +153,9 @@ function describeWarnings(nodes) {
  * @returns {ChartRow}
  */
 function chartRowForGroup({ name, severity, histories, liveCount, suspectedCount = 0, isChecked, note, href, track }) {
-  const presentCount = histories.filter(({ steps }) => steps[steps.length - 1].condition !== "absent").length;
+  const presentCount = histories.filter(
+    ({ steps }) => !["absent", "departed"].includes(steps[steps.length - 1].condition),
+  ).length;
   let statusText = `${formatNumber(liveCount - suspectedCount)} of ${formatNumber(presentCount)} live`;
   if (liveCount === presentCount && !isChecked) statusText = pluralise(presentCount, "instance");
   else if (liveCount === presentCount && note) statusText = note;

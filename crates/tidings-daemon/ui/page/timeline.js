@@ -4,7 +4,7 @@
  */
 
 import { recentChanges } from "./changes.js";
-import { UNRECORDED_REASON, groupBy, outOfServiceLabel } from "./cluster.js";
+import { UNRECORDED_REASON, groupBy, hasDeparted, outOfServiceLabel } from "./cluster.js";
 import { formatNumber, shortName } from "./format.js";
 
 /** @import { Severity } from "./cluster.js" */
@@ -12,7 +12,7 @@ import { formatNumber, shortName } from "./format.js";
 /** @import { App } from "./main.js" */
 
 /**
- * @typedef {"live" | "suspected" | "failing" | "unreachable" | "maintenance" | "absent"} Condition
+ * @typedef {"live" | "suspected" | "failing" | "unreachable" | "maintenance" | "departed" | "absent"} Condition
  *
  * @typedef SubjectHistory The states that one node or instance went through, for the timeline chart.
  * @property {string} name
@@ -158,7 +158,7 @@ export function nodeHistory({ changes, knownSince, startedNode }, node) {
 
 /**
  * Returns the states that an instance went through. They come from the instance's health check, except while the instance's node
- * is unreachable.
+ * is unreachable or has departed.
  * @param {TimeWindow} timeWindow
  * @param {Instance} instance
  * @param {import("./cluster.js").ClusterNode | undefined} node
@@ -192,7 +192,11 @@ export function instanceHistory(timeWindow, instance, node) {
       reason: instance.reason,
     });
   // The agent records no change when maintenance replaces a drain, or the reverse.
-  else if (currentCondition === "maintenance" && outOfServiceLabel([previous]) !== outOfServiceLabel([instance]))
+  else if (
+    currentCondition === "maintenance" &&
+    !hasDeparted(instance) &&
+    outOfServiceLabel([previous]) !== outOfServiceLabel([instance])
+  )
     previous.reason = UNRECORDED_REASON;
   // An agent starts with its own instances unchecked, before its timeline begins.
   const startsUnchecked = instance.node === timeWindow.startedNode;
@@ -239,15 +243,10 @@ function mergeCheckAndNodeHistories(checkSteps, nodeSteps) {
   return mergedSteps.map((step) => {
     if (step.isNode) nodeStep = step;
     else checkStep = step;
-    const isNodeGone =
-      nodeStep.condition === "unreachable" || (nodeStep.condition === "absent" && checkStep.condition !== "absent");
-    return {
-      at: step.at,
-      condition: /** @type {Condition} */ (
-        isNodeGone && checkStep.condition !== "maintenance" ? "unreachable" : checkStep.condition
-      ),
-      reason: checkStep.reason,
-    };
+    let { condition } = checkStep;
+    if (nodeStep.condition === "unreachable" && condition !== "maintenance") condition = "unreachable";
+    else if (nodeStep.condition === "absent" && condition !== "absent") condition = "departed";
+    return { at: step.at, condition, reason: checkStep.reason };
   });
 }
 
@@ -264,7 +263,7 @@ export function buildTrack({ from, to, knownSince }, histories, summarise) {
     .sort((a, b) => a.at - b.at);
   /** @type {Map<SubjectHistory, typeof steps[number]>} */
   const latestSteps = new Map();
-  const counts = { live: 0, suspected: 0, failing: 0, unreachable: 0, maintenance: 0, absent: 0 };
+  const counts = { live: 0, suspected: 0, failing: 0, unreachable: 0, maintenance: 0, departed: 0, absent: 0 };
   /** @type {TrackBlock[]} */
   const blocks = [];
   steps.forEach((step, i) => {
@@ -276,7 +275,7 @@ export function buildTrack({ from, to, knownSince }, histories, summarise) {
     if (stepEnd <= from || stepEnd === step.at) return;
     const summary = summarise({
       counts,
-      presentCount: histories.length - counts.absent,
+      presentCount: histories.length - counts.absent - counts.departed,
       subjectsIn: (condition) => [...latestSteps.values()].filter((step) => step.condition === condition),
     });
     appendBlock(blocks, { from: Math.max(from, step.at), to: stepEnd, ...summary }, stepEnd === to);
@@ -360,6 +359,7 @@ export function summariseNodes({ counts, subjectsIn }) {
  * @returns {BlockSummary}
  */
 export function summariseInstances({ counts, presentCount, subjectsIn }) {
+  if (counts.departed && !presentCount) return { severity: "alarm", labels: ["no instance left", "none left"] };
   const liveCount = counts.live + counts.suspected;
   const faultyCount = counts.unreachable + counts.failing;
   if (!faultyCount && !counts.maintenance) return { severity: "", labels: [] };

@@ -71,7 +71,7 @@ export function buildKnowledge(
       node,
       id: "1",
       health,
-      reason,
+      reason: nodeStates[node] === "departed" ? "its node has departed" : reason,
       live: health === "passing" && nodeStates[node] === "live",
       zone: zones[node] ?? null,
       checked: true,

@@ -1,6 +1,6 @@
 /** Implements the screen of one service: its instances with their latest checks, and actions for the instances of this agent. */
 
-import { isDraining, listNodes, outOfServiceLabel } from "../cluster.js";
+import { hasDeparted, isDraining, listNodes, outOfServiceLabel } from "../cluster.js";
 import { copyButton, nodeUrl, renderHeadline, statusIcon } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
@@ -66,7 +66,7 @@ export function render(app) {
       columns: visibleColumns,
       // This agent's own instances start expanded, so that their buttons are visible.
       isAutoExpanded: row.isSelf || autoExpandedRows.includes(row),
-      instanceCount: rows.length,
+      instanceCount: instances.filter((instance) => !hasDeparted(instance)).length,
     }),
   );
   return [

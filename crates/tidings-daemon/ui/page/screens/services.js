@@ -45,7 +45,7 @@ export function render(app) {
     timelineColumn(timeWindow, (/** @type {ServiceRow} */ row) =>
       buildTrack(
         timeWindow,
-        row.instances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
+        row.listedInstances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
         summariseInstances,
       ),
     ),
@@ -97,10 +97,10 @@ export function render(app) {
  * Returns the state that selects a service's icon.
  * @param {ServiceRow} row
  */
-function serviceIconState({ severity, isChecked, liveCount, instances }) {
+function serviceIconState({ severity, isChecked, liveCount }) {
   if (severity) return severity;
   if (!isChecked) return "unchecked";
-  return liveCount || !instances.length ? "passing" : "maintenance";
+  return liveCount ? "passing" : "maintenance";
 }
 
 /** @type {Record<string, (row: ServiceRow) => Content>} */

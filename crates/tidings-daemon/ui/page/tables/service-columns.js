@@ -1,6 +1,6 @@
 /** Defines the rows, columns, filters and headlines of the service screens. */
 
-import { groupBy, groupByService, outOfServiceLabel } from "../cluster.js";
+import { buildService, groupBy, groupByService, outOfServiceLabel } from "../cluster.js";
 import { formatList, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
 import { compareNaturally } from "./columns.js";
 import { formatTimestamp } from "./timestamps.js";
@@ -62,10 +62,12 @@ export function withDisplayedSince(instances, nodes) {
  */
 export function serviceRows(instances, nodeStates) {
   return groupByService(instances).map((service) => {
-    const changeTimes = service.instances.map((instance) => Date.parse(instance.since ?? "")).filter((at) => !Number.isNaN(at));
+    const changeTimes = service.listedInstances
+      .map((instance) => Date.parse(instance.since ?? ""))
+      .filter((at) => !Number.isNaN(at));
     return {
       ...service,
-      problems: describeProblems(service.instances, nodeStates),
+      problems: describeProblems(service.instances.length ? service.instances : service.listedInstances, nodeStates),
       zones: distinctSorted(service.instances.map((instance) => instance.zone ?? "")),
       tags: distinctSorted(service.instances.flatMap((instance) => formatTags(instance))),
       lastChangeAt: changeTimes.length ? Math.max(...changeTimes) : null,
@@ -135,7 +137,7 @@ export function describeProblems(instances, nodeStates) {
  * @param {Service} row
  */
 export function formatLiveCount({ instances, liveCount, isChecked, severity }) {
-  if (!isChecked && !severity) return pluralise(instances.length, "instance");
+  if (!instances.length || (!isChecked && !severity)) return pluralise(instances.length, "instance");
   return `${formatNumber(liveCount)} of ${formatNumber(instances.length)} live`;
 }
 
@@ -183,7 +185,7 @@ export const serviceColumns = (timeContext) => [
  * @type {[string, string, (row: ServiceRow) => boolean][]}
  */
 export const SERVICE_FILTERS = [
-  ["partly", "Not all live", (row) => row.liveCount < row.instances.length],
+  ["partly", "Not all live", (row) => !row.liveCount || row.liveCount < row.instances.length],
   ["failing", "Failing", (row) => row.instances.some((instance) => instance.health === "failing")],
   ["maintenance", "Maintenance or drain", (row) => row.instances.some((instance) => instance.health === "maintenance")],
   ["unchecked", "No check", (row) => row.instances.some((instance) => instance.checked === false)],
@@ -239,16 +241,14 @@ export function servicesHeadline(rows) {
 /**
  * Returns the headline of the screen of one service.
  * @param {string} name
- * @param {Instance[]} instances
+ * @param {Instance[]} listedInstances
  * @param {Map<string, string>} nodeStates
  * @returns {{text: string, severity: Severity}}
  */
-export function serviceHeadline(name, instances, nodeStates) {
+export function serviceHeadline(name, listedInstances, nodeStates) {
+  const { instances, liveCount, severity } = buildService(name, listedInstances);
   const countInState = (/** @type {string} */ state) =>
     instances.filter((instance) => displayHealth(instance, nodeStates).state === state).length;
-  const liveCount = instances.filter((instance) => instance.live).length;
-  const hasProblem = instances.some((instance) => !instance.live && instance.health !== "maintenance");
-  const severity = !hasProblem ? "" : liveCount ? "warn" : "alarm";
   if (severity === "alarm") return { text: `Service ${quoteName(name)} has no live instance.`, severity };
   const failingCount = countInState("failing");
   if (failingCount && failingCount === instances.length - liveCount)

@@ -197,3 +197,16 @@ test("the timeline column is titled with the period that it shows", async () => 
   const page = await openScreen(chromium, (await startAgent("young")).pageUrl, "nodes");
   await page.getByRole("columnheader", { name: "Last minute" }).waitFor();
 });
+
+test("the instances of a departed node do not count, but a service without any other is named", async () => {
+  const agents = await startCluster(3);
+  for (const agent of agents) await agent.request("PUT", "/v1/services/web/80", '{"address": ":80"}');
+  await agents[1].request("PUT", "/v1/services/pay/81", '{"address": ":81"}');
+  const page = await openScreen(chromium, agents[0].pageUrl, "services");
+  await waitForHeadline(page, "All 4 instances are live.");
+  await agents[2].request("POST", "/v1/leave", "");
+  await waitForHeadline(page, "All 3 instances are live.");
+  await agents[1].request("POST", "/v1/leave", "");
+  await waitForHeadline(page, "Service “pay” has no live instance.");
+  await page.getByRole("row", { name: /pay 0 instances 1 node departed/ }).waitFor();
+});

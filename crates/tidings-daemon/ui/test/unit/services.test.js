@@ -170,3 +170,19 @@ test("the maintenance command passes its arguments unchanged through the local a
     .split("\n");
   assert.deepEqual(args, ["service", "maintenance", "pay", "on", "--id", "1", "--api", api]);
 });
+
+test("instances of departed nodes do not count, but a service that has no other is still named", () => {
+  const departed = { live: false, reason: "its node has departed" };
+  const states = new Map([...nodeStates, ["old-1", "departed"], ["old-2", "departed"]]);
+  const retired = [buildInstance("web old-1", departed), buildInstance("web old-2", { ...IN_MAINTENANCE, ...departed })];
+  const instances = [buildInstance("web a"), buildInstance("web b"), ...retired];
+  const [row] = serviceRows(instances, states);
+  assert.deepEqual([row.severity, formatLiveCount(row), row.problems], ["", "2 of 2 live", ""]);
+  assert.equal(headlineText(servicesHeadline([row])), "Both instances are live.");
+  assert.deepEqual(serviceHeadline("web", instances, states), { text: "Both instances of “web” are passing.", severity: "" });
+
+  const [emptyRow] = serviceRows(retired, states);
+  assert.deepEqual([formatLiveCount(emptyRow), emptyRow.problems], ["0 instances", "2 nodes departed"]);
+  assert.equal(headlineText(servicesHeadline([emptyRow])), "Service “web” has no live instance.");
+  assert.equal(serviceHeadline("web", retired, states).severity, "alarm");
+});

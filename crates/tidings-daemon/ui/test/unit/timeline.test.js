@@ -150,3 +150,13 @@ test("a short wait for the first health check after a restart is not drawn as a 
   assert.equal(countBlocks(windowWithChanges([unchecked, passedAfter(MINUTE)])), 1);
   assert.equal(countBlocks(windowWithChanges([{ ...unchecked, reason: "status 503" }, passedAfter(30)])), 1);
 });
+
+test("a departure is a problem for a service only if no instance is left", () => {
+  const timeWindow = windowWithChanges([{ at: minutesAgo(10), node: "b", state: "departed", was: "live" }]);
+  const histories = [buildNode("a"), buildNode("b", "departed")].map((node) =>
+    instanceHistory(timeWindow, /** @type {any} */ ({ service: "web", node: node.name, id: "1", health: "passing" }), node),
+  );
+  assert.deepEqual(buildTrack(timeWindow, histories, summariseInstances).blocks, []);
+  const [block] = buildTrack(timeWindow, histories.slice(1), summariseInstances).blocks;
+  assert.deepEqual([block.from, block.severity, block.labels[0]], [NOW - 10 * MINUTE, "alarm", "no instance left"]);
+});

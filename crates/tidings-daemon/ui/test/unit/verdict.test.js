@@ -309,3 +309,13 @@ test("a disconnected page says how old its data is", () => {
   );
   assert.doesNotMatch(detailsText(disconnected), /unreachable/);
 });
+
+test("a rollout leaves the cluster healthy, unless a service has lost its last instance", () => {
+  const nodes = { a: "live", b: "live", c: "departed", d: "departed" };
+  const rolledOut = buildKnowledge(nodes, { services: ["web a", "web b", "web c", "web d maintenance"] });
+  assert.equal(headlineText(rolledOut), "Both nodes are in sync. Both instances are passing.");
+  assert.doesNotMatch(detailsText(rolledOut), /maintenance/);
+  const scaledToZero = buildKnowledge(nodes, { services: ["web a", "pay d maintenance"] });
+  assert.match(headlineText(scaledToZero), /^Service “pay” has no live instance\./);
+  assert.match(detailsText(scaledToZero), /Every node that ran “pay” has departed\./);
+});

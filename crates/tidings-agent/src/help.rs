@@ -56,7 +56,13 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ),
     ("shared list", ["tidings shared list", "tidings shared list flags/ -o json"]),
     ("shared watch", ["tidings shared watch", "tidings shared watch flags/ --exec ./on-change.sh"]),
-    ("shared export", ["tidings shared export > backup.json", "tidings shared export flags/ > flags.json"]),
+    (
+        "shared export",
+        [
+            "tidings shared export > backup.new && mv backup.new backup.json",
+            "tidings shared export flags/ | jq .",
+        ],
+    ),
     ("shared import", ["tidings shared import backup.json", "tidings shared import flags.json --wait 1m"]),
     ("keyring generate", ["tidings keyring generate > keys", "tidings keyring generate >> keys"]),
     ("keyring list", ["tidings keyring list", "tidings keyring list -o json"]),

@@ -251,7 +251,8 @@ fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeA
     )
 }
 
-/// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`].
+/// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`], and warns if it is empty,
+/// which is what a failed command in a pipeline delivers.
 pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
     let max_bytes = u64::try_from(Value::MAX_LEN).unwrap_or(u64::MAX);
@@ -262,6 +263,9 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
             "give the value as an argument",
         )
     })?;
+    if value.is_empty() {
+        print_warning("stdin is empty, so an empty value is sent: check the command or file that feeds it");
+    }
     if value.len() <= Value::MAX_LEN {
         return Ok(value);
     }

@@ -214,7 +214,8 @@ fn export(args: &PrefixArgs) -> Result<(), CliError> {
     }
     if let Some(prefix) = args.prefix.as_ref().filter(|prefix| !prefix.is_empty() && list.keys.is_empty()) {
         print_warning(&format!(
-            "no shared key begins with the prefix {prefix:?}: to write a file, run `tidings shared export >FILE`"
+            "no shared key begins with the prefix {prefix:?}: to write a file, run \
+             `tidings shared export >FILE.new && mv FILE.new FILE`"
         ));
     }
     output::print_line(&body)

@@ -128,3 +128,15 @@ fn man_pages_refer_to_related_commands() {
     assert!(see_also(&["get"]).starts_with(".BR tidings (1),\n.BR tidings-set (1),\n"));
     assert_eq!(see_also(&["config", "show"]), ".BR tidings (1),\n.BR tidings-config (1)\n");
 }
+
+#[test]
+fn empty_stdin_gets_a_warning_and_is_still_sent() {
+    let agent = Agent::start("api-1", &[]);
+    for command in [&["set"][..], &["shared", "set"], &["trace"], &["publish"]] {
+        let output = agent.run_cli(&[command, &["settings", "-"]].concat());
+        assert_eq!(output.exit_code, Some(0), "{command:?}: {}", output.stderr);
+        assert!(output.stderr.contains("warning: stdin is empty"), "{command:?}: {}", output.stderr);
+    }
+    assert_eq!(agent.run_cli_ok(&["shared", "get", "settings"]), "");
+    assert_eq!(agent.run_cli(&["set", "blank", ""]).stderr, "");
+}

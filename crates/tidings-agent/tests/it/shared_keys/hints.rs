@@ -40,7 +40,12 @@ fn habits_from_other_stores_get_a_warning() {
     let agent = Agent::start("ann", &[]);
     assert_hint(&agent, "shared set config @app.yaml", 0, "`tidings shared set config - <app.yaml`");
     assert_hint(&agent, "shared list /flags/", 0, "remove it from the prefix");
-    assert_hint(&agent, "shared export backup.json", 0, "`tidings shared export >FILE`");
+    assert_hint(
+        &agent,
+        "shared export backup.json",
+        0,
+        "`tidings shared export >FILE.new && mv FILE.new FILE`",
+    );
     assert_eq!(agent.run_cli(&["shared", "set", "schedule", "@daily"]).stderr, "");
 }
 

@@ -25,6 +25,13 @@ pub fn describe_shared_namesake(name: &str, command: &str) -> String {
     )
 }
 
+/// Explains why `prefix` matches no key, if it ends like a shell pattern.
+pub fn describe_wildcard_prefix(prefix: &str) -> Option<&'static str> {
+    prefix
+        .ends_with('*')
+        .then_some("a prefix is not a pattern, and no key begins with this one: remove the `*`")
+}
+
 /// Describes the first character in `text` that is invisible or only looks like ASCII. Such characters come
 /// from Chinese and Japanese keyboards, and from text that was copied from a web page.
 pub fn describe_lookalike(text: &str) -> Option<String> {

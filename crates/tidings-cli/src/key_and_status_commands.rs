@@ -118,6 +118,15 @@ pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
     if let Some(key) = &args.key {
         body = key_search::retain_key(&body, key)?;
     }
+    if let Some(prefix) = prefix
+        && output::parse_response::<Vec<NodeStateBody>>(&body)?.iter().all(|node| node.entries.is_empty())
+        && let Some(hint) = match &args.key {
+            Some(key) => key_search::shared_key_hint(&client, key, "get"),
+            None => key_search::empty_prefix_hint(&client, prefix, "list"),
+        }
+    {
+        print_warning(&hint);
+    }
     output::print_list(format, &body, |mut nodes: Vec<NodeStateBody>| {
         if prefix.is_some() {
             nodes.retain(|node| !node.entries.is_empty());

@@ -6,7 +6,8 @@ use serde_json::Value;
 use tidings::NodeName;
 use tidings_api::error::CliError;
 use tidings_api::json_bodies::{MemberBody, MemberStateBody, NodeStateBody, StatusBody};
-use tidings_api::likely_mistakes::{describe_shared_namesake, print_warning};
+use tidings_api::likely_mistakes::{describe_shared_namesake, describe_wildcard_prefix, print_warning};
+use tidings_api::shared_keys::SharedListBody;
 use tidings_api::text_format::{format_truncated_list, is_short_hostname_of, shell_quote};
 
 use crate::client::{AgentClient, RequestError, expand_short_name, percent_encode};
@@ -107,13 +108,56 @@ pub(crate) fn explain_missing_key(client: &AgentClient, key: &str, mut error: Re
         let points_to_shared_key = problem.fix == describe_shared_namesake(key, "get");
         problem.fix = if points_to_shared_key { format!("{}; {fix}", problem.fix) } else { fix };
     }
+    // This also covers `tidings get shared KEY`.
+    if let RequestError::ErrorResponse(problem) = &mut error
+        && problem.kind.ends_with(":no-such-node")
+        && let Some(hint) = shared_key_hint(client, key, "get")
+    {
+        problem.fix = format!("{hint}; otherwise {}", problem.fix);
+    }
     error
 }
 
-/// Points to the shared key `name` if it exists. Errors are ignored, because this is only for a hint.
-pub(crate) fn shared_key_hint(client: &AgentClient, name: &str) -> Option<String> {
-    client.get(&format!("/v1/shared/{}", percent_encode(name))).ok()?;
-    Some(describe_shared_namesake(name, "watch"))
+/// Points to the shared key `name` if it exists, and to the subcommand of `tidings shared` that fits.
+pub(crate) fn shared_key_hint(client: &AgentClient, name: &str, command: &str) -> Option<String> {
+    fetch_shared(client, &format!("/v1/shared/{}", percent_encode(name)))?;
+    Some(describe_shared_namesake(name, command))
+}
+
+/// Returns the likely mistake, should `prefix` match no owned key. `command` is the subcommand of
+/// `tidings shared` to suggest.
+pub(crate) fn empty_prefix_hint(client: &AgentClient, prefix: &str, command: &str) -> Option<String> {
+    if prefix.is_empty() {
+        return None;
+    }
+    let stem = prefix.trim_end_matches('*');
+    let has_shared_keys = fetch_shared(client, &format!("/v1/shared?prefix={}", percent_encode(stem)))
+        .and_then(|body| serde_json::from_str::<SharedListBody>(&body).ok())
+        .is_some_and(|list| !list.keys.is_empty());
+    let shared_hint = has_shared_keys.then(|| {
+        let stem = shell_quote(stem);
+        format!("there are separate shared keys with this prefix: to use those, write `tidings shared {command} {stem}`")
+    });
+    match describe_wildcard_prefix(prefix) {
+        // Owned keys may have the prefix that is left without the `*`.
+        Some(hint) if has_owned_keys(client, stem, None) != Some(false) => Some(hint.to_owned()),
+        Some(hint) => Some(shared_hint.map_or_else(|| hint.to_owned(), |shared| format!("{hint}; {shared}"))),
+        None => shared_hint,
+    }
+}
+
+/// Returns whether `owner`, or else any node, has a key under `prefix`, or `None` if the agent cannot tell.
+pub(crate) fn has_owned_keys(client: &AgentClient, prefix: &str, owner: Option<&str>) -> Option<bool> {
+    let body = client.get(&format!("/v1/kv?prefix={}", percent_encode(prefix))).ok()?;
+    let nodes: Vec<NodeStateBody> = serde_json::from_str(&body).ok()?;
+    Some(nodes.iter().any(|node| !node.entries.is_empty() && owner.is_none_or(|owner| owner == node.name)))
+}
+
+/// Reads shared keys for a hint, which must neither fail a command nor wait for keys that the agent lacks.
+fn fetch_shared(client: &AgentClient, path: &str) -> Option<String> {
+    let status: StatusBody = serde_json::from_str(&client.get("/v1/status").ok()?).ok()?;
+    status.shared.filter(|shared| shared.ready && shared.keys > 0)?;
+    client.get(path).ok()
 }
 
 /// Improves the error of `tidings state NODE` if the unknown node `name` is really a key.
@@ -124,9 +168,12 @@ pub(crate) fn explain_unknown_node(
 ) -> RequestError {
     if let RequestError::ErrorResponse(problem) = &mut error
         && problem.kind.ends_with(":no-such-node")
-        && !find_owners(client, name).is_empty()
     {
-        problem.fix = format!("to read the key of that name on all nodes, run `{}`", state_command(name));
+        if !find_owners(client, name).is_empty() {
+            problem.fix = format!("to read the key of that name on all nodes, run `{}`", state_command(name));
+        } else if let Some(hint) = shared_key_hint(client, name, "get") {
+            problem.fix = hint;
+        }
     }
     error
 }

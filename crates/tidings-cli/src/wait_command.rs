@@ -190,7 +190,7 @@ fn warn_of_shared_keys(args: &WaitArgs) {
     for KeyCondition { key, .. } in args.keys.iter().filter_map(|text| format!("@self/{text}").parse().ok()) {
         let without_owner = key.split_once('/').map(|(_, name)| name).filter(|_| args.owner.is_none());
         let mut names = [key.as_str()].into_iter().chain(without_owner);
-        if let Some(hint) = names.find_map(|name| key_search::shared_key_hint(&client, name)) {
+        if let Some(hint) = names.find_map(|name| key_search::shared_key_hint(&client, name, "watch")) {
             print_warning(&format!("--key waits for a node's own key, and {hint}"));
         }
     }

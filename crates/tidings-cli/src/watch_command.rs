@@ -72,6 +72,11 @@ pub fn run(args: &WatchArgs) -> Result<(), CliError> {
     if owner.is_none() {
         key_search::warn_if_key_names_node(&client, "watch", prefix);
     }
+    if let Some(hint) = key_search::empty_prefix_hint(&client, prefix, "watch")
+        && key_search::has_owned_keys(&client, prefix, owner.as_deref()) == Some(false)
+    {
+        print_warning(&hint);
+    }
     let filter = KeyFilter { prefix: prefix.clone(), owner, only_changes: *changes };
     if let Some(command) = exec {
         return exec_handler::watch_keys(command, &client, &filter);

@@ -178,10 +178,13 @@ impl AppState {
                         )
                     }
                 };
-                let fix = format!(
-                    "read the current version with `tidings get {owner} {} -o json`, then try again",
-                    shell_quote(&key)
-                );
+                let hint = self.shared_namesake_hint(&key, command).await.filter(|_| current.is_none());
+                let fix = hint.unwrap_or_else(|| {
+                    format!(
+                        "read the current version with `tidings get {owner} {} -o json`, then try again",
+                        shell_quote(&key)
+                    )
+                });
                 Err(Problem::new(ProblemKind::RevisionConflict, detail, fix))
             }
             Err(Error::Name(_) | Error::Request(RequestError::UnknownOwner { .. })) => {

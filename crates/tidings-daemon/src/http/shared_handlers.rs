@@ -24,7 +24,7 @@ use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::kv_write::{optional_duration_serde, read_body};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::shared_access::{Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING};
-use crate::http::shared_hints::{NEVER_WRITTEN, NOTHING_DELETED, describe_unusable_map, listing_hint};
+use crate::http::shared_hints::{NEVER_WRITTEN, NOTHING_DELETED, describe_unusable_map};
 
 const DEFAULT_CHANGE_WAIT: Duration = Duration::from_secs(60);
 const DEFAULT_STAMP_WAIT: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ pub(super) async fn list_shared_keys(
         warning: warning.map(str::to_owned),
         never_written: listing.is_never_written,
         unusable_map: describe_unusable_map(state.node.shared()?.saved_map()?, &listing).map(str::to_owned),
-        hint: listing_hint(&prefix, &listing).map(str::to_owned),
+        hint: state.listing_hint(&prefix, &listing).await,
     };
     Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), Json(body)).into_response())
 }

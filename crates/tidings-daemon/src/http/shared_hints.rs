@@ -1,7 +1,7 @@
 //! Explains answers about shared keys that are correct, but probably not what the user wanted.
 
 use tidings::shared::{SavedMap, SharedListing, SharedScope, default_cluster_warning};
-use tidings_api::likely_mistakes::describe_shared_namesake;
+use tidings_api::likely_mistakes::{describe_shared_namesake, describe_wildcard_prefix};
 use tidings_api::text_format::shell_quote;
 
 use crate::http::app_state::AppState;
@@ -29,18 +29,41 @@ impl AppState {
         ))
     }
 
+    /// Explains why the `listing` of `prefix` is empty, if a mistake or a lost store may be the reason.
+    pub(super) async fn listing_hint(&self, prefix: &str, listing: &SharedListing) -> Option<String> {
+        if !listing.records.is_empty() {
+            return None;
+        }
+        if prefix.starts_with('/') {
+            return Some("no shared key can begin with a slash: remove it from the prefix".to_owned());
+        }
+        let mistake = match describe_wildcard_prefix(prefix) {
+            Some(hint) => Some(hint.to_owned()),
+            None => self.owned_prefix_hint(prefix).await,
+        };
+        let never_written = listing.is_never_written.then(|| NEVER_WRITTEN.to_owned());
+        never_written.into_iter().chain(mistake).reduce(|first, second| format!("{first}; {second}"))
+    }
+
+    /// Points to a node that owns keys under `prefix`, for a listing of shared keys.
+    async fn owned_prefix_hint(&self, prefix: &str) -> Option<String> {
+        if prefix.is_empty() {
+            return None;
+        }
+        let snapshot = self.node.snapshot_with_prefix(prefix).await.ok()?;
+        let owner = &snapshot.nodes.iter().find(|node| !node.entries.is_empty())?.member.name;
+        let prefix = shell_quote(prefix);
+        Some(format!(
+            "node {owner} owns separate keys with this prefix: to use those, leave out `shared`, as in \
+             `tidings state --prefix {prefix}` or `tidings watch {prefix}`"
+        ))
+    }
+
     /// Warns of the default cluster name before the first write, when another name costs least.
     pub(super) async fn first_write_hint(&self) -> Option<String> {
         let warning = default_cluster_warning(self.node.cluster())?;
         (!self.node.shared().ok()?.status().await.ok()?.is_holder).then(|| warning.to_owned())
     }
-}
-
-pub(super) fn listing_hint(prefix: &str, listing: &SharedListing) -> Option<&'static str> {
-    if prefix.starts_with('/') {
-        return Some("no shared key can begin with a slash: remove it from the prefix");
-    }
-    listing.is_never_written.then_some(NEVER_WRITTEN)
 }
 
 /// Returns why keys that were on this agent's disk may be missing from `listing`.

@@ -302,6 +302,7 @@ fn evaluate_key_condition(
     condition: &KeyCondition,
     client: &AgentClient,
 ) -> Result<ConditionResult, CliError> {
+    let mut is_owner_unknown = false;
     let value = match client.request_resolving_short_name(&condition.owner, |owner| {
         client.get(&key_url_path(owner, &condition.key))
     }) {
@@ -309,6 +310,7 @@ fn evaluate_key_condition(
         Err(RequestError::ErrorResponse(problem))
             if problem.status == 404 || problem.kind.ends_with(":starting") =>
         {
+            is_owner_unknown = problem.kind.ends_with(":no-such-node");
             None
         }
         Err(error) => return Err(error.into()),
@@ -327,6 +329,7 @@ fn evaluate_key_condition(
         found: match value {
             Some(ValueBody::Text(text)) => format!("{full_key} = {}", escape_for_terminal(&text)),
             Some(ValueBody::Base64(_)) => format!("{full_key} is not text"),
+            None if is_owner_unknown => format!("{UNKNOWN_OWNER}{}", escape_for_terminal(&condition.owner)),
             None => format!("{full_key} does not exist"),
         },
     })
@@ -357,6 +360,13 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
     let lacks_service =
         !args.services.is_empty() && unmet.any(|condition| condition.asked.contains(" live instance"));
     let service_hint = if lacks_service { "check the instances with `tidings services`, " } else { "" };
+    let lacks_node = conditions.iter().any(|condition| condition.found.starts_with(UNKNOWN_OWNER));
+    let owner_hint = if lacks_node && args.owner.is_none() {
+        "--key takes the text before the first slash for a node, so add `--owner NODE` or `--owner @self` if that \
+         text belongs to the key; otherwise "
+    } else {
+        ""
+    };
     Err(CliError::new(
         ExitKind::TimedOut,
         format!(
@@ -365,11 +375,14 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
             describe_unmet_conditions(conditions)
         ),
         format!(
-            "{service_hint}look for problems with `tidings status --api {}`, or increase --timeout",
+            "{owner_hint}{service_hint}look for problems with `tidings status --api {}`, or increase --timeout",
             args.client_args.endpoint()
         ),
     ))
 }
+
+/// Begins the description of a `--key` condition whose owner the agent does not know.
+const UNKNOWN_OWNER: &str = "there is no node ";
 
 /// The delay after which the command prints the unmet conditions once, if stderr is a terminal.
 const PROGRESS_MESSAGE_DELAY: Duration = Duration::from_secs(1);

@@ -140,3 +140,14 @@ fn empty_stdin_gets_a_warning_and_is_still_sent() {
     assert_eq!(agent.run_cli_ok(&["shared", "get", "settings"]), "");
     assert_eq!(agent.run_cli(&["set", "blank", ""]).stderr, "");
 }
+
+#[test]
+fn wait_says_that_it_took_the_start_of_a_key_for_a_node() {
+    let agent = Agent::start("api-1", &[]);
+    agent.run_cli_ok(&["set", "config/color", "green"]);
+    let command = ["wait", "--timeout", "0s", "--key", "config/color=green"];
+    let output = agent.run_cli(&command);
+    output.assert_failed(4, "there is no node config (expected: config/color = green)");
+    assert!(output.stderr.contains("`--owner @self`"), "{}", output.stderr);
+    agent.run_cli_ok(&[&command[..], &["--owner", "@self"]].concat());
+}

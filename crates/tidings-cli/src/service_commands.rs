@@ -237,8 +237,19 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
         }
     }
     let body = Value::Object(body).to_string();
-    let response =
-        new_client(&args.client_args)?.put(&instance_url_path(&args.name, &id), body.as_bytes(), None)?;
+    let client = new_client(&args.client_args)?;
+    // The default ID is only the port, so instances at different IP addresses can collide by accident.
+    let previous = if args.id.is_none() { find_local_instance(&client, &args.name, &id) } else { None };
+    let response = client.put(&instance_url_path(&args.name, &id), body.as_bytes(), None)?;
+    if let Some(previous) = previous
+        && previous.address != output::parse_response::<InstanceBody>(&response)?.address
+    {
+        print_warning(&format!(
+            "this replaces the instance at {}, which also had the ID {id}: to keep both, register each with its \
+             own --id",
+            format_instance_address(&previous)
+        ));
+    }
     output::print_object(args.client_args.output_args.output, &response, |instance: InstanceBody| {
         if let Some(warning) = &instance.warning {
             // The warning is best effort, because stderr may be closed.
@@ -246,6 +257,12 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
         }
         Ok(describe_instance(&instance))
     })
+}
+
+/// Returns an instance of the agent's node. Errors are ignored, because this is only for a warning.
+fn find_local_instance(client: &AgentClient, name: &str, id: &str) -> Option<InstanceBody> {
+    let body = client.get(&format!("/v1/services/{}?node=@self", percent_encode(name))).ok()?;
+    serde_json::from_str::<Vec<InstanceBody>>(&body).ok()?.into_iter().find(|instance| instance.id == id)
 }
 
 /// Calls `action` with the client, the URL path and the output format for each instance that `selector`

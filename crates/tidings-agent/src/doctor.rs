@@ -15,7 +15,7 @@ use tidings_api::timestamps::saturating_millis;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
 use tidings_cli::loopback_warning;
 use tidings_cli::output::{self, OutputArgs};
-use tidings_daemon::config::{AgentFlags, ResolvedConfig};
+use tidings_daemon::config::{AgentConfig, AgentFlags, ResolvedConfig};
 use tidings_daemon::loopback::GossipAddressSettings;
 use tidings_daemon::{agent, limits, runtime};
 
@@ -24,6 +24,9 @@ use host_checks::HostCheckResults;
 mod host_checks;
 mod key_file_check;
 mod seed_checks;
+
+/// The `fix:` line that suits any list of problems.
+const GENERAL_ADVICE: &str = "follow the advice given with each problem, then run `tidings doctor` again";
 
 /// The problems and notes collected by the checks, one sentence each.
 #[derive(Debug, Default)]
@@ -52,7 +55,7 @@ impl DoctorFindings {
             "if the seeds have not been started yet, nothing is wrong: start the agents and run `tidings \
              doctor` again; otherwise follow the advice given with each problem"
         } else {
-            "follow the advice given with each problem, then run `tidings doctor` again"
+            GENERAL_ADVICE
         }
     }
 }
@@ -124,8 +127,15 @@ pub(crate) fn run(
     let config = &resolved.config;
     let builder = agent::node_builder(config)?;
     let runtime = runtime::build_runtime(1)?;
-    let (diagnosis, host_checks) =
-        runtime.block_on(async { tokio::join!(builder.diagnose(), HostCheckResults::run(config, api_ca)) });
+    let host_checks = runtime.block_on(HostCheckResults::run(config, api_ca));
+    // Nodes would report probes with other settings as a problem, for minutes.
+    if let Some(status) = host_checks.agent_status()
+        && let Some(difference) = describe_settings_difference(config, status)
+    {
+        let report = DoctorReport::without_probes(config, status, &difference, &host_checks)?;
+        return report.print(output_args, GENERAL_ADVICE);
+    }
+    let diagnosis = runtime.block_on(builder.diagnose());
     // A DNS lookup may still be blocking a thread, and must not delay the exit.
     runtime.shutdown_background();
     let diagnosis = diagnosis.map_err(|error| agent::node_error_to_cli_error(&error))?;
@@ -145,13 +155,17 @@ pub(crate) fn run(
         loopback,
         ..DoctorReport::new(&diagnosis, config.cluster_name.clone(), is_running, findings)
     };
-    let body = serde_json::to_string(&report).expect("text and numbers are JSON");
-    output::print_object(output_args.output, &body, |report: DoctorReport| Ok(report.format_table()))?;
-    if report.ok {
-        return Ok(());
+    report.print(output_args, fix)
+}
+
+/// Says how the running agent differs from `config`, if it would reject probes that are sent with `config`.
+fn describe_settings_difference(config: &AgentConfig, status: &StatusBody) -> Option<String> {
+    if status.cluster != config.cluster_name {
+        return Some(format!("is in the cluster {:?}, not {:?}", status.cluster, config.cluster_name));
     }
-    let message = format!("{} found", format_count(report.reasons.len(), "problem"));
-    Err(CliError::new(ExitKind::Failed, message, fix))
+    let would_encrypt = config.encryption_key_file.is_some() && config.encryption == Encryption::On;
+    let verb = if status.encrypted { "requires" } else { "does not require" };
+    (status.encrypted != would_encrypt).then(|| format!("{verb} encryption, unlike this command's settings"))
 }
 
 /// Returns the message that explains why the node gossips only on loopback, or `None` if no such message
@@ -199,6 +213,53 @@ impl DoctorReport {
             datagram: diagnosis.datagram,
             seeds: diagnosis.seeds.iter().map(SeedReport::from).collect(),
         }
+    }
+
+    /// Reports on a running agent whose settings have a `difference` from `config`.
+    fn without_probes(
+        config: &AgentConfig,
+        status: &StatusBody,
+        difference: &str,
+        host_checks: &HostCheckResults,
+    ) -> Result<Self, CliError> {
+        let mut findings = DoctorFindings::default();
+        host_checks.add_findings_without_probes(config, &config.validate()?, &mut findings);
+        let DoctorFindings { problems: mut reasons, mut notes, .. } = findings;
+        let message = format!(
+            "the network was not tested, because the running agent {difference}: repeat this command with the \
+             agent's --config FILE, or with all its flags"
+        );
+        // Whoever names a seed has asked for a test, and must not take its omission for a success.
+        if config.seeds.is_empty() && config.neighbours.is_empty() {
+            notes.push(message);
+        } else {
+            reasons.push(message);
+        }
+        Ok(Self {
+            ok: reasons.is_empty(),
+            reasons,
+            notes,
+            name: status.name.clone(),
+            cluster: status.cluster.clone(),
+            running: true,
+            encrypted: status.encrypted,
+            listen: config.gossip_listen_address.unwrap_or(status.gossip),
+            gossip: status.gossip,
+            loopback: status.loopback.clone(),
+            datagram: config.max_datagram_bytes,
+            seeds: Vec::new(),
+        })
+    }
+
+    /// Prints the report, and returns an error with the advice `fix` if it has any problem.
+    fn print(&self, output_args: &OutputArgs, fix: &str) -> Result<(), CliError> {
+        let body = serde_json::to_string(self).expect("text and numbers are JSON");
+        output::print_object(output_args.output, &body, |report: Self| Ok(report.format_table()))?;
+        if self.ok {
+            return Ok(());
+        }
+        let message = format!("{} found", format_count(self.reasons.len(), "problem"));
+        Err(CliError::new(ExitKind::Failed, message, fix))
     }
 
     fn format_table(&self) -> String {

@@ -78,6 +78,11 @@ impl HostCheckResults {
         Self { agent_status: status, open_file_limit, credential_file_errors: file_problems, port_conflicts }
     }
 
+    /// Returns the status of the agent at the configured API address, whichever node it runs.
+    pub(super) fn agent_status(&self) -> Option<&StatusBody> {
+        self.agent_status.as_ref().ok()
+    }
+
     /// Returns the status of the local agent if that agent runs the node being diagnosed. Returns `None` if
     /// no agent responded, or if the agent runs a different node.
     pub(super) fn running_agent_status(&self, diagnosis: &Diagnosis) -> Option<&StatusBody> {
@@ -113,17 +118,8 @@ impl HostCheckResults {
             findings.problems.push(format!("{fault}{hint}"));
         }
         match (&self.agent_status, self.running_agent_status(diagnosis)) {
-            (_, Some(status)) => {
-                let agent_problems = status_problems(status);
-                findings.problems.extend(
-                    agent_problems.iter().map(|reason| format!("the running agent reports: {reason}")),
-                );
-            }
-            (Ok(status), None) => findings.problems.push(format!(
-                "the agent of another node, {}, already uses the API address {}: to diagnose that agent, pass \
-                 its --config or flags to this command; to run a second agent, choose another address with --api",
-                status.name, config.api_address
-            )),
+            (_, Some(status)) => findings.problems.extend(running_agent_problems(status)),
+            (Ok(status), None) => findings.problems.push(other_node_problem(config, status)),
             (Err(error), None) if is_running => {
                 findings.notes.push(format!("cannot get the status of the running agent: {error}"));
             }
@@ -141,13 +137,7 @@ impl HostCheckResults {
         findings.notes.extend(
             config.encryption_key_file.as_deref().and_then(key_file_check::unreplaceable_key_file_warning),
         );
-        if self.open_file_limit < MIN_OPEN_FILE_LIMIT {
-            findings.problems.push(format!(
-                "the open file limit is only {}, and each connection needs a file descriptor: raise the \
-                 limit to at least {MIN_OPEN_FILE_LIMIT} with `ulimit -n` or systemd's LimitNOFILE",
-                self.open_file_limit
-            ));
-        }
+        findings.problems.extend(self.open_file_limit_problem());
         let receives_nothing = self.running_agent_status(diagnosis).is_some_and(|status| {
             status.rounds >= NO_CONTACT_GRACE_ROUNDS && status.live <= 1 + status.silent
         });
@@ -165,6 +155,44 @@ impl HostCheckResults {
             ));
         }
     }
+
+    /// Adds the findings that need no probes, for the node `name` beside a running agent.
+    pub(super) fn add_findings_without_probes(
+        &self,
+        config: &AgentConfig,
+        name: &str,
+        findings: &mut DoctorFindings,
+    ) {
+        findings.problems.extend(self.credential_file_errors.iter().cloned());
+        match self.agent_status() {
+            Some(status) if status.name == name => findings.problems.extend(running_agent_problems(status)),
+            Some(status) => findings.problems.push(other_node_problem(config, status)),
+            None => {}
+        }
+        findings.problems.extend(self.open_file_limit_problem());
+    }
+
+    fn open_file_limit_problem(&self) -> Option<String> {
+        (self.open_file_limit < MIN_OPEN_FILE_LIMIT).then(|| {
+            format!(
+                "the open file limit is only {}, and each connection needs a file descriptor: raise the \
+                 limit to at least {MIN_OPEN_FILE_LIMIT} with `ulimit -n` or systemd's LimitNOFILE",
+                self.open_file_limit
+            )
+        })
+    }
+}
+
+fn running_agent_problems(status: &StatusBody) -> impl Iterator<Item = String> {
+    status_problems(status).into_iter().map(|reason| format!("the running agent reports: {reason}"))
+}
+
+fn other_node_problem(config: &AgentConfig, status: &StatusBody) -> String {
+    format!(
+        "the agent of another node, {}, already uses the API address {}: to diagnose that agent, pass its \
+         --config or flags to this command; to run a second agent, choose another address with --api",
+        status.name, config.api_address
+    )
 }
 
 /// Returns whether any seed other than this node responded to a UDP probe.

@@ -51,7 +51,7 @@ pub(super) fn no_peers_note(
     {
         return Some(format!(
             "the running agent's seeds were not probed, because this command was given no seeds: repeat it \
-             with the agent's flags, such as --seed {}",
+             with the agent's --config FILE, or with all its flags, such as --seed {}",
             seed.address
         ));
     }

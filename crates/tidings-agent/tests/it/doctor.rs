@@ -134,6 +134,39 @@ fn doctor_leaves_a_running_agent_undisturbed() {
 }
 
 #[test]
+fn doctor_sends_nothing_if_the_running_agent_has_other_settings() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let key_file = dir.path().join("keys").display().to_string();
+    std::fs::write(&key_file, run_tidings(&["keyring", "generate"]).stdout).expect("the file is written");
+    let bob = Agent::start("bob", &["--key-file", &key_file]);
+    let ann = Agent::start_with_seed("ann", &bob, &["--key-file", &key_file]);
+    ann.wait_for_live_members(2);
+    let listen = ann.gossip_address.to_string();
+    let seed = bob.gossip_address.to_string();
+    let addresses = ["--listen", &listen, "--api", &ann.api_endpoint];
+    for (flags, difference) in [
+        (&["--key-file", &key_file, "--cluster", "another"][..], "not \"another\""),
+        (&[], "requires encryption"),
+    ] {
+        let output = run_doctor(&[&addresses, flags, &["--seed", &seed]].concat());
+        output.assert_failed(1, "1 problem found");
+        assert!(
+            output.stdout.contains(difference) && output.stdout.contains("--config FILE"),
+            "{}",
+            output.stdout
+        );
+
+        let output = run_doctor(&[&addresses, flags, &["-o", "json"]].concat());
+        let report = parse_report(&output);
+        assert_eq!((output.exit_code, &report["cluster"]), (Some(0), &ann.get_json("/v1/status")["cluster"]));
+        assert!(report["notes"].to_string().contains("the network was not tested"), "{report}");
+    }
+    for agent in [&ann, &bob] {
+        assert_eq!(agent.get_json("/v1/status")["reasons"], json!([]));
+    }
+}
+
+#[test]
 fn doctor_parses_seeds_like_the_agent() {
     let bob = Agent::start("bob", &[]);
     let port = bob.gossip_address.port();

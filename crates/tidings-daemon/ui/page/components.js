@@ -202,3 +202,17 @@ export async function runRequest(app, uiState, request) {
  */
 const preventHyphenBreaks = (text) =>
   text.split(/(?<!\S)((?=\S*-)\S{3,26})(?!\S)/).map((word, i) => (i % 2 ? h("span", { class: "nowrap" }, word) : word));
+
+/**
+ * Renders a key's full value. Whitespace at its end is invisible, so a note mentions it, and the text stays exact for copying.
+ * @param {string} value
+ * @param {string} [label]
+ * @returns {Content}
+ */
+export function renderValue(value, label = "Value") {
+  const ending = /[\n\r]$/.test(value) ? "a line break" : /\s$/.test(value) && "whitespace";
+  return [
+    h("pre", { tabindex: 0, role: "group", "aria-label": label }, value),
+    ending && h("p", { class: "muted" }, `This value ends with ${ending}.`),
+  ];
+}

@@ -163,6 +163,18 @@ export const quoteName = (name) => `“${name}”`;
 export const formatKey = (key) =>
   key.replace(/(?<!\S)\s|\s(?!\S)/g, (space) => (space === " " ? "␣" : `\\u{${space.charCodeAt(0).toString(16)}}`));
 
+/** @type {Record<string, string>} */
+const CONTROL_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+
+/**
+ * Formats a value for a table cell of `maxChars` characters. Line breaks and tabs are escaped as on the command line, and other
+ * hidden whitespace is shown as in a key's name.
+ * @param {string} value
+ * @param {number} maxChars
+ */
+export const formatValuePreview = (value, maxChars) =>
+  truncate(formatKey(truncate(value, maxChars).replace(/[\n\r\t]/g, (control) => CONTROL_ESCAPES[control])), maxChars);
+
 /**
  * Names an instance in a sentence, such as "“pay” on api-6".
  * @param {string} service

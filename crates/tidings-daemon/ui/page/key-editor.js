@@ -5,7 +5,7 @@
 
 import { ApiError, apiFetch, keyPath } from "./api.js";
 import { withToken } from "./auth.js";
-import { button, labelledInput, renderError, renderWarning, runRequest } from "./components.js";
+import { button, labelledInput, renderError, renderValue, renderWarning, runRequest } from "./components.js";
 import { h } from "./dom.js";
 import { formatKey, quoteName, shortName, toSentence } from "./format.js";
 import { editLines, joinLines, splitLines } from "./line-endings.js";
@@ -216,7 +216,7 @@ function renderForm(app, draft) {
         // A further change creates a new element, which takes the focus from the button and is announced again.
         { key: conflict ?? "deleted", role: "alert", tabindex: -1, focus: true },
         renderWarning(`${reason}, so nothing was written.${conflict ? " Its current value is below." : ""}`),
-        conflict && h("pre", { tabindex: 0, role: "group", "aria-label": "Current value" }, conflict.value ?? "(binary)"),
+        conflict && renderValue(conflict.value ?? "(binary)", "Current value"),
         button(conflict ? "Overwrite" : "Create again", () => write(conflict), { disabled }),
       ),
     renderError(draft.error),

@@ -1,6 +1,6 @@
 /** Renders the Keys screen's section for shared keys, which belong to the cluster and which any node may write. */
 
-import { button, nodeUrl, renderError, renderWarning } from "./components.js";
+import { button, nodeUrl, renderError, renderValue, renderWarning } from "./components.js";
 import { renderDestructiveButton } from "./confirmation.js";
 import { h } from "./dom.js";
 import { formatKey, formatList, formatNumber, pluralise, quoteName, shortName, truncate } from "./format.js";
@@ -115,7 +115,7 @@ function renderDetails(app, row) {
   return h(
     "div",
     { class: "details" },
-    h("div", null, reason && h("p", null, reason), h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, value)),
+    h("div", null, reason && h("p", null, reason), renderValue(value)),
     app.status.shared.writable &&
       renderDestructiveButton(app, `delete-shared ${key}`, {
         openLabel: "Delete…",

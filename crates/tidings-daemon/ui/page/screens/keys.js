@@ -1,6 +1,6 @@
 /** Implements the Keys screen, which searches the keys of all nodes and edits those of the agent's own node. */
 
-import { button, nodeUrl, renderHeadline } from "../components.js";
+import { button, nodeUrl, renderHeadline, renderValue } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
 import { formatBytes, formatKey, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
@@ -170,7 +170,7 @@ function renderKeyDetails(app, { owner, key, text, isBinary, metadata, sizeBytes
     "div",
     null,
     isBinary && h("p", null, "This value is not UTF-8 text, so it is shown in Base64."),
-    h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, value),
+    renderValue(value),
   );
   if (owner !== app.self)
     return h(

@@ -1,6 +1,6 @@
 /** Defines the columns of the table of keys. */
 
-import { formatKey, formatNumber, formatRoughDuration, shortName, truncate } from "../format.js";
+import { formatKey, formatNumber, formatRoughDuration, formatValuePreview, shortName } from "../format.js";
 import { formatTimeLeft, writtenAt } from "../key-metadata.js";
 import { formatTimestamp } from "./timestamps.js";
 
@@ -37,7 +37,7 @@ export const keyColumns = (timeContext) => [
   {
     id: "value",
     title: "Value",
-    text: (row) => (row.isBinary ? "(binary)" : truncate(row.text, 80)),
+    text: (row) => (row.isBinary ? "(binary)" : formatValuePreview(row.text, 80)),
     searchText: (row) => row.text,
     widthChars: 44,
   },
@@ -75,7 +75,12 @@ export const keyColumns = (timeContext) => [
  */
 export const sharedKeyColumns = (now) => [
   { id: "key", title: "Key", text: (row) => formatKey(row.key), searchText: (row) => `${row.key}\n${formatKey(row.key)}` },
-  { id: "value", title: "Value", text: (row) => truncate(row.value ?? "(binary)", 80), searchText: (row) => row.value ?? "" },
+  {
+    id: "value",
+    title: "Value",
+    text: (row) => formatValuePreview(row.value ?? "(binary)", 80),
+    searchText: (row) => row.value ?? "",
+  },
   { id: "writer", title: "Writer", text: (row) => row.writer },
   {
     id: "written",

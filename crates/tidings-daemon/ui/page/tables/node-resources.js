@@ -6,7 +6,7 @@
 import { groupByService } from "../cluster.js";
 import { serviceUrl, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
-import { formatDuration, formatKey, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { formatDuration, formatKey, formatNumber, formatValuePreview, pluralise, shortName, truncate } from "../format.js";
 import { formatExpiry, metadataLookup, refreshMetadata, writtenAt } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { compareNaturally } from "./columns.js";
@@ -99,7 +99,7 @@ export function renderNodeKeys(app, node) {
           truncate(formatKey(entry.key), 40),
         ),
       ),
-      h("td", null, entry.isBinary ? "(binary)" : truncate(entry.text, 40)),
+      h("td", null, entry.isBinary ? "(binary)" : formatValuePreview(entry.text, 40)),
       isNarrowScreen(app) ? null : h("td", { class: "number" }, formatNumber(entry.version)),
       h(
         "td",

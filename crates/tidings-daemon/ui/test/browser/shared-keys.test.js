@@ -89,6 +89,14 @@ test("keys that are not known yet never look like an empty list", async () => {
   assert.doesNotMatch(await section.innerText(), /0 shared keys/);
 });
 
+test("a final line break is visible in the table and in the details", async () => {
+  const { page, section, button } = await openSharedKeys({ flag: { value: "on\n" } });
+  await section.getByRole("cell", { name: "on\\n", exact: true }).waitFor();
+  await button("flag").click();
+  await waitForText(page, "This value ends with a line break.");
+  assert.equal(await section.locator("pre").textContent(), "on\n");
+});
+
 test("a binary value can be deleted but not edited", async () => {
   const { button } = await openSharedKeys({ binary: { value_base64: "/wA=" } });
   await button("binary").click();

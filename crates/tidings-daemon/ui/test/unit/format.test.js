@@ -9,6 +9,7 @@ import {
   formatBytes,
   formatDuration,
   formatList,
+  formatValuePreview,
   shortName,
   toSentence,
   truncate,
@@ -56,4 +57,11 @@ test("durations, sizes, lists and sentences are formatted for people to read", (
   );
   assert.deepEqual([truncate("é".repeat(5), 3), truncate("abc", 3)], ["éé…", "abc"]);
   assert.deepEqual([toSentence("api-1 is late"), toSentence("the disk is full.")], ["api-1 is late.", "The disk is full."]);
+});
+
+test("a value's preview shows the whitespace that a browser would hide", () => {
+  assert.deepEqual(
+    ["on", "on\n", "on ", "a b\r\n\tc", "one two three"].map((value) => formatValuePreview(value, 10)),
+    ["on", "on\\n", "on␣", "a b\\r\\n\\tc", "one two t…"],
+  );
 });

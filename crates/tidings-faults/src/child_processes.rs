@@ -93,9 +93,7 @@ impl AgentProcess {
     /// Sends SIGKILL, SIGTERM or SIGINT, and waits for the agent to exit.
     pub(crate) fn stop(&mut self, run: &TestRun, signal: Signal) -> Result<()> {
         run.recorder.end_condition(Running(self.node));
-        let releases = run.recorder.lock_history().times(PreviousRelease(self.node));
-        let is_previous_release = releases.overlaps(Span::at(run.recorder.now()));
-        if signal == Signal::INT && !is_previous_release {
+        if signal == Signal::INT {
             run.recorder.begin_condition(PlannedRestart(self.node));
         } else if signal != Signal::KILL {
             run.recorder.begin_condition(Departed(self.node));

@@ -272,6 +272,7 @@ fn pause_agent(
         let result = while_paused();
         sleep_secs(duration_secs);
         process.agent.signal(Signal::CONT);
+        run.poll_pace(host).hurry(1.5);
         result
     })
 }

@@ -33,6 +33,7 @@ mod observer_knowledge;
 mod resource_usage;
 mod rules;
 mod service_lookups;
+mod sleep;
 mod staleness;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Sets the pace of a host's polling clients.
 //!
 //! Polling every interface quickly for a whole run would overload a small machine. The shortest wrong answers
-//! come just after an agent starts, stops, reloads or loses its network, so its clients hurry only then.
+//! come just after an agent starts, stops, wakes, reloads or loses its network, so its clients hurry only then.
 
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};

@@ -140,7 +140,7 @@ pub(crate) enum LookupInterface {
     HttpCatalog,
     /// `/v1/services/NAME?live=true`.
     HttpLive,
-    /// The SRV records of `NAME.service.tidings`.
+    /// The SRV records of `_NAME._tcp.service.tidings`.
     Dns,
     /// `/v1/health/service/NAME`.
     ConsulHealth,

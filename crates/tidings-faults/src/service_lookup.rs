@@ -69,7 +69,7 @@ pub(crate) fn lookup_instances(
     match interface {
         LookupInterface::HttpCatalog => list_native(client, "/v1/services"),
         LookupInterface::HttpLive => list_native(client, &format!("/v1/services/{service}?live=true")),
-        LookupInterface::Dns => resolve_srv(&format!("{service}.service.tidings")),
+        LookupInterface::Dns => resolve_srv(&format!("_{service}._tcp.service.tidings")),
         LookupInterface::ConsulDns => resolve_srv(&format!("{service}.service.consul")),
         LookupInterface::ConsulHealth => {
             let entries: Vec<ConsulHealthEntry> =
@@ -116,8 +116,12 @@ fn resolve_srv(name: &str) -> Result<BTreeMap<Port, ListedHealth>> {
     socket.send(query.as_slice())?;
     let mut buffer = vec![0; MAX_RESPONSE_BYTES.into()];
     let response_len = socket.recv(&mut buffer)?;
+    parse_srv_response(&buffer[..response_len])
+}
 
-    let response = Message::from_octets(&buffer[..response_len])?;
+/// Reads NXDOMAIN as an empty list, as HAProxy does, so that the checker judges it like any other answer.
+fn parse_srv_response(bytes: &[u8]) -> Result<BTreeMap<Port, ListedHealth>> {
+    let response = Message::from_octets(bytes)?;
     let header = response.header();
     ensure!(
         [Rcode::NOERROR, Rcode::NXDOMAIN].contains(&header.rcode()) && !header.tc(),
@@ -128,4 +132,20 @@ fn resolve_srv(name: &str) -> Result<BTreeMap<Port, ListedHealth>> {
     let is_doubtful = response.opt().is_some_and(|options| options.opt().extended_error().is_some());
     let listed_health = if is_doubtful { ListedHealth::Doubtful } else { ListedHealth::Live };
     response.answer()?.limit_to::<Srv<_>>().map(|record| Ok((record?.data().port(), listed_health))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nxdomain_is_an_empty_list_and_servfail_an_error() {
+        let parse = |rcode| {
+            let mut response = MessageBuilder::new_vec();
+            response.header_mut().set_rcode(rcode);
+            parse_srv_response(response.as_slice()).map_err(|error| error.to_string())
+        };
+        assert_eq!(parse(Rcode::NXDOMAIN), Ok(BTreeMap::new()));
+        assert_eq!(parse(Rcode::SERVFAIL), Err("SERVFAIL".to_owned()));
+    }
 }

@@ -45,6 +45,8 @@ pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CH
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
 /// a scheduling delay.
 pub(super) const HARMLESS_PAUSE_SECS: f64 = 2.0 * GOSSIP_INTERVAL_SECS - SCHEDULING_SECS;
+/// A longer pause is certainly a sleep, after which an agent doubts all its peers (`docs/readiness.md`).
+pub(super) const SLEEP_SECS: f64 = 5.0 * GOSSIP_INTERVAL_SECS + SCHEDULING_SECS;
 
 /// For a starting agent to become ready. Starting agents form a cluster after six intervals (guarantee 3).
 pub(super) const READY_SECS: f64 = 6.0 * GOSSIP_INTERVAL_SECS + REPAIR_SECS;

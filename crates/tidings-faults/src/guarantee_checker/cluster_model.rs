@@ -7,6 +7,7 @@ use std::rc::Rc;
 use super::AnswerSource;
 use super::bounds::{
     HARMLESS_PAUSE_SECS, LOST_MEMBER_WAIT_SECS, MASS_FAILURE_SECS, PUSH_SECS, REPAIR_SECS, SCHEDULING_SECS,
+    SLEEP_SECS,
 };
 use super::data_volume::DataVolume;
 use super::findings::{Question, QuestionSubject};
@@ -68,6 +69,8 @@ pub(super) struct NodeTimeline {
     pub(super) paused: TimeSet,
     /// The pauses after which other nodes may rightly call the node unreachable.
     pub(super) long_pauses: TimeSet,
+    /// The pauses after which the agent must doubt its peers. A stall may have delayed the signals or their record.
+    pub(super) sleeps: TimeSet,
     pub(super) departed: TimeSet,
     /// The planned restarts that other nodes must not notice, each from the stop signal until the agent is ready.
     pub(super) smooth_restarts: TimeSet,
@@ -109,6 +112,7 @@ impl NodeTimeline {
             active,
             serving,
             long_pauses: paused.longer_than(HARMLESS_PAUSE_SECS),
+            sleeps: paused.minus(&history.times(Stall)).longer_than(SLEEP_SECS),
             paused,
             departed: history.times(Departed(node)),
             isolated: history.times(Isolated(node)),

@@ -15,6 +15,7 @@ pub(crate) enum Rule {
     ExpiredTtlStaysExpired,
     UncheckedServiceNotLive,
     WithdrawnInstanceNotLive,
+    FailureDuringSleepNotLive,
     HealthyInstanceStaysLive,
     HealthyInstanceNotFailing,
     LookupNotEmptied,
@@ -34,7 +35,7 @@ pub(crate) enum Rule {
 }
 
 impl Rule {
-    pub(crate) const ALL: [Self; 27] = [
+    pub(crate) const ALL: [Self; 28] = [
         Self::CrashedNodeNotLive,
         Self::SilentNodeNotLive,
         Self::CutOffNodeNotLive,
@@ -46,6 +47,7 @@ impl Rule {
         Self::ExpiredTtlStaysExpired,
         Self::UncheckedServiceNotLive,
         Self::WithdrawnInstanceNotLive,
+        Self::FailureDuringSleepNotLive,
         Self::HealthyInstanceStaysLive,
         Self::HealthyInstanceNotFailing,
         Self::LookupNotEmptied,
@@ -79,6 +81,7 @@ impl fmt::Display for Rule {
             Self::ExpiredTtlStaysExpired => "1. Not live again: the agent has shown it expire",
             Self::UncheckedServiceNotLive => "1. Not live: its check cannot run",
             Self::WithdrawnInstanceNotLive => "1. Not live: it is drained or in maintenance",
+            Self::FailureDuringSleepNotLive => "1. Not live: it failed while the agent slept",
             Self::HealthyInstanceStaysLive => "2. A healthy instance stays live",
             Self::HealthyInstanceNotFailing => "2. A healthy instance is never called failing",
             Self::LookupNotEmptied => "2. Lost contact does not empty a lookup",

@@ -8,6 +8,7 @@ use super::deadlines::DueTimes;
 use super::findings::{Explanation, Question, QuestionSubject};
 use super::instance_truth::{InstanceTruth, KnownOutage};
 use super::observer_knowledge::Knowledge;
+use super::sleep::Sleep;
 use super::staleness::{LatestAnswers, MissedChange, RecentAnswers};
 use super::{AnswerSource, CheckResults, Rule, Violation, lookup_availability};
 use crate::run_history::ClusterCondition::{MaybeRenewed, Registered, Replaced};
@@ -151,6 +152,7 @@ impl LookupChecker<'_> {
         if !knows_nodes {
             return;
         }
+        self.check_not_live_after_sleep(listing, results);
         if let Some((rule, change)) = knowledge.node_failure() {
             listing.require(rule, is_not_live, &change, "its node cannot be answering", results);
         }
@@ -160,6 +162,23 @@ impl LookupChecker<'_> {
                 is_unusable(listing.health),
                 || Explanation::Delay(DueTimes::missed_at(lookup.time.start, MASS_FAILURE_SECS)),
                 "another node has its address",
+                results,
+            );
+        }
+    }
+
+    /// Checks that an instance is not live if it, or its node, has been down ever since the observer woke.
+    fn check_not_live_after_sleep(&self, listing: &Listing<'_>, results: &mut CheckResults) {
+        let Listing { lookup, truth, knowledge, .. } = listing;
+        let Some(sleep) = Sleep::before(self.model, lookup, truth.instance.node) else { return };
+        if knowledge.path.owner_silent.covers(sleep.awake)
+            || truth.certainly_out.iter().any(|outage| outage.times.covers(sleep.awake))
+        {
+            listing.record(
+                Rule::FailureDuringSleepNotLive,
+                is_not_live(listing.health) || sleep.has_outdated_source(listing.port),
+                || Explanation::Impossible,
+                "it has been down since before the agent woke",
                 results,
             );
         }

@@ -13,6 +13,7 @@ mod classes;
 mod failed_instances;
 mod healthy_instances;
 mod keys_and_messages;
+mod sleep;
 mod whole_runs;
 
 const OBSERVER: Node = HOSTS[0];

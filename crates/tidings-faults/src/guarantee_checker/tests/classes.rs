@@ -117,6 +117,16 @@ fn a_revived_instance_is_wrong() {
 }
 
 #[test]
+fn a_sleepers_outdated_answer_is_wrong_however_soon_it_is_corrected() {
+    let asleep = Scenario::new().with(Paused(OBSERVER), between(-20.0, 0.0));
+    let scenario = asleep.down(OWNER, between(-15.0, DISTANT_FUTURE));
+    assert_eq!(class_of(&catalog(&scenario, &[(-1.0, DOUBTFUL)])), None);
+    for secs in [0.1, 2.0, 5.5, 9.0, 25.0, 40.0] {
+        assert_eq!(class_of(&catalog(&scenario, &[(secs, DOUBTFUL)])), Some(Wrong), "{secs}");
+    }
+}
+
+#[test]
 fn a_confident_empty_answer_is_wrong_unless_a_recovery_is_late() {
     let cut_off = Scenario::new().cut_off(OBSERVER, since(10.0));
     for interface in [HttpLive, ConsulPassing] {

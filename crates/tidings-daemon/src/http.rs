@@ -58,6 +58,7 @@ mod query_rules;
 mod reload_handler;
 mod request_limits;
 mod restart_handler;
+mod revocation;
 mod route_builder;
 mod route_table;
 mod server;

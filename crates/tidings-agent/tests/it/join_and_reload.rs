@@ -1,5 +1,7 @@
 //! Tests `tidings join` and `tidings reload`, which change a running agent.
 
+mod open_reads;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 

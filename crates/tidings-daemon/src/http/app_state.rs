@@ -199,7 +199,12 @@ impl AppState {
         Arc::clone(&self.access_control.borrow())
     }
 
-    /// Replaces the tokens for all later requests, and the TLS certificate for all later connections.
+    /// Returns a receiver that sees each replacement of the tokens and the TLS certificate.
+    pub(super) fn watch_access_control(&self) -> watch::Receiver<Arc<AccessControl>> {
+        self.access_control.subscribe()
+    }
+
+    /// Replaces the tokens for open reads and later requests, and the TLS certificate for later connections.
     pub(crate) fn set_access_control(&self, access: AccessControl) {
         self.access_control.send_replace(Arc::new(access));
     }

@@ -21,7 +21,9 @@ use axum::response::{IntoResponse as _, Response};
 use crate::http::access_control::ConnectionKind;
 use crate::http::app_state::AppState;
 use crate::http::auth_exempt_paths::is_monitoring_path;
+use crate::http::fallback_handlers::https_required_problem;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::revocation::run_while_authorized;
 
 /// The response header that names the responding node, which a client behind a load balancer cannot otherwise
 /// know.
@@ -35,16 +37,15 @@ pub(crate) async fn authorize_request(
     next: Next,
 ) -> Response {
     let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlaintextRemote);
-    let method = request.method();
-    let path = request.uri().path();
-    let authorization =
-        check_host_and_origin(&request, connection_kind, &state.allowed_hosts, method.is_safe()).and_then(
-            |()| state.access_control().authorize(connection_kind, method, path, request.headers()),
-        );
-    let mut response = match authorization {
-        Ok(()) => next.run(request).await,
-        Err(problem) => problem.into_response(),
+    let result = async {
+        check_host_and_origin(&request, connection_kind, &state.allowed_hosts, request.method().is_safe())?;
+        // The connection may be older than the certificate.
+        let is_plain_http =
+            matches!(connection_kind, ConnectionKind::PlaintextLoopback | ConnectionKind::PlaintextRemote);
+        let plain_http_refusal = is_plain_http.then_some(https_required_problem as fn() -> Problem);
+        run_while_authorized(&state, connection_kind, plain_http_refusal, request, next).await
     };
+    let mut response = result.await.into_response();
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));

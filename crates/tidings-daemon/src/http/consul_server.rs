@@ -16,7 +16,8 @@ use tokio::sync::SemaphorePermit;
 
 use crate::http::access_control::ConnectionKind;
 use crate::http::app_state::AppState;
-use crate::http::problem_details::Problem;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::revocation::run_while_authorized;
 use crate::http::server::{self, ConnectionTracker};
 use crate::http::{Listeners, auth_middleware};
 use crate::services::{ServiceCatalog, ServiceRegistry};
@@ -67,26 +68,26 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlaintextRemote);
-    let method = request.method();
-    let path = request.uri().path();
-    if connection_kind == ConnectionKind::PlaintextRemote && state.access_control().tls_config().is_some() {
-        let message = "this agent accepts plain HTTP only from its own machine: use an https:// URL";
-        return (StatusCode::BAD_REQUEST, message).into_response();
-    }
-    let authorization = auth_middleware::check_host_and_origin_with_aliases(
-        &request,
-        connection_kind,
-        &state.allowed_hosts,
-        method.is_safe(),
-        is_consul_hostname,
-    )
-    .and_then(|()| state.access_control().authorize(connection_kind, method, path, request.headers()));
-    let mut response = match authorization {
-        Ok(()) => next.run(request).await,
-        Err(problem) => plain_text_error_response(problem),
+    let result = async {
+        auth_middleware::check_host_and_origin_with_aliases(
+            &request,
+            connection_kind,
+            &state.allowed_hosts,
+            request.method().is_safe(),
+            is_consul_hostname,
+        )?;
+        let is_remote_plain_http = connection_kind == ConnectionKind::PlaintextRemote;
+        let plain_http_refusal = is_remote_plain_http.then_some(remote_plain_http_problem as fn() -> Problem);
+        run_while_authorized(&state, connection_kind, plain_http_refusal, request, next).await
     };
+    let mut response = result.await.unwrap_or_else(plain_text_error_response);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+fn remote_plain_http_problem() -> Problem {
+    let detail = "this agent accepts plain HTTP only from its own machine";
+    Problem::new(ProblemKind::BadRequest, detail, "use an https:// URL")
 }
 
 /// Returns whether `host` is `consul` or ends in `.consul`. No website can register such a name in the public

@@ -6,6 +6,10 @@ use axum::http::{Method, Uri};
 use crate::http::problem_details::{Problem, ProblemKind};
 
 pub(super) async fn reject_plain_http() -> Problem {
+    https_required_problem()
+}
+
+pub(super) fn https_required_problem() -> Problem {
     let fix =
         "use an https:// URL; on the command line, pass the CA certificate with --api-ca or TIDINGS_API_CA";
     Problem::new(ProblemKind::BadRequest, "this agent requires HTTPS, but the request used plain HTTP", fix)

@@ -61,7 +61,9 @@ pub(crate) fn run(flags: &AgentFlags, program: &Path) -> Result<AfterStop, CliEr
     let non_fatal_signals = NonFatalSignals::listen()?;
     let settings = ResolvedConfig::resolve(flags)?;
     let log_handle = LogHandle::init(&settings.config.log_level, settings.config.log_format);
-    settings.print_warnings();
+    for warning in settings.warnings() {
+        settings.config.log_format.print_warning(warning);
+    }
     limits::raise_open_file_limit();
     let builder = unresolved_node_builder(&settings.config)?;
     let consul_definitions = ConsulDefinitions::read(&settings.config)?;

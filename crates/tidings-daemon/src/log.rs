@@ -5,6 +5,7 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
+use std::sync::OnceLock;
 use std::{fmt, panic, thread};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -20,6 +21,7 @@ use tracing_subscriber::{Layer as _, Registry};
 use queue::LogQueue;
 
 mod queue;
+mod unfiltered;
 
 /// The output format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -71,7 +73,8 @@ impl LogHandle {
         };
         // If no thread can be spawned, building the runtime fails too, and that error is reported.
         let _ = thread::Builder::new().name("log".to_owned()).spawn(run_writer);
-        panic::set_hook(Box::new(log_panic));
+        ACTIVE_FORMAT.get_or_init(|| format);
+        panic::set_hook(Box::new(move |panic_info| log_panic(panic_info, format)));
         Self(handle)
     }
 
@@ -92,6 +95,13 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&escape_for_terminal(&text))
     }
+}
+
+static ACTIVE_FORMAT: OnceLock<LogFormat> = OnceLock::new();
+
+/// Returns the format of the log, or `None` if the log has not been set up.
+pub(crate) fn active_format() -> Option<LogFormat> {
+    ACTIVE_FORMAT.get().copied()
 }
 
 /// The log lines that have not been written to stderr yet.
@@ -132,7 +142,7 @@ impl io::Write for LogQueueWriter {
 
 /// The panic hook. Prints the panic as the default hook does, but through the log queue, because the default
 /// hook would block if nobody reads stderr.
-fn log_panic(panic_info: &panic::PanicHookInfo<'_>) {
+fn log_panic(panic_info: &panic::PanicHookInfo<'_>, format: LogFormat) {
     let thread = thread::current();
     let backtrace = Backtrace::capture();
     let backtrace = if backtrace.status() == BacktraceStatus::Captured {
@@ -141,7 +151,8 @@ fn log_panic(panic_info: &panic::PanicHookInfo<'_>) {
         String::new()
     };
     let thread_name = thread.name().unwrap_or("<unnamed>");
-    LOG_QUEUE.push(format!("thread '{thread_name}' {panic_info}\n{backtrace}").as_bytes());
+    let report = format!("thread '{thread_name}' {panic_info}\n{backtrace}");
+    LOG_QUEUE.push(format.format_panic(report).as_bytes());
     // The process may be about to end.
     flush_before_exit();
 }

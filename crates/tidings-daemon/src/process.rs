@@ -25,9 +25,9 @@ pub fn run(flags: &AgentFlags) -> ExitCode {
         match container_init::run() {
             Ok(code) => return code,
             // The agent still works without an init, so run it in this process.
-            Err(error) => eprintln!(
-                "warning: cannot reap orphaned child processes, so zombie processes may accumulate: {error}"
-            ),
+            Err(error) => flags.requested_log_format().print_warning(&format!(
+                "cannot reap orphaned child processes, so zombie processes may accumulate: {error}"
+            )),
         }
     }
     let program = restart::program_path();
@@ -42,8 +42,9 @@ pub fn run(flags: &AgentFlags) -> ExitCode {
     if !is_log_flushed {
         return ExitCode::from(exit_kind as u8);
     }
+    let format = log::active_format().unwrap_or_else(|| flags.requested_log_format());
     force_exit_after(ERROR_REPORT_TIMEOUT, exit_kind);
-    CliError::Message { exit_kind, message, fix }.report()
+    format.report_error(CliError::Message { exit_kind, message, fix })
 }
 
 /// Starts a thread that terminates the process with the code of `exit_kind` after `delay`.

@@ -32,6 +32,7 @@ use crate::config::service_tags::{SuspiciousTag, restore_tag_text};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
 use crate::config::value_diagnostics::{collect_warnings, describe_refusal};
 use crate::config::value_trimming_and_name_checks::{is_kubernetes_service_variable, trim_and_unquote_value};
+use crate::log::LogFormat;
 use crate::services::parse_service_tables;
 
 /// The merged configuration, with the origin of each setting and any warnings.
@@ -220,6 +221,23 @@ impl ResolvedConfig {
             SettingOrigin::Environment(variable) => format!("the variable {variable}"),
             SettingOrigin::File { path, line } => format!("the file {}, line {line}", path.display()),
         })
+    }
+}
+
+impl AgentFlags {
+    /// Returns the `log_format`, even if other settings or other lines of the file are invalid.
+    pub(crate) fn requested_log_format(&self) -> LogFormat {
+        const KEY: &str = "log_format";
+        let from_file = || {
+            // A pipe can be read only once.
+            let text = read_config_text(self.config_file.as_ref().filter(|path| path.is_file())?).ok()?;
+            let mut lines = text.lines().filter(|line| line.contains(KEY));
+            lines.find_map(|line| toml::from_str::<BTreeMap<String, Value>>(line).ok()?.remove(KEY))
+        };
+        let value = self.values.get(KEY).map(|raw| raw.value.clone()).or_else(from_file);
+        value
+            .and_then(|value| LogFormat::from_name(trim_and_unquote_value(value).as_str()?))
+            .unwrap_or_default()
     }
 }
 

@@ -26,20 +26,22 @@ pub fn run(client_args: &ClientArgs) -> Result<(), CliError> {
         }
         response => response?,
     };
-    wait_until_back(&client, &output::parse_response(&response)?)?;
+    let name = wait_until_back(&client, &output::parse_response(&response)?)?;
     output::print_object(client_args.output_args.output, &response, |body: RestartBody| {
-        Ok(format!("{} restarted", body.name))
+        let rename = if name == body.name { String::new() } else { format!(" as {name}") };
+        Ok(format!("{} restarted{rename}", body.name))
     })
 }
 
-fn wait_until_back(client: &AgentClient, stopped: &RestartBody) -> Result<(), CliError> {
+/// Waits for the new agent, and returns its name.
+fn wait_until_back(client: &AgentClient, stopped: &RestartBody) -> Result<String, CliError> {
     let deadline = Instant::now() + RETURN_TIMEOUT;
     while Instant::now() < deadline {
         sleep(POLL_INTERVAL);
-        if let Ok(body) = client.get("/v1/status")
-            && output::parse_response::<StatusBody>(&body)?.generation != stopped.generation
-        {
-            return Ok(());
+        let Ok(body) = client.get("/v1/status") else { continue };
+        let status: StatusBody = output::parse_response(&body)?;
+        if status.generation != stopped.generation {
+            return Ok(status.name);
         }
     }
     let message = "the agent has stopped, but has not come back at the same API address";

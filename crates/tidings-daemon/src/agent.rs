@@ -42,6 +42,7 @@ mod address_monitor;
 mod config_reload;
 mod data_dir_lock;
 mod http_listener_setup;
+mod next_program;
 mod node_startup;
 mod restart_check;
 mod saved_addresses;
@@ -164,7 +165,7 @@ async fn handle_restart(
     reloader: &ConfigReloader<'_>,
 ) -> Option<StopCause> {
     let prepare = async {
-        let version = restart_check::check_executable(reloader.program).await?;
+        let version = next_program::check_executable(reloader.program).await?;
         reloader.check_restart().await?;
         if restart_check::unblocks_signals(&version) {
             // This is the main thread, which makes the `exec`.
@@ -264,7 +265,7 @@ async fn run_node_and_servers(
         consul_api,
     };
     let cause = handle_signals(&mut signals, reload_requests, restart_requests, &mut reloader).await;
-    RunningAgent { state: &state, http_server }.shut_down(cause, &reloader.running_config).await?;
+    RunningAgent { state: &state, http_server }.shut_down(cause, &reloader).await?;
     // A supervisor's request to stop overrides the restart.
     let starts_again = matches!(cause, StopCause::RestartRequest) && !signals.has_pending_shutdown();
     Ok(if starts_again { AfterStop::StartAgain } else { AfterStop::Exit })

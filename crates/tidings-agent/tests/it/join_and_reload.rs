@@ -165,3 +165,26 @@ fn reload_reports_an_invalid_file_and_applies_nothing() {
     ann.request("POST", "/v1/reload", b"").assert_problem_json(409, "reload-failed");
     bob.request("PUT", "/v1/kv/ann/color?wait=20s", b"green").assert_problem_json(403, "refused");
 }
+
+#[test]
+fn failed_reload_is_a_problem_until_a_reload_succeeds() {
+    let dir = TempDir::new().expect("a directory");
+    let ann = Agent::start("ann", &["--config", &write_file(&dir, "tidings.toml", "")]);
+    write_file(&dir, "tidings.toml", "patiense = 9");
+    ann.signal("HUP");
+    // The web page shows the status's `warnings`.
+    ann.poll_json_until("/v1/status", |status| {
+        status["warnings"].to_string().contains("the last reload failed")
+    });
+    ann.run_cli(&["status", "--check"]).assert_failed(1, "did you mean patience?");
+
+    write_file(&dir, "tidings.toml", "patience = \"much\"");
+    ann.run_cli(&["reload"]).assert_failed(1, "much");
+    let check = ann.run_cli(&["status", "--check"]);
+    check.assert_failed(1, "this node has 1 problem");
+    check.assert_failed(1, "much");
+
+    write_file(&dir, "tidings.toml", "patience = 9");
+    ann.run_cli_ok(&["reload"]);
+    ann.run_cli_ok(&["status", "--check"]);
+}

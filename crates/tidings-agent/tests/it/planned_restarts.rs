@@ -1,6 +1,7 @@
 //! Tests the stop for a restart, what the next start restores, and what an agent answers until it has joined.
 
 mod carried_state;
+mod renames;
 mod requests;
 mod unknown_state;
 

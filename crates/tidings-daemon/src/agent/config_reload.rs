@@ -16,7 +16,8 @@ use tidings_consul::DefinitionDirectory;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{node_error_to_cli_error, restart_check};
+use super::{next_program, node_error_to_cli_error, restart_check};
+use crate::config::precedence::SettingsConsumer;
 use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 use crate::http::access_control::AccessControl;
@@ -52,26 +53,34 @@ const ACCESS_SETTINGS: [&str; 4] = ["api_token_file", "api_token_for", "api_cert
 /// How long a reload may take to read the configuration files. After this time the reload fails, and the next
 /// reload can try again.
 const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a stopping agent may take to read the names under which it will start again.
+const IDENTITY_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the configuration, the tokens, the certificate and Consul's definitions, and looks up host names.
-///
-/// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's
-/// blocking pool.
-async fn read_config_files(flags: AgentFlags) -> Result<ConfigFiles, CliError> {
+async fn read_config_files(flags: AgentFlags, consumer: SettingsConsumer) -> Result<ConfigFiles, CliError> {
     let read_files = move || {
-        let settings = ResolvedConfig::resolve(&flags)?;
+        let settings = ResolvedConfig::resolve_for(&flags, consumer)?;
         settings.config.validate()?;
         let access = AccessControl::load(&settings.config)?;
         let consul_definitions = ConsulDefinitions::read(&settings.config)?;
         Ok(ConfigFiles { settings, access, consul_definitions })
     };
+    read_on_own_thread(CONFIG_READ_TIMEOUT, read_files).await
+}
+
+/// Runs `read_files` on a thread of its own: reads from a hung mount never return, and would use up the runtime's
+/// blocking pool.
+async fn read_on_own_thread<T: Send + 'static>(
+    limit: Duration,
+    read_files: impl FnOnce() -> Result<T, CliError> + Send + 'static,
+) -> Result<T, CliError> {
     let (sender, receiver) = oneshot::channel();
     let spawn_result = thread::Builder::new().spawn(move || drop(sender.send(read_files())));
     spawn_result.map_err(|error| crate::runtime::system_error("cannot start a thread", &error))?;
-    timeout(CONFIG_READ_TIMEOUT, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
+    timeout(limit, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
         let message = format!(
             "reading the configuration, token and certificate files timed out after {} s",
-            CONFIG_READ_TIMEOUT.as_secs()
+            limit.as_secs()
         );
         let fix = "check that the file systems that hold these files are responding, then reload again";
         Err(CliError::new(ExitKind::Failed, message, fix))
@@ -79,16 +88,27 @@ async fn read_config_files(flags: AgentFlags) -> Result<ConfigFiles, CliError> {
 }
 
 impl ConfigReloader<'_> {
-    /// Reloads the configuration. If the new configuration is invalid, logs the error and keeps the current
-    /// one. Sends the result to `request`, if there is one.
+    /// Reloads the configuration. If the new configuration is invalid, keeps the current one, and reports
+    /// the error in the log and the status. Sends the result to `request`, if there is one.
     pub(super) async fn reload(&mut self, request: Option<ReloadRequest>) {
         let node = self.node;
         let mut report = ReloadBody::default();
-        let mut result = tokio::select! {
+        let applied = tokio::select! {
             result = self.try_reload(&mut report) => result,
             // The agent has to exit after `tidings leave`, even if a file hangs.
             () = node.stopped() => return,
         };
+        let problem = match &applied {
+            Err(CliError::Message { message, fix, .. }) => Some(format!(
+                "the last reload failed, so some settings may be outdated ({message}): {fix}; a successful \
+                 `tidings reload` clears this problem"
+            )),
+            Ok(_) | Err(CliError::BrokenPipe) => None,
+        };
+        // This fails only if the node has stopped, and then there is no status.
+        let _ = node.set_warnings("reload", Vec::from_iter(problem)).await;
+        // An invalid HCL file holds nothing else back, and has its own entry in the status.
+        let mut result = applied.and_then(|definitions| definitions.require_valid_files());
         match &mut result {
             Ok(()) => {
                 tracing::info!("{}", report.describe_changes());
@@ -118,16 +138,32 @@ impl ConfigReloader<'_> {
     /// Fails if a restart would lose the node's state, or if the agent could not start with its current files.
     pub(super) async fn check_restart(&self) -> Result<(), CliError> {
         restart_check::check_config_file(self.flags)?;
-        let next_config = read_config_files(self.flags.clone()).await?.settings.config;
+        next_program::check_settings(self.program).await?;
+        let next_config =
+            read_config_files(self.flags.clone(), SettingsConsumer::NextProgram).await?.settings.config;
         restart_check::check_settings(self.node, &self.running_config, next_config).await?;
         restart_check::check_disk(self.node, &self.registry, &self.running_config).await
     }
 
+    /// Returns whether the next start would use another node name or cluster name. Returns `false` if the
+    /// settings cannot be read.
+    pub(super) async fn is_identity_changing(&self) -> bool {
+        let flags = self.flags.clone();
+        let read_identity = move || {
+            restart_check::check_config_file(&flags)?;
+            let next = ResolvedConfig::resolve_for(&flags, SettingsConsumer::NextProgram)?.config;
+            Ok((next.validate()?, next.cluster_name))
+        };
+        read_on_own_thread(IDENTITY_READ_TIMEOUT, read_identity).await.is_ok_and(|(name, cluster)| {
+            name != self.node.name().as_str() || cluster != self.running_config.cluster_name
+        })
+    }
+
     /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that
-    /// the report is also accurate after an error.
-    async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<(), CliError> {
+    /// the report is also accurate after an error. Returns Consul's definitions, of which some may have been skipped.
+    async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<ConsulDefinitions, CliError> {
         let ConfigFiles { settings, access, consul_definitions } =
-            read_config_files(self.flags.clone()).await?;
+            read_config_files(self.flags.clone(), SettingsConsumer::ThisProgram).await?;
         let new_config = &settings.config;
         let to_cli_error = |error: tidings::Error| node_error_to_cli_error(&error);
         // The steps that are most likely to fail come first, so that the settings then stay as they are.
@@ -173,7 +209,7 @@ impl ConfigReloader<'_> {
             Err(_) => report.changed.push("possibly some of the services".to_owned()),
         }
         result.map_err(to_cli_error)?;
-        consul_definitions.require_valid_files()
+        Ok(consul_definitions)
     }
 
     /// Applies Consul's service definitions if the Consul API is running. Returns whether any changed.

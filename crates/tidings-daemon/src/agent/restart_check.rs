@@ -2,8 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
 use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
@@ -11,8 +9,6 @@ use tidings::shared::SharedScope;
 use tidings::{DiskHealth, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
-use tokio::process::Command;
-use tokio::time::timeout;
 
 use super::{node_error_to_cli_error, unresolved_node_builder};
 use crate::config::{AgentConfig, AgentFlags, DEFAULT_GOSSIP_PORT};
@@ -21,31 +17,12 @@ use crate::services::ServiceRegistry;
 
 /// The releases that never unblock signals. After a downgrade to one, a blocked SIGHUP would disable reloads.
 const RELEASES_WITHOUT_UNBLOCKING: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
-/// How long the executable may take to print its version. Its disk may be cold.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The free bytes that a restart needs besides two snapshots of the keys, for the services and the other files.
 const SPARE_DISK_BYTES: u64 = 1 << 20;
 
 /// Returns `false` if `version` is a release that would leave blocked signals blocked.
 pub(super) fn unblocks_signals(version: &str) -> bool {
     !version.split_whitespace().any(|word| RELEASES_WITHOUT_UNBLOCKING.contains(&word))
-}
-
-/// Runs `program` and returns its version. Only that shows that the file is complete, and suits this machine.
-pub(super) async fn check_executable(program: &Path) -> Result<String, CliError> {
-    let mut command = Command::new(program);
-    let output = command.arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
-    let problem = match timeout(VERSION_TIMEOUT, output).await {
-        Err(_) => format!("`--version` did not finish within {VERSION_TIMEOUT:?}"),
-        Ok(Err(error)) => error.to_string(),
-        Ok(Ok(output)) if !output.status.success() => format!("`--version` failed with {}", output.status),
-        Ok(Ok(output)) => match String::from_utf8_lossy(&output.stdout).split_once("tidings ") {
-            Some((_, version)) => return Ok(version.to_owned()),
-            None => "`--version` printed no version of Tidings".to_owned(),
-        },
-    };
-    let fix = "install the program again, from a build for this machine, and try it with `--version`";
-    refuse(format!("cannot run {}: {problem}", program.display()), fix)
 }
 
 /// Fails unless the configuration file can be read again.
@@ -66,7 +43,8 @@ pub(super) async fn check_settings(
     check_state_is_kept(node, running, &next).await?;
     check_ports(node, running, &next)?;
     check_unix_socket(&running.api_address, &next.api_address).await?;
-    // Without seeds, a diagnosis sends nothing. It checks the keys and the node's addresses.
+    // Without seeds, a diagnosis sends nothing. It checks the keys, the node's addresses, and that the data
+    // directory and its files are writable.
     let listen_ip = next.gossip_listen_address.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
     let advertised = match &next.advertise_address {
         Some(advertise) if next.advertise_address != running.advertise_address => {
@@ -75,13 +53,15 @@ pub(super) async fn check_settings(
         Some(_) => vec![node.address()],
         None => Vec::new(),
     };
-    let alone = AgentConfig { seeds: Vec::new(), neighbours: Vec::new(), data_dir: None, ..next };
+    let alone = AgentConfig { seeds: Vec::new(), neighbours: Vec::new(), ..next };
     let mut builder = unresolved_node_builder(&alone)?.listen(SocketAddr::new(listen_ip, 0));
     if alone.gossip_listen_address.is_some() {
         builder = builder.advertise_one_of(advertised);
     }
     let diagnosis = builder.diagnose().await.map_err(|error| node_error_to_cli_error(&error))?;
-    diagnosis.faults.first().map_or(Ok(()), |fault| Err(node_error_to_cli_error(fault)))
+    // This agent is the one that uses the directory.
+    let fault = diagnosis.faults.iter().find(|fault| !matches!(fault, tidings::Error::DataDirInUse { .. }));
+    fault.map_or(Ok(()), |fault| Err(node_error_to_cli_error(fault)))
 }
 
 /// Fails if changes that the agent has acknowledged may exist only in its memory, or if a start could not write

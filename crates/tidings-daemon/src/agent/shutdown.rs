@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::config_reload::ConfigReloader;
 use super::node_error_to_cli_error;
 use super::saved_addresses::SavedAddresses;
 use super::signals::StopSignal;
@@ -46,22 +47,32 @@ pub(super) struct RunningAgent<'a> {
 }
 
 impl RunningAgent<'_> {
-    /// Stops the agent as `config` prescribes for `cause`, and returns the exit result.
-    pub(super) async fn shut_down(self, cause: StopCause, config: &AgentConfig) -> Result<(), CliError> {
+    /// Stops the agent as its settings prescribe for `cause`, and returns the exit result.
+    pub(super) async fn shut_down(
+        self,
+        cause: StopCause,
+        reloader: &ConfigReloader<'_>,
+    ) -> Result<(), CliError> {
+        let config = &reloader.running_config;
         let state = self.state;
         // Further signals are ignored from here on, because terminals and supervisors often send two.
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-        let is_restart = match cause {
+        let is_planned_restart = match cause {
             StopCause::Signal(signal) => is_restart_signal(signal, config) && !state.is_leaving(),
             StopCause::RestartRequest => true,
             StopCause::NodeStopped => false,
         };
+        // Under another name, this member would never return, and its peers would mark it as unreachable.
+        let is_renamed = is_planned_restart && reloader.is_identity_changing().await;
+        let stays_member = is_planned_restart && !is_renamed;
         let _ = timeout_at(deadline, SavedAddresses::save(&state.node, config)).await;
-        if is_restart {
+        if stays_member {
             self.stop_for_restart(deadline).await;
         } else {
-            if matches!(cause, StopCause::Signal(_)) {
-                leave_cluster(state, deadline).await?;
+            if is_renamed {
+                leave_cluster(state, "the node name or the cluster name has changed", deadline).await?;
+            } else if matches!(cause, StopCause::Signal(_)) {
+                leave_cluster(state, "received a stop signal", deadline).await?;
             }
             self.stop_server_and_checks(deadline).await;
         }
@@ -73,7 +84,7 @@ impl RunningAgent<'_> {
             let fix = "see the log above for the cause";
             return Err(CliError::new(ExitKind::Failed, "the node stopped unexpectedly", fix));
         }
-        tracing::info!("{}", if is_restart { "stopped for a restart" } else { "left" });
+        tracing::info!("{}", if stays_member { "stopped for a restart" } else { "left" });
         Ok(())
     }
 
@@ -121,8 +132,8 @@ fn is_restart_signal(signal: StopSignal, config: &AgentConfig) -> bool {
 }
 
 /// Leaves the cluster gracefully. If that is not finished by `deadline`, logs a warning and gives up.
-async fn leave_cluster(state: &AppState, deadline: Instant) -> Result<(), CliError> {
-    tracing::info!("received a stop signal: leaving the cluster");
+async fn leave_cluster(state: &AppState, reason: &str, deadline: Instant) -> Result<(), CliError> {
+    tracing::info!("{reason}: leaving the cluster");
     match timeout_at(deadline, state.leave()).await {
         Ok(result) => result.map_err(|error| node_error_to_cli_error(&error))?,
         Err(_) => tracing::warn!("timed out while leaving the cluster: the agent is exiting now"),

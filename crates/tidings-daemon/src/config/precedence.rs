@@ -58,6 +58,15 @@ pub struct AgentFlags {
     values: ConfigLayer,
 }
 
+/// The program that will run with the settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SettingsConsumer {
+    ThisProgram,
+    /// The program after a restart, which may be of another release. Unknown settings in the file are left for it
+    /// to judge, and so are the `[[service]]` tables, which may have unknown settings of their own.
+    NextProgram,
+}
+
 /// The settings given by one source, by key. Flags and environment variables form one layer, and the file
 /// another.
 type ConfigLayer = BTreeMap<&'static str, RawSetting>;
@@ -88,9 +97,14 @@ impl ResolvedConfig {
     /// An unknown key in the file is an error. An unknown `TIDINGS_` variable only causes a warning, because
     /// container platforms set some of those.
     pub fn resolve(flags: &AgentFlags) -> Result<Self, CliError> {
+        Self::resolve_for(flags, SettingsConsumer::ThisProgram)
+    }
+
+    /// Does the same as [`resolve`](Self::resolve), for the given `consumer` of the settings.
+    pub(crate) fn resolve_for(flags: &AgentFlags, consumer: SettingsConsumer) -> Result<Self, CliError> {
         let mut warnings = unknown_env_var_warnings();
         let file_layer = match &flags.config_file {
-            Some(path) => read_config_file(path, &mut warnings)?,
+            Some(path) => read_config_file(path, consumer, &mut warnings)?,
             None => ConfigLayer::new(),
         };
         let mut settings = Self {
@@ -477,7 +491,11 @@ fn read_config_text(path: &Path) -> Result<String, CliError> {
     })
 }
 
-fn read_config_file(path: &Path, warnings: &mut Vec<String>) -> Result<ConfigLayer, CliError> {
+fn read_config_file(
+    path: &Path,
+    consumer: SettingsConsumer,
+    warnings: &mut Vec<String>,
+) -> Result<ConfigLayer, CliError> {
     let usage_error = |message: String, fix: String| CliError::new(ExitKind::Usage, message, fix);
     let text = read_config_text(path)?;
     check_toml_size(path, &text)?;
@@ -517,7 +535,11 @@ fn read_config_file(path: &Path, warnings: &mut Vec<String>) -> Result<ConfigLay
         for (toml_path, value, source_text) in
             flatten_table(key.into_inner(), value.into_inner(), source_text)
         {
-            let Some(setting) = SETTINGS.iter().find(|setting| setting.has_name_in_file(&toml_path)) else {
+            let setting = SETTINGS.iter().find(|setting| setting.has_name_in_file(&toml_path));
+            if consumer == SettingsConsumer::NextProgram && setting.is_none_or(SettingSpec::is_file_only) {
+                continue;
+            }
+            let Some(setting) = setting else {
                 let message = format!("unknown setting {toml_path:?} at {}:{line_number}", path.display());
                 let (closest, similarity) = most_similar_setting(&toml_path);
                 let fix = if similarity < TYPO_SIMILARITY_THRESHOLD {
@@ -644,7 +666,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tidings.toml");
         std::fs::write(&path, "[[service]]\nname = \"web\"\nport = 80\n\nseed = [\"a:1\"]\n").unwrap();
-        let Err(CliError::Message { message, fix, .. }) = read_config_file(&path, &mut Vec::new()) else {
+        let Err(CliError::Message { message, fix, .. }) =
+            read_config_file(&path, SettingsConsumer::ThisProgram, &mut Vec::new())
+        else {
             panic!("the file must be refused");
         };
         assert!(message.contains("tidings.toml:5 is a top-level setting"), "{message}");

@@ -87,6 +87,69 @@ fn command_refuses_an_executable_that_cannot_run() {
     stop(agent, "TERM");
 }
 
+/// Another release is imitated by a script that translates the configuration file for the real program.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn new_program_judges_the_settings() {
+    let machine = Machine::new();
+    let dir = machine.dir.path().to_str().unwrap();
+    let real_program = env!("CARGO_BIN_EXE_tidings");
+    let program = machine.dir.path().join("tidings");
+    std::os::unix::fs::symlink(real_program, &program).unwrap();
+    let config = format!("{dir}/agent.toml");
+    fs::write(&config, "patience = 9").unwrap();
+    let api = reserve_address().to_string();
+    let start = format!("exec {} \"$@\"", program.display());
+    let agent =
+        Agent::start_via_shell(&start, "api-1", &["--data-dir", dir, "--api", &api, "--config", &config]);
+    agent.run_cli_ok(&["set", "color", "green"]);
+    agent.run_cli_ok(&["set", "size", "large"]);
+    let install_release = |translation: &str| {
+        let script = format!(
+            "#!/bin/bash\nsed '{translation}' {config} >{config}.next\n\
+             exec {real_program} \"${{@/agent.toml/agent.toml.next}}\"\n"
+        );
+        install(&program, &script);
+    };
+
+    install_release("s/patience/retired/");
+    let output = agent.run_cli(&["restart"]);
+    output.assert_failed(1, "does not accept the settings: unknown setting \"retired\"");
+
+    install_release("/novelty/d");
+    fs::write(&config, "novelty = 1\nmax_keys = 1").unwrap();
+    agent.run_cli(&["restart"]).assert_failed(1, "exceed the new limits");
+    fs::write(&config, "novelty = 1\n[[service]]\nname = 'web'\nport = 80\nnovelty = 2").unwrap();
+    agent.run_cli_ok(&["restart"]);
+    assert_eq!(agent.get_json(OWN_WEB)[0]["port"], 80);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs setpriv")]
+fn command_refuses_a_data_directory_that_is_not_writable() {
+    let machine = Machine::new();
+    let api = reserve_address().to_string();
+    // Root could otherwise write to any file.
+    let start =
+        r#"[ "$(id -u)" = 0 ] && exec setpriv --bounding-set -dac_override "$0" "$@"; exec "$0" "$@""#;
+    let agent = Agent::start_via_shell(
+        start,
+        "api-1",
+        &["--data-dir", machine.dir.path().to_str().unwrap(), "--api", &api],
+    );
+    agent.run_cli_ok(&["set", "color", "green"]);
+    for path in [machine.dir.path().to_owned(), machine.dir.path().join("journal")] {
+        let writable = fs::metadata(&path).unwrap().permissions();
+        let mut read_only = writable.clone();
+        read_only.set_readonly(true);
+        fs::set_permissions(&path, read_only).unwrap();
+        let output = agent.run_cli(&["restart"]);
+        fs::set_permissions(&path, writable).unwrap();
+        output.assert_failed(1, &format!("{}: Permission denied", path.display()));
+    }
+    agent.run_cli_ok(&["restart"]);
+}
+
 #[test]
 fn command_refuses_an_unusable_socket_and_a_cluster_name_that_hides_shared_keys() {
     let dir = tempfile::tempdir().unwrap();

@@ -93,6 +93,27 @@ fn tags_select_instances() {
 }
 
 #[test]
+fn only_names_with_underscores_are_nxdomain_without_a_usable_instance() {
+    let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
+    agent.run_cli_ok(&["service", "register", "db", "--address", "127.0.0.1:80", "--tag", "primary="]);
+    let server = agent.dns_address.expect("the agent serves DNS");
+    assert_eq!(answer_summary(server, "_db._tcp.service.tidings AAAA"), "NODATA");
+    agent.run_cli_ok(&["service", "maintenance", "db", "on"]);
+    for (name, expected) in [
+        ("_db._tcp", "NXDOMAIN"),
+        ("_db._primary", "NXDOMAIN"),
+        ("_tcp", "NODATA"),
+        ("db", "NODATA"),
+        ("primary.db", "NODATA"),
+    ] {
+        for record_type in ["SRV", "A", "AAAA", "TXT"] {
+            let question = format!("{name}.service.tidings {record_type}");
+            assert_eq!(answer_summary(server, &question), expected, "{question}");
+        }
+    }
+}
+
+#[test]
 fn refuses_zone_transfers() {
     let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
     let server = agent.dns_address.expect("the agent serves DNS");

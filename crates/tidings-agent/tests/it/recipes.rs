@@ -1,5 +1,7 @@
 //! Executes the recipes in `docs/recipes.md` as they are written, each with a node that fails midway.
 
+use std::time::{Duration, Instant};
+
 use crate::doc_example_parser::{parse_commands, parse_examples, read_page};
 use crate::simulated_machines::{MACHINE_NAMES, SimulatedMachines};
 
@@ -9,6 +11,7 @@ const KILL_AGENT: &str = "kill -9 $agent; wait $agent; true";
 const CUT_OFF: &str = "nft 'table ip cut { chain i { type filter hook input priority 0; iifname eth0 drop; };
     chain o { type filter hook output priority 0; oifname eth0 drop; }; }'";
 const RECONNECT: &str = "nft delete table ip cut";
+const START_SERVER: &str = "python3 -m http.server --directory site 8080 >web.log 2>&1 & server=$!";
 
 /// Three machines with the page's files and agents.
 struct Cluster {
@@ -155,6 +158,76 @@ fn rolling_upgrade_fails_no_request() {
     cluster.run("api-2", KILL_AGENT);
     cluster.run("api-1", "tidings wait --members 1");
     cluster.assert_fails("api-1", &upgrade, "no other machine");
+}
+
+/// Starts a web server on each of the `hosts`, and `HAProxy` on api-1. The servers outlive their registrations.
+fn start_behind_haproxy(test_name: &str, hosts: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(test_name);
+    for host in hosts {
+        cluster.run(host, "mkdir site; hostname >site/health");
+        cluster.run(host, START_SERVER);
+        cluster.run(host, &cluster.documented("tidings service register"));
+    }
+    cluster.run("api-1", &format!("tidings wait --service web={}", hosts.len()));
+    cluster.run("api-1", &cluster.documented("haproxy"));
+    for host in hosts {
+        cluster.wait_for_output("api-1", "curl -fs api-1:8000/health", host);
+    }
+    cluster
+}
+
+#[test]
+#[ignore = "needs root and haproxy"]
+fn haproxy_answers_503_once_the_last_instance_has_gone() {
+    const STATUS: &str = "curl -so /dev/null -w '%{http_code}' api-1:8000/health";
+    let mut cluster = start_behind_haproxy("last", &["api-2"]);
+    let restart_server = format!("kill $server; wait $server; {START_SERVER}");
+    for (withdrawal, recovery) in [
+        ("tidings maintenance on", "tidings maintenance off"),
+        ("tidings service drain web", &restart_server),
+        ("tidings leave; wait $agent", &cluster.documented("tidings agent")),
+    ] {
+        let started_at = Instant::now();
+        cluster.run("api-2", withdrawal);
+        while cluster.run("api-1", STATUS) != "503" {
+            assert!(started_at.elapsed() < Duration::from_secs(10), "{withdrawal}");
+        }
+        assert_eq!(cluster.run("api-1", "curl -fsS api-2:8080/health"), "api-2");
+        cluster.run("api-2", recovery);
+        cluster.wait_for_output("api-1", STATUS, "200");
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft and haproxy"]
+fn haproxy_keeps_its_servers_while_its_agent_has_no_answer() {
+    // This outlasts `hold nx`, and the three attempts after which HAProxy gives up a query.
+    const REQUESTS: &str =
+        "curl -fsS --fail-early --rate 10/s 'api-1:8000/health?[1-60]' >replies && sort -u replies";
+    const BOTH: &str = "api-2\napi-3";
+    let drop_gossip =
+        CUT_OFF.replace("priority 0;", "priority 0; tcp sport 8080 accept; tcp dport 8080 accept;");
+    let mut cluster = start_behind_haproxy("keep", &["api-2", "api-3"]);
+    cluster.run("api-1", &format!("({REQUESTS}) >during 2>&1 & client=$!"));
+    cluster.run("api-1", "tidings restart && tidings wait --ready && tidings restart");
+    assert_eq!(cluster.run("api-1", "wait $client; cat during"), BOTH, "restarting");
+
+    cluster.run("api-1", &format!("{drop_gossip}; ({REQUESTS}) >during 2>&1 & client=$!"));
+    cluster.run("api-1", "tidings wait --members 1");
+    assert_eq!(cluster.run("api-1", "wait $client; cat during"), BOTH, "losing its peers");
+    assert_eq!(cluster.run("api-1", REQUESTS), BOTH, "cut off");
+    cluster.run("api-1", KILL_AGENT);
+    assert_eq!(cluster.run("api-1", REQUESTS), BOTH, "down");
+    cluster.start_agent("api-1");
+    cluster.run(
+        "api-1",
+        "until dig -p 8600 @127.0.0.1 _web._tcp.service.tidings SRV | grep SERVFAIL; do :; done",
+    );
+    assert_eq!(cluster.run("api-1", REQUESTS), BOTH, "starting");
+
+    cluster.run("api-1", &format!("{RECONNECT}; tidings wait --at-least 3"));
+    cluster.run("api-3", "tidings maintenance on");
+    cluster.wait_for_output("api-1", "curl -fsS 'api-1:8000/health?[1-4]' | sort -u", "api-2");
 }
 
 #[test]

@@ -15,6 +15,16 @@ use crate::services::NotReadyError;
 pub(super) const DOMAIN: &str = "tidings";
 pub(super) const ZONE: Zone<'static> = Zone { domain: DOMAIN, datacenter: None };
 
+/// How a query spells the name of a service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NameForm {
+    /// `web.service`, which exists even without a usable instance, because NXDOMAIN would deny its subdomains too.
+    Plain,
+    /// `_web._tcp.service`, which has no subdomains, and is NXDOMAIN without a usable instance. `HAProxy` would
+    /// take an empty answer for a failure, and keep its last servers.
+    Rfc2782,
+}
+
 impl DnsServer {
     /// Resolves a name under `tidings.`. The result may include records of other types than `query_type`.
     pub(super) async fn resolve_name(&self, name: &DnsName, query_type: Rtype) -> DnsLookupResult {
@@ -27,12 +37,14 @@ impl DnsServer {
             ["service" | "node" | "addr"] => DnsLookupResult::NO_DATA,
             // Whether any instance has this tag is not checked, because that would read every service.
             [tag, "service"] if tag.starts_with('_') => DnsLookupResult::NO_DATA,
-            [name, "service"] => self.resolve_service(name, None, query_type).await,
+            [name, "service"] => self.resolve_service(name, None, query_type, NameForm::Plain).await,
             [name, protocol, "service"] if name.starts_with('_') && protocol.starts_with('_') => {
                 let tag = Some(&protocol[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
-                self.resolve_service(&name[1..], tag, query_type).await
+                self.resolve_service(&name[1..], tag, query_type, NameForm::Rfc2782).await
             }
-            [tag @ .., name, "service"] => self.resolve_service(name, Some(&tag.join(".")), query_type).await,
+            [tag @ .., name, "service"] => {
+                self.resolve_service(name, Some(&tag.join(".")), query_type, NameForm::Plain).await
+            }
             [name @ .., "node"] => {
                 self.resolve_node(&name.join(".")).await.unwrap_or(DnsLookupResult::NotReady)
             }
@@ -46,7 +58,13 @@ impl DnsServer {
     /// An A or AAAA query gets the instances of one availability zone, because its client sends requests
     /// straight to the returned addresses. An SRV query gets the instances of all zones, because its client
     /// treats the response as the complete list.
-    async fn resolve_service(&self, name: &str, tag: Option<&str>, query_type: Rtype) -> DnsLookupResult {
+    async fn resolve_service(
+        &self,
+        name: &str,
+        tag: Option<&str>,
+        query_type: Rtype,
+        form: NameForm,
+    ) -> DnsLookupResult {
         let Ok(name) = ServiceName::new(name) else { return DnsLookupResult::NoSuchName };
         let Ok(directory) = self.catalog.directory_if_ready().await else { return DnsLookupResult::NotReady };
         let matches_tag = |instance: &Instance| tag.is_none_or(|tag| has_tag(instance, tag));
@@ -80,6 +98,11 @@ impl DnsServer {
             Ok(named) => named,
             Err(LookupError::Unknown | LookupError::Ambiguous) => return DnsLookupResult::NotReady,
             Err(LookupError::NoSuchService) => return DnsLookupResult::NoSuchName,
+            Err(_) if form == NameForm::Rfc2782 => {
+                // The name exists if only the queried IP version has no instance.
+                let usable = directory.lookup_named(ClientKind::Balancer, Some(&name), matches_tag);
+                return if usable.is_ok() { DnsLookupResult::NO_DATA } else { DnsLookupResult::NoSuchName };
+            }
             Err(_) if all_instances.iter().any(matches_tag) => {
                 return DnsLookupResult::NO_DATA;
             }

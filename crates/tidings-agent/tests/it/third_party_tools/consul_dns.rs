@@ -73,7 +73,7 @@ fn haproxy_server_template_follows_instance_health() {
         let address = reserve_address();
         let config = format!(
             "defaults\n mode http\n timeout connect 2s\n timeout client 60s\n timeout server 60s\n\
-             resolvers consul\n nameserver consul {}\n accepted_payload_size 8192\n hold valid 5s\n\
+             resolvers consul\n nameserver consul {}\n accepted_payload_size 8192\n hold valid 5s\n hold nx 1s\n\
              listen web\n bind {address}\n balance roundrobin\n\
              server-template web 4 {name} resolvers consul resolve-prefer ipv4 init-addr none check\n",
             service.dns_address

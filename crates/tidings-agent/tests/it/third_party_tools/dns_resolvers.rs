@@ -74,6 +74,9 @@ impl AgentMachine {
             assert_eq!(self.dig("0a000007.addr.tidings", "A"), noerror_with(&["A 10.0.0.7"]));
             self.run_ok("tidings service maintenance web on");
             assert_eq!(self.dig("web.service.tidings", "A"), noerror_with(&[]));
+            assert_eq!(self.dig("_web._tcp.service.tidings", "SRV").0, "NXDOMAIN");
+            self.run_ok("tidings service maintenance web off");
+            assert_eq!(self.dig("_web._tcp.service.tidings", "SRV"), noerror_with(&[record]));
             self.run_ok("tidings service deregister web");
         }
         // This many records do not fit into a UDP response of the usual size.

@@ -17,6 +17,7 @@
 //! - An unreadable journal is quarantined (renamed). The node starts from the slots and reports the loss.
 //! - If no slot is intact, the damaged slots are quarantined and reported, and the node starts as on an empty
 //!   disk. Its generation then comes from the wall clock and from what other nodes remember about it.
+//! - Missing or empty slots are reported too, unless no other file shows that the directory has been used.
 //!
 //! # Other files
 //! The files `peers`, `members` and `departed` hold the addresses and the names of other nodes, and are only
@@ -39,11 +40,13 @@ mod journal;
 mod preflight_check;
 #[cfg(test)]
 mod tests;
+mod vanished_files;
 
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -56,6 +59,7 @@ use damage_report::RecoverableDamage;
 use file_system::{FileSystem, OsDirectory, add_file_name_context, indicates_damaged_file};
 use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
 pub(crate) use preflight_check::check_data_dir_usable;
+use vanished_files::SavedCopy;
 
 const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
 const PEER_ADDRESSES_FILE: &str = "peers";
@@ -74,9 +78,12 @@ pub(crate) struct Disk {
     files: Box<dyn FileSystem>,
     node_name: NodeName,
     write_position: Mutex<NextWritePosition>,
+    /// `None` until [`save_own_state`](Self::save_own_state) has succeeded.
+    own_state: Mutex<Option<SavedCopy>>,
+    was_restored: AtomicBool,
     /// The lock on the directory, held until the node stops. It excludes other processes and other nodes in
-    /// this process.
-    _lock: Option<(File, ResourceReservation)>,
+    /// this process. The first save makes the file one byte long, which marks the directory as used.
+    lock: Option<(File, ResourceReservation)>,
 }
 
 /// The position of the next write: which of the two state files (slots) is next, and where the journal ends.
@@ -89,6 +96,8 @@ struct NextWritePosition {
     snapshot_sequence: u64,
     /// The journal to which changes are appended. `None` if the full state must be written first.
     journal: Option<Journal>,
+    /// Whether a file was found missing, and the full state has not been saved since.
+    has_vanished_files: bool,
 }
 
 /// The data that the node's previous incarnation left in the data directory.
@@ -165,8 +174,7 @@ impl Disk {
         lock: Option<(File, ResourceReservation)>,
     ) -> Result<(Self, RecoveredState), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
-        let write_position = Mutex::default();
-        let disk = Self { dir: dir.to_owned(), files, node_name: name.clone(), write_position, _lock: lock };
+        let disk = Self { files, lock, ..Self::unlocked(dir, name.clone()) };
         let slot_scan = disk.scan_state_slots().map_err(data_dir_error)?;
         if let Some(NewestStateSlot { node_name: owner, .. }) = &slot_scan.newest
             && owner != name
@@ -192,6 +200,13 @@ impl Disk {
         let body = file_formats::encode_state(&self.node_name, state);
         let sequence = write_position.snapshot_sequence + 1;
         write_position.journal = None;
+        if write_position.has_vanished_files {
+            // A remaining slot is the only copy, so it is overwritten last.
+            if let Some(index) = STATE_SLOT_FILES.iter().position(|file| self.files.is_missing(file)) {
+                write_position.next_state_slot = index;
+            }
+            self.create_missing_files()?;
+        }
         for _ in STATE_SLOT_FILES {
             self.files.write(
                 STATE_SLOT_FILES[write_position.next_state_slot],
@@ -202,6 +217,13 @@ impl Disk {
         }
         write_position.snapshot_sequence = sequence;
         write_position.journal = Journal::create(&*self.files, sequence, body.len()).ok();
+        if std::mem::take(&mut write_position.has_vanished_files) {
+            self.was_restored.store(true, Ordering::Relaxed);
+        }
+        if let Some((lock_file, _)) = &self.lock {
+            // This needs no disk space, and a failure only makes a loss of the other files harder to detect.
+            let _ = lock_file.set_len(1);
+        }
         Ok(())
     }
 
@@ -209,7 +231,9 @@ impl Disk {
     /// saved.
     pub(crate) fn remaining_journal_bytes(&self) -> usize {
         let overhead_bytes = self.node_name.as_str().len() + CHANGE_SET_OVERHEAD_BYTES;
-        self.lock_write_position()
+        // The caller must not wait for a disk that hangs while vanished files are restored.
+        let Ok(write_position) = self.write_position.try_lock() else { return 0 };
+        write_position
             .journal
             .as_ref()
             .map_or(0, |journal| journal.remaining_capacity().saturating_sub(overhead_bytes))
@@ -273,13 +297,22 @@ impl Disk {
     }
 
     fn unlocked(dir: &Path, node_name: NodeName) -> Self {
-        let files = Box::new(OsDirectory(dir.to_owned()));
-        Self { dir: dir.to_owned(), files, node_name, write_position: Mutex::default(), _lock: None }
+        Self {
+            dir: dir.to_owned(),
+            files: Box::new(OsDirectory(dir.to_owned())),
+            node_name,
+            write_position: Mutex::default(),
+            own_state: Mutex::default(),
+            was_restored: AtomicBool::new(false),
+            lock: None,
+        }
     }
 
     /// Returns whether a save has ever been completed in this directory.
     pub(crate) fn has_been_used(&self) -> bool {
-        self.files.len(journal::RECORD_COUNT_FILE).is_ok_and(|len| len > 0)
+        [LOCK_FILE, JOURNAL_FILE, journal::RECORD_COUNT_FILE, PEER_ADDRESSES_FILE, MEMBER_NAMES_FILE]
+            .into_iter()
+            .any(|file| self.files.len(file).is_ok_and(|len| len > 0))
     }
 
     fn read_intact_state(&self) -> io::Result<SavedState> {
@@ -411,6 +444,9 @@ impl Disk {
             index: slot_index, snapshot_sequence: sequence, saved_state: saved, ..
         }) = slot_scan.newest
         else {
+            if slot_scan.damaged_files.is_empty() && self.has_been_used() {
+                damage.recoverable_damage.push(RecoverableDamage::MissingState);
+            }
             for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
             }
@@ -421,8 +457,11 @@ impl Disk {
         if slot_scan.intact_slot_count < STATE_SLOT_FILES.len() {
             damage.recoverable_damage.push(RecoverableDamage::DamagedStateSlot);
         }
-        *self.lock_write_position() =
-            NextWritePosition { next_state_slot: 1 - slot_index, snapshot_sequence: sequence, journal: None };
+        *self.lock_write_position() = NextWritePosition {
+            next_state_slot: 1 - slot_index,
+            snapshot_sequence: sequence,
+            ..NextWritePosition::default()
+        };
         if journal_contents.is_none() {
             return Ok(Some(saved));
         }

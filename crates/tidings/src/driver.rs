@@ -117,6 +117,8 @@ pub(crate) struct Driver {
     state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
     pending_save: PendingSave,
     peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
+    /// The check for files that were deleted from the data directory, if it is running.
+    file_restore_task: Option<JoinHandle<io::Result<()>>>,
     saved_peers: SavedPeers,
     peer_save_waiters: PeerSaveWaiters,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
@@ -240,6 +242,7 @@ impl Driver {
             state_save_task: None,
             pending_save: PendingSave::default(),
             peers_save_task: None,
+            file_restore_task: None,
             saved_peers: SavedPeers::default(),
             peer_save_waiters: PeerSaveWaiters::default(),
             peer_save_deadline: Instant::now(),
@@ -275,6 +278,7 @@ impl Driver {
     pub(crate) fn with_damage_report(mut self, damage_report: DamageReport) -> Self {
         self.stats.custom_warnings.insert("tidings/disk".to_owned(), damage_report.lost_write_warnings());
         self.stats.recovered_from_damage = !damage_report.recoverable_damage.is_empty();
+        self.stats.was_state_missing = damage_report.is_state_missing();
         self.stats.quarantined_files = damage_report.quarantined_files;
         self
     }
@@ -427,6 +431,7 @@ impl Driver {
                     self.publish_disk_health();
                 }
                 () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.state_saver().on_save_overdue(),
+                result = join_task_if_running(&mut self.file_restore_task) => self.on_files_restored(result),
                 result = join_task_if_running(&mut self.peers_save_task) => {
                     self.state_saver().on_peers_saved(result);
                     self.state_saver().save_peers_if_awaited();
@@ -454,6 +459,7 @@ impl Driver {
             return;
         }
         self.peer_save_deadline = now + PEER_SAVE_INTERVAL;
+        self.restore_vanished_files();
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();
         self.contact_points.is_node_isolated.set(live_count <= 1);

@@ -221,7 +221,7 @@ pub enum DiskHealth {
     /// state from the remaining files. If acknowledged writes were lost, [`Status::warnings`] says so. The
     /// log has the details.
     Recovered,
-    /// A damaged file was moved aside at startup, and its content is lost.
+    /// A file was missing at startup, or was damaged and moved aside, and its content is lost.
     Damaged,
     /// The disk is failing. Either saves return errors and writes are rejected, or the disk does not respond
     /// and writes wait.

@@ -69,6 +69,8 @@ pub(crate) struct DriverStats {
     pub(crate) quarantined_files: Vec<PathBuf>,
     /// Whether the node recovered its state from damaged files at startup.
     pub(crate) recovered_from_damage: bool,
+    /// Whether a used data directory had no saved state at startup.
+    pub(crate) was_state_missing: bool,
     /// The error of the last save of the node's state. `None` if that save succeeded.
     pub(crate) state_save_error: Option<String>,
     /// The start time of a save that has been running for so long that the disk counts as hung. `None`
@@ -267,7 +269,10 @@ impl DriverStateView<'_> {
     }
 
     fn disk_health(&self) -> DiskHealth {
-        match (&self.stats.state_save_error, self.stats.quarantined_files.is_empty()) {
+        match (
+            &self.stats.state_save_error,
+            self.stats.quarantined_files.is_empty() && !self.stats.was_state_missing,
+        ) {
             _ if !self.core.config().durable => DiskHealth::None,
             _ if self.stats.disk_hung_since.is_some() => DiskHealth::Failing,
             (Some(_), _) => DiskHealth::Failing,

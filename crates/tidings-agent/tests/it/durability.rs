@@ -16,6 +16,8 @@ use tempfile::TempDir;
 use crate::harness::process::isolated_command;
 use crate::harness::{Agent, CommandOutput, tidings_command};
 
+mod deleted_files;
+
 const KILL_RESTART_CYCLES: u64 = 200;
 /// The number of concurrent writers. With several, a kill is likely to interrupt some writes.
 const WRITER_COUNT: usize = 3;

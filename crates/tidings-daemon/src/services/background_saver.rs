@@ -46,6 +46,8 @@ const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(3);
 const STATUS_WARNING_KEY: &str = "saved services";
 /// How long to wait before retrying a failed save.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an idle saver makes an empty save, which writes the files again if they have been deleted.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl BackgroundSaver {
     /// Spawns the task that saves to `files`, and reports failures in the status of `node`. If
@@ -123,7 +125,9 @@ async fn run_save_loop(
     saved_sender: watch::Sender<u64>,
 ) {
     let mut is_failing = false;
-    while requested_receiver.changed().await.is_ok() {
+    // The store is empty until the first request, so an earlier save would erase the saved instances.
+    let mut is_running = requested_receiver.changed().await.is_ok();
+    while is_running {
         while let Err(error) = save_once(&queue, &node, &mut requested_receiver, &attempted_sender).await {
             if !is_failing {
                 is_failing = true;
@@ -148,6 +152,7 @@ async fn run_save_loop(
             tracing::info!("service registrations are being saved to disk again");
             let _ = node.set_warnings(STATUS_WARNING_KEY, Vec::new()).await;
         }
+        is_running = !matches!(timeout(FILE_CHECK_INTERVAL, requested_receiver.changed()).await, Ok(Err(_)));
     }
 }
 

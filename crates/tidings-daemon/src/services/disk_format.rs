@@ -106,6 +106,25 @@ impl SavedServiceFiles {
         self.0.with_extension("count")
     }
 
+    /// Returns whether the snapshot or the journal certainly does not exist.
+    pub(super) fn is_any_missing(&self) -> bool {
+        [&self.0, &self.journal_path()].iter().any(|path| matches!(path.try_exists(), Ok(false)))
+    }
+
+    /// Records that a snapshot has been written, in an empty file that outlasts the removal of `services*`.
+    pub(super) fn mark_as_used(&self) {
+        // A failure only makes such a loss harder to detect.
+        let _ = File::create(self.used_mark_path());
+    }
+
+    fn has_been_used(&self) -> bool {
+        self.used_mark_path().exists() || self.journal_len_path().exists()
+    }
+
+    fn used_mark_path(&self) -> PathBuf {
+        self.0.with_file_name("has-services")
+    }
+
     /// Reads the snapshot and the journal, and returns every intact instance with a report of any damage.
     /// Modifies no file.
     pub(super) fn load(&self) -> LoadedInstances {
@@ -115,7 +134,7 @@ impl SavedServiceFiles {
             Ok(Some(bytes)) => recovery.read_snapshot(&bytes),
             // The journal is only ever created after the snapshot, so a journal alone means that the snapshot
             // was lost.
-            Ok(None) if matches!(journal, Ok(Some(_))) => {
+            Ok(None) if matches!(journal, Ok(Some(_))) || self.has_been_used() => {
                 recovery.record_damage("the file `services` is missing".to_owned());
             }
             Ok(None) => {}

@@ -56,6 +56,12 @@ impl InstanceStore {
     /// Saves `changes`, along with earlier changes whose save failed. Once this returns `Ok`, they survive a
     /// crash of the machine.
     pub(super) fn save(&mut self, changes: InstanceChanges) -> io::Result<()> {
+        if self.journal.is_some() && self.files.is_any_missing() {
+            tracing::warn!(
+                "the saved services were deleted from the data directory, so the agent writes them again"
+            );
+            self.journal = None;
+        }
         // After a failed append, the journal's last line may be torn, so nothing more may be appended to it.
         self.journal = self.journal.take().and_then(|journal| journal.append(&changes).ok());
         for (instance_key, instance) in changes {
@@ -93,6 +99,7 @@ impl InstanceStore {
         file.write_all(format!("{}\n", snapshot.written_at_micros).as_bytes())?;
         sync_data(&file)?;
         sync_parent_directory(&path)?;
+        self.files.mark_as_used();
         let count_file = File::create(self.files.journal_len_path()).ok();
         Ok(InstanceJournal {
             file,
@@ -108,6 +115,9 @@ impl InstanceJournal {
     /// Appends `changes` and syncs the file. Fails with `FileTooLarge` if the journal would exceed
     /// `max_len_bytes`.
     fn append(mut self, changes: &InstanceChanges) -> io::Result<Self> {
+        if changes.is_empty() {
+            return Ok(self);
+        }
         let mut lines = Vec::new();
         for (instance_key, instance) in changes {
             lines.extend(encode_journal_line(

@@ -13,7 +13,7 @@ pub(crate) struct DamageReport {
     pub(crate) recoverable_damage: Vec<RecoverableDamage>,
 }
 
-/// A kind of damage that still allowed the node to start with all or most of its saved state.
+/// A kind of damage that left no file to set aside, or still allowed the node to load its saved state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecoverableDamage {
     #[error(
@@ -22,6 +22,11 @@ pub(crate) enum RecoverableDamage {
          latest writes may be lost"
     )]
     DamagedStateSlot,
+    #[error(
+        "the data directory has been used before, but its files `state-0` and `state-1` are missing or empty, so \
+         the keys that they held are lost: restore a backup, or write the keys again"
+    )]
+    MissingState,
     #[error(
         "the end of the journal (the log of recent writes) was damaged. After a power cut, this is expected \
          and nothing is lost. Otherwise check the disk, because the latest writes may be lost"
@@ -65,6 +70,10 @@ impl DamageReport {
         }
     }
 
+    pub(crate) fn is_state_missing(&self) -> bool {
+        self.recoverable_damage.contains(&RecoverableDamage::MissingState)
+    }
+
     /// Returns status warnings for the damage that may have lost acknowledged writes, although the node
     /// recovered from it.
     pub(crate) fn lost_write_warnings(&self) -> Vec<String> {
@@ -79,7 +88,7 @@ impl DamageReport {
 impl RecoverableDamage {
     fn may_have_lost_writes(&self) -> bool {
         match self {
-            Self::LostJournalRecords | Self::UnreadableJournal { .. } => true,
+            Self::MissingState | Self::LostJournalRecords | Self::UnreadableJournal { .. } => true,
             Self::DamagedStateSlot
             | Self::DamagedJournalEnd
             | Self::JournalReadRetried { .. }

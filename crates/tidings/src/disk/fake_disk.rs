@@ -165,6 +165,10 @@ impl FileSystem for FakeDisk {
         Ok(state.file_ids_by_name.get(file).map_or(0, |file_id| state.contents_by_file_id[*file_id].len()))
     }
 
+    fn is_missing(&self, file: &str) -> bool {
+        !self.lock().file_ids_by_name.contains_key(file)
+    }
+
     fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.lock();
         let state = &mut *state;

@@ -17,6 +17,9 @@ pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
     /// Returns the size of a file in bytes, or zero if the file does not exist.
     fn len(&self, file: &str) -> io::Result<usize>;
 
+    /// Returns whether a file certainly does not exist.
+    fn is_missing(&self, file: &str) -> bool;
+
     /// Overwrites a file in place, starting at `offset`, and returns once the bytes are durable. Creates the
     /// file if necessary. Never truncates, so that the file keeps the disk space that it once had.
     fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()>;
@@ -53,6 +56,10 @@ impl FileSystem for OsDirectory {
     fn len(&self, file: &str) -> io::Result<usize> {
         let metadata = none_if_missing(fs::metadata(self.0.join(file)))?;
         Ok(metadata.map_or(0, |metadata| usize::try_from(metadata.len()).unwrap_or(usize::MAX)))
+    }
+
+    fn is_missing(&self, file: &str) -> bool {
+        matches!(self.0.join(file).try_exists(), Ok(false))
     }
 
     fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()> {

@@ -3,11 +3,9 @@
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
 
 use tidings_core::NodeName;
 
-use super::file_system::OsDirectory;
 use super::{Disk, JOURNAL_FILE, LOCK_FILE, STATE_SLOT_FILES};
 use crate::error::Error;
 
@@ -48,14 +46,7 @@ pub(crate) fn check_data_dir_usable(
         // A directory without a lock file has never been used.
         Ok(Ok(()) | Err(TryLockError::Error(_))) | Err(_) => {}
     }
-    let files = Box::new(OsDirectory(dir.to_owned()));
-    let disk = Disk {
-        dir: dir.to_owned(),
-        files,
-        node_name: name.clone(),
-        write_position: Mutex::default(),
-        _lock: None,
-    };
+    let disk = Disk::unlocked(dir, name.clone());
     match disk.scan_state_slots().map_err(data_dir_error(dir))?.newest.map(|newest| newest.node_name) {
         Some(owner) if owner != *name && former_name != Some(&owner) => {
             Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() })

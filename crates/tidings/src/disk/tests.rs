@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidings_core::{Entry, Generation, Key, Value, Version};
+use tidings_core::{Entry, Generation, Key, SavePayload, Value, Version};
 
 use super::fake_disk::{DiskImage, FakeDisk};
 use super::file_formats::tests::{node_name, saved_state};
@@ -531,4 +531,53 @@ fn journal_is_ignored_after_both_state_files_are_lost() {
     assert_eq!((recovered.saved_state, recovered.damage.quarantined_files.len()), (None, 2));
     disk.save(&sample_state(9, 1, 9)).unwrap();
     assert_eq!(open_fake_disk(&surviving_disk).1.saved_state, Some(sample_state(9, 1, 9)));
+}
+
+#[test]
+fn missing_state_files_are_reported_if_any_other_file_shows_use() {
+    for survivor in [LOCK_FILE, JOURNAL_FILE, RECORD_COUNT_FILE, PEER_ADDRESSES_FILE] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Disk::open(dir.path(), &node_name(), None).unwrap();
+        // A start that saves nothing leaves the directory new.
+        drop(open());
+        let (disk, recovered) = open();
+        assert_eq!(recovered.damage.recoverable_damage, []);
+        disk.save(&saved_state()).unwrap();
+        disk.save_peer_addresses(&[]).unwrap();
+        drop(disk);
+        for entry in fs::read_dir(&dir).unwrap().flatten().filter(|entry| entry.file_name() != survivor) {
+            fs::remove_file(entry.path()).unwrap();
+        }
+        drop(open());
+        let (disk, recovered) = open();
+        assert_eq!(recovered.damage.recoverable_damage, [RecoverableDamage::MissingState], "{survivor}");
+        disk.save(&saved_state()).unwrap();
+        drop(disk);
+        assert_eq!(open().1.damage.recoverable_damage, [], "{survivor}");
+    }
+}
+
+#[test]
+fn a_save_restores_each_vanished_file_and_survives_a_power_cut() {
+    for file in STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
+        let fake_disk = FakeDisk::default();
+        let disk = open_fake_disk(&fake_disk).0;
+        let changes = [sample_changes("before", 2, 9), sample_changes("after", 3, 9)];
+        disk.save_own_state(SavePayload::Whole(sample_state(5, 1, 9))).unwrap();
+        disk.save_own_state(SavePayload::Changes(changes[0].clone())).unwrap();
+        fake_disk.remove(file).unwrap();
+        let removed_at = fake_disk.operation_count();
+        disk.save_own_state(SavePayload::Changes(changes[1].clone())).unwrap();
+        for cut_point in removed_at..fake_disk.operation_count() {
+            for image in fake_disk.images_after_power_cut(cut_point) {
+                let (version, damage) = recover_version_and_damage(&image);
+                assert!(version >= 2 || damage.contains(&RecoverableDamage::LostJournalRecords), "{file}");
+            }
+        }
+        for image in fake_disk.images_after_power_cut(fake_disk.operation_count()) {
+            let recovered = open_fake_disk(&FakeDisk::from_image(&image)).1;
+            assert_eq!(recovered.saved_state, Some(sample_state(5, 1, 9).with_changes(changes.clone())));
+            assert_eq!(recovered.damage.recoverable_damage, [], "{file}");
+        }
+    }
 }

@@ -18,7 +18,7 @@ use crate::clock::Clock;
 use crate::disk::{Disk, SavedPeers};
 use crate::error::Error;
 use crate::status_builder::{DriverStateView, DriverStats};
-use tidings_core::{Gossiper, Member, MemberState, PersistMark, SavePayload, SaveRequest, Version};
+use tidings_core::{Gossiper, Member, MemberState, PersistMark, SaveRequest, Version};
 use tokio::task::JoinHandle;
 
 /// How long a save of the node's state may take before it counts as overdue. Writes that need not be durable
@@ -147,9 +147,12 @@ impl Driver {
             self.keyring_manager().on_keys_saved(result);
         }
         self.finish_peers_save().await;
+        self.finish_file_restore().await;
         // A caller that dropped the node may be about to delete its data directory, so no new save is started
         // then. Little is lost, because the peers are saved every few seconds anyway.
         if !self.commands.is_closed() {
+            self.restore_vanished_files();
+            self.finish_file_restore().await;
             self.state_saver().save_peers();
             self.state_saver().compact_journal().await;
         }
@@ -167,6 +170,37 @@ impl Driver {
         if !self.has_saved_peers_since_join && self.core.has_joined() && self.peers_save_task.is_none() {
             self.has_saved_peers_since_join = true;
             self.state_saver().save_peers();
+        }
+    }
+
+    /// Starts writing the files again that were deleted from the data directory, without waiting for a write.
+    pub(super) fn restore_vanished_files(&mut self) {
+        let (Some(disk), None) = (self.disk.clone(), &self.file_restore_task) else { return };
+        let restore_shared_keys = self.shared_keys.file_restorer();
+        let restore = move || disk.restore_own_state().and(restore_shared_keys());
+        self.file_restore_task = Some(tokio::task::spawn_blocking(restore));
+    }
+
+    pub(super) fn on_files_restored(&mut self, result: io::Result<()>) {
+        let warning = result.err().map(|error| {
+            format!(
+                "files were deleted from the data directory, and cannot be written again ({error}), so a restart \
+                 would lose keys: check that the directory exists and is writable"
+            )
+        });
+        self.stats.custom_warnings.insert("tidings/vanished".to_owned(), warning.into_iter().collect());
+        if self.disk.as_ref().is_some_and(|disk| disk.take_restored_flag()) {
+            self.saved_peers = SavedPeers::default();
+        }
+    }
+
+    async fn finish_file_restore(&mut self) {
+        if self.file_restore_task.is_some() {
+            let result = join_task_if_running(&mut self.file_restore_task).await;
+            if let Err(error) = &result {
+                tracing::error!(%error, "cannot write the files again that were deleted from the data directory");
+            }
+            self.on_files_restored(result);
         }
     }
 
@@ -202,13 +236,7 @@ impl StateSaver<'_> {
         {
             let disk = Arc::clone(disk);
             self.pending_save.start(mark);
-            let save = move || {
-                let result = match payload {
-                    SavePayload::Whole(state) => disk.save(&state),
-                    SavePayload::Changes(changes) => disk.save_changes(&changes),
-                };
-                (mark, result)
-            };
+            let save = move || (mark, disk.save_own_state(payload));
             *self.state_save_task = Some(tokio::task::spawn_blocking(save));
         }
     }

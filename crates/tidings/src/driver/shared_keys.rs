@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tidings_core::{Gossiper, SharedRecord, Time};
 use tokio::sync::watch;
@@ -16,13 +16,11 @@ use crate::shared::warnings::default_cluster_warning;
 use crate::shared::watchers::SharedWatchers;
 use crate::status_builder::DriverStats;
 
-type SaveResult = (SharedStore, io::Result<()>);
-
 #[derive(Debug, Default)]
 pub(super) struct SharedKeysIo {
-    /// `None` without a data directory, and while `save_task` has the store.
-    store: Option<SharedStore>,
-    pub(super) save_task: Option<JoinHandle<SaveResult>>,
+    /// `None` without a data directory. Only blocking threads lock it.
+    store: Option<Arc<Mutex<SharedStore>>>,
+    pub(super) save_task: Option<JoinHandle<io::Result<()>>>,
     has_last_save_failed: bool,
     /// The intact records of a damaged map, until a peer has supplied the rest.
     damaged_map_remains: Vec<SharedRecord>,
@@ -52,13 +50,14 @@ impl SharedKeysIo {
             }
             stats.custom_warnings.insert("tidings/shared".to_owned(), store.warnings.clone());
         }
-        self.store = store;
+        let saved_map = store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map);
+        self.store = store.map(|store| Arc::new(Mutex::new(store)));
         self.first_use_warning = default_cluster_warning(&core.config().cluster);
         SharedLink {
             progress: self.changes.subscribe(),
             snapshots: self.snapshots.subscribe(),
             watchers: Arc::downgrade(&self.watchers),
-            saved_map: self.store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map),
+            saved_map,
         }
     }
 
@@ -82,17 +81,25 @@ impl SharedKeysIo {
             self.changes.send_replace(());
         }
         if let Some(records) = core.poll_shared_save()
-            && let Some(mut store) = self.store.take()
+            && let Some(store) = self.store.clone()
         {
             self.save_task = Some(tokio::task::spawn_blocking(move || {
-                let result = store.save(records);
-                (store, result)
+                store.lock().expect("saving does not panic").save(records)
             }));
         }
     }
 
-    pub(super) fn on_saved(&mut self, core: &mut Gossiper, now: Time, (store, result): SaveResult) {
-        self.store = Some(store);
+    /// Returns a blocking function that saves the map again if its files have been deleted.
+    pub(super) fn file_restorer(&self) -> impl FnOnce() -> io::Result<()> + use<> {
+        let store = self.store.clone();
+        // A running save restores the files itself, and may hang.
+        move || {
+            let idle_store = store.as_ref().and_then(|store| store.try_lock().ok());
+            idle_store.map_or(Ok(()), |store| store.restore_vanished_files())
+        }
+    }
+
+    pub(super) fn on_saved(&mut self, core: &mut Gossiper, now: Time, result: io::Result<()>) {
         core.handle_shared_saved(now, result.is_ok());
         let had_failed = std::mem::replace(&mut self.has_last_save_failed, result.is_err());
         match result {

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use tidings_core::{Entry, NodeName, SavedChanges, SavedState, SharedRecord, Version};
 
-use crate::disk::{Disk, RecoveredState};
+use crate::disk::{Disk, RecoveredState, fsync};
 use crate::error::Error;
 
 const DIR_PREFIX: &str = "shared-";
@@ -88,6 +88,7 @@ impl SharedStore {
         if self.disk.is_none() && !self.has_lost_map {
             self.open().map_err(io::Error::other)?;
         }
+        self.restore_vanished_files()?;
         let disk =
             self.disk.as_ref().ok_or_else(|| io::Error::other("they could not be loaded at the start"))?;
         records.sort_unstable();
@@ -106,11 +107,25 @@ impl SharedStore {
         Ok(())
     }
 
+    /// Saves the whole map again if any of its files has been deleted.
+    pub(crate) fn restore_vanished_files(&self) -> io::Result<()> {
+        let Some(disk) = self.disk.as_ref().filter(|disk| disk.has_vanished_files()) else { return Ok(()) };
+        // The data directory itself is not created, because it may belong on a volume that is no longer mounted.
+        if !self.dir.exists() {
+            fs::create_dir(&self.dir)?;
+            self.dir.parent().map_or(Ok(()), fsync::sync_dir)?;
+        }
+        disk.save(&to_state(&self.records))
+    }
+
     /// Opens the directory. What is left of a damaged map is not used alone, because the node would deny the
     /// lost keys. It is saved again, so the next start uses it like an old backup.
     fn open(&mut self) -> Result<(), Error> {
         let (disk, RecoveredState { saved_state, damage, .. }) = Disk::open(&self.dir, &owner_name(), None)?;
-        damage.log();
+        // The warning below names the right remedy.
+        if !damage.is_state_missing() {
+            damage.log();
+        }
         let is_damaged =
             saved_state.is_none() && disk.has_been_used() || !damage.lost_write_warnings().is_empty();
         self.records = by_name(to_records(saved_state.unwrap_or_default()));

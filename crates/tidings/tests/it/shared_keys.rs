@@ -101,7 +101,7 @@ async fn batch_that_cannot_be_saved_changes_nothing() -> Result<(), Error> {
     let shared = start_on_disk(&dir, "shop").await?.shared()?;
     shared.set_all(numbered_keys(3)).await?;
     let before = shared.list("").await?;
-    fs::remove_dir_all(map_dir(dir.path())).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
     assert!(matches!(shared.delete_prefix("app/").await, Err(Error::Shared(SharedError::Disk))));
     assert_eq!(shared.list("").await?, before);
     Ok(())

@@ -159,10 +159,9 @@ fn missing_or_unrunnable_check_fails_the_instance() {
         "its client registers again"
     );
     register_service_with_check(&agent, "web", &passing_check);
-    assert_eq!(
-        (get_check(&agent, "web")["Status"].as_str(), status_problems(&agent).as_str()),
-        (Some("passing"), "[]")
-    );
+    assert_eq!(get_check(&agent, "web")["Status"], "passing");
+    let problems = status_problems(&agent);
+    assert!(problems.contains("`services` is missing") && !problems.contains("check was lost"), "{problems}");
 }
 
 #[test]

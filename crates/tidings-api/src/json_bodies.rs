@@ -892,8 +892,8 @@ pub struct LoopbackNotice {
     /// The IP addresses at which other machines may be able to reach this machine, starting with the most
     /// promising address.
     pub addresses: Vec<IpAddr>,
-    /// The command-line flags that make the node gossip on the first entry of `addresses`, quoted for a
-    /// shell. Absent if no address is known.
+    /// The command-line flags that let other machines join, quoted for a shell. They name the first entry of
+    /// `addresses`, or all interfaces if the node advertises a usable address. Absent if no address is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flags: Option<String>,
     /// A sentence for the operator that states the cause and the fix.

@@ -82,14 +82,19 @@ impl GossipAddressSettings {
             || matches!(self.advertise, Some(AdvertiseAddress::Literal(address)) if is_loopback(address));
         let machine_addresses = find_addresses();
         let port = self.listen.map_or(0, |listen| listen.port());
-        let suggested_address =
-            machine_addresses.iter().flatten().next().map(|ip| SocketAddr::new(*ip, port));
+        // The advertised address may be forwarded to any interface, as a container's published port is.
+        let candidate_ips = if self.advertise.is_some() && !is_loopback(gossip_address) {
+            Some(vec![wildcard_ip(gossip_address)])
+        } else {
+            machine_addresses.clone()
+        };
+        let suggested_address = candidate_ips.iter().flatten().next().map(|ip| SocketAddr::new(*ip, port));
         let flags = suggested_address.map(|address| {
             let flags: Vec<_> =
                 setting_keys.iter().map(|key| format!("--{key} {}", address_argument(address))).collect();
             flags.join(" ")
         });
-        let fix = match (flags.as_ref().zip(suggested_address), &machine_addresses) {
+        let fix = match (flags.as_ref().zip(suggested_address), &candidate_ips) {
             (Some((flags, address)), Some(addresses)) => {
                 let condition = if is_explicit { "to let them join, " } else { "" };
                 format!(
@@ -148,6 +153,11 @@ fn describe_other_addresses(addresses: &[IpAddr]) -> String {
         return String::new();
     }
     format!(" (this machine also has {})", format_truncated_list(&other_addresses, MAX_LISTED_ADDRESSES))
+}
+
+/// Returns the IP address that stands for all interfaces in the IP version of `address`.
+fn wildcard_ip(address: SocketAddr) -> IpAddr {
+    if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
 fn is_loopback(address: SocketAddr) -> bool {
@@ -260,7 +270,8 @@ mod tests {
             ("", "", true, "10.0.0.11:8434", None),
             ("10.0.0.11:8434", "", false, "10.0.0.11:8434", None),
             (LOOPBACK, "", false, LOOPBACK, Some((true, "--listen 10.0.0.11"))),
-            ("", "10.0.0.11:0", false, "10.0.0.11:8434", Some((false, "--listen 10.0.0.11"))),
+            ("", "10.0.0.11:0", false, "10.0.0.11:8434", Some((false, "--listen 0.0.0.0"))),
+            ("", "[fd00::7]:0", false, "[fd00::7]:8434", Some((false, "--listen '[::]'"))),
             (LOOPBACK, "10.0.0.11:0", false, "10.0.0.11:8434", None),
             ("0.0.0.0:8434", "127.0.0.1:0", false, LOOPBACK, Some((true, "--advertise 10.0.0.11"))),
             (

@@ -91,6 +91,7 @@ mod file {
 
     use crate::disk::fsync;
     use crate::error::Error;
+    use crate::secret_file;
 
     /// The maximum size of a key file, in bytes.
     const MAX_KEY_FILE_BYTES: u64 = 64 << 10;
@@ -131,7 +132,9 @@ mod file {
         }
         let text = decode_text(&text);
         let keys = Keyring::parse(&text).map_err(|error| key_error(error.to_string()))?;
-        warn_if_readable_by_others(path);
+        if let Some(fix) = secret_file::permission_fix(path) {
+            tracing::warn!(path = %path.display(), "other users can read the key file: {fix}");
+        }
         let modified_at_ms = modified_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let changed_at_ms =
             Keyring::parse_file_timestamp(&text).unwrap_or(u64::try_from(modified_at_ms).unwrap_or(u64::MAX));
@@ -171,19 +174,5 @@ mod file {
         fsync::sync_all(&file)?;
         fs::rename(&temp_path, &path)?;
         fsync::sync_dir(dir)
-    }
-
-    /// Logs a warning if users other than the file's owner have access to the key file.
-    fn warn_if_readable_by_others(path: &Path) {
-        #[cfg(unix)]
-        {
-            use std::os::unix::fs::PermissionsExt as _;
-            let mode = fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
-            if mode & 0o077 != 0 {
-                tracing::warn!(path = %path.display(), "other users can read the key file: restrict it with chmod 600");
-            }
-        }
-        #[cfg(not(unix))]
-        let _ = path;
     }
 }

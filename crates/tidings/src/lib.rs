@@ -107,6 +107,8 @@ mod reader_as_stream;
 mod recent_message_drops;
 mod resource_reservations;
 mod runtime_stalls;
+#[doc(hidden)]
+pub mod secret_file;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;

@@ -3,9 +3,7 @@
 //! Both are read from files at startup and at each reload. The `auth_middleware` module calls
 //! `AccessControl::authorize` for each request.
 
-use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -184,14 +182,11 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     })
 }
 
-/// Logs a warning if a file that holds a secret is accessible to users other than its owner.
+/// Logs a warning if a file that holds a secret is accessible to users who do not need it.
 fn warn_if_readable_by_others(file: &Path) {
-    let Ok(metadata) = fs::metadata(file) else { return };
-    if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
+    if let Some(fix) = tidings::secret_file::permission_fix(file) {
         let file = file.display();
-        tracing::warn!(
-            "{file} contains a secret, but other users of this machine can access it: run `chmod 600 {file}`"
-        );
+        tracing::warn!("{file} contains a secret, but other users of this machine can access it: {fix}");
     }
 }
 

@@ -3,6 +3,7 @@
 //! Run as root with `cargo test -p tidings-agent --test it -- --ignored container`.
 
 use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -77,6 +78,54 @@ fn doctor_warns_about_a_bind_mounted_key_file() {
         assert!(
             report.contains(&format!("  - the agent cannot rewrite the key file keys ({reason}")),
             "{report}"
+        );
+    }
+}
+
+/// Kubernetes mounts a Secret as a file of root, which the agent reads through the pod's `fsGroup`. Mode 600
+/// would lock the agent out, so it must never advise that mode for such a file.
+#[test]
+#[ignore = "needs root"]
+fn advice_on_secret_files_keeps_them_readable() {
+    const AGENT_ID: u32 = 10001;
+    let dir = TempDir::new().expect("a directory");
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).expect("the test owns the directory");
+    // The program is copied because another user may be unable to enter the build directory.
+    let script = format!(
+        "cd '{}' && cp -u \"$0\" tidings && TIDINGS_LOG=warn exec setpriv --reuid {AGENT_ID} --regid {AGENT_ID} \
+         --clear-groups ./tidings \"$@\" 2>log",
+        dir.path().display()
+    );
+    let flags =
+        ["--key-file", "keys", "--api-token-file", "token", "--api-cert", "cert", "--api-key", "cert-key"];
+    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+    fs::write(dir.path().join("cert"), identity.cert.pem()).expect("the file is written");
+    let secrets = [
+        ("keys", run_tidings(&["keyring", "generate"]).stdout),
+        ("token", "a-token-of-some-length".to_owned()),
+        ("cert-key", identity.signing_key.serialize_pem()),
+    ];
+
+    for (owner, mode, expected_advice) in [
+        (0, 0o440, None),
+        (0, 0o644, Some("give the file mode 440")),
+        (AGENT_ID, 0o640, Some("run `chmod 600 ")),
+        (AGENT_ID, 0o600, None),
+    ] {
+        for (name, text) in &secrets {
+            let path = dir.path().join(name);
+            fs::write(&path, text).expect("the file is written");
+            chown(&path, Some(owner), Some(AGENT_ID)).expect("root may change the owner");
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("root may change the mode");
+        }
+        let _agent = Agent::start_via_shell(&script, "a", &flags);
+
+        let log = fs::read_to_string(dir.path().join("log")).expect("there is a log");
+        let warnings: Vec<_> = log.lines().filter(|line| line.contains("other users")).collect();
+        assert_eq!(warnings.len(), expected_advice.map_or(0, |_| secrets.len()), "{mode:o}: {log}");
+        assert!(
+            expected_advice.is_none_or(|advice| warnings.iter().all(|line| line.contains(advice))),
+            "{log}"
         );
     }
 }

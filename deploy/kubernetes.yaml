@@ -1,7 +1,8 @@
-# A three-node Tidings cluster in which each node has a stable name and its own volume.
+# A three-node Tidings cluster in which each node has a stable name and its own volume. See docs/containers.md.
 # Build deploy/Dockerfile, push the image to a registry that your cluster can pull from, set `image` below, and run:
 #   kubectl apply -f deploy/kubernetes.yaml
 apiVersion: v1
+# Agents use this Service as their seed. It is not for the API, because each request would reach a different agent.
 kind: Service
 metadata:
   name: tidings
@@ -45,6 +46,14 @@ spec:
       terminationGracePeriodSeconds: 20
       # Stop Kubernetes from injecting variables such as TIDINGS_PORT, which look like agent settings but are not.
       enableServiceLinks: false
+      automountServiceAccountToken: false
+      # Prefer different machines, so that the two copies of a confirmed write do not share one.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: tidings}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -53,8 +62,12 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: tidings
-          image: tidings:latest
+          image: tidings:0.1.5
           env:
+            # Pod addresses move between namespaces, and installations with the same cluster name would then merge.
+            # Shared keys are stored under this name, so an existing installation must keep the name that it has.
+            - name: TIDINGS_CLUSTER
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: TIDINGS_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP
@@ -78,10 +91,6 @@ spec:
             initialDelaySeconds: 30
             periodSeconds: 20
             timeoutSeconds: 10
-          lifecycle:
-            preStop:
-              # Keep the agent running briefly, because other containers in the pod may query it while they shut down.
-              exec: {command: [sleep, "2"]}
           resources:
             requests: {cpu: 20m, memory: 32Mi}
             limits: {memory: 256Mi}

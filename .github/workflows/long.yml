@@ -36,3 +36,19 @@ jobs:
           micromamba-version: 2.9.0-0
           init-shell: none
       - run: bash .ci/run long ${{ matrix.part }}
+
+  # This job runs directly on the runner, which has Docker, kind and kubectl.
+  containers:
+    runs-on: ubuntu-24.04
+    env:
+      TEST_IMAGE: tidings:check
+      TEST_DOCKER_HOST: unix:///var/run/docker.sock
+      TEST_KUBECONFIG: /tmp/kind.kubeconfig
+      TEST_REWIND_ADDRESSES: docker exec kind-control-plane find /run/cni-ipam-state -name 'last_reserved_ip.*' -delete
+    steps:
+      - uses: actions/checkout@v6
+      - run: docker build --file deploy/Dockerfile --tag "$TEST_IMAGE" .
+      - run: bash .ci/containers compose
+      - run: kind create cluster --kubeconfig "$TEST_KUBECONFIG" --wait 5m
+      - run: kind load docker-image "$TEST_IMAGE"
+      - run: bash .ci/containers kubernetes

@@ -344,9 +344,9 @@ fn page_and_special_case_lists_are_up_to_date() {
     for page in doc_example_parser::all_doc_page_paths() {
         let mut page_examples = doc_example_parser::parse_examples(&doc_example_parser::read_page(&page));
         page_examples.retain(|example| !doc_example_parser::is_rust(&example.language));
-        // The Python package's tests run the examples of its page.
-        let is_tested =
-            TESTED_PAGES.contains(&&*page) || [crate::recipes::PAGE, "docs/python.md"].contains(&&*page);
+        // The Python package's tests and `.ci/containers` run the examples of their pages.
+        let is_tested = TESTED_PAGES.contains(&&*page)
+            || [crate::recipes::PAGE, "docs/python.md", "docs/containers.md"].contains(&&*page);
         assert_eq!(is_tested, !page_examples.is_empty(), "{page}");
         examples.extend(page_examples);
     }

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::doc_example_parser::read_page;
 use crate::harness::process::isolated_command;
 use crate::harness::{Agent, run_tidings};
 
@@ -127,5 +128,12 @@ fn advice_on_secret_files_keeps_them_readable() {
             expected_advice.is_none_or(|advice| warnings.iter().all(|line| line.contains(advice))),
             "{log}"
         );
+    }
+}
+
+#[test]
+fn manifests_and_manual_name_the_image_of_this_version() {
+    for path in ["deploy/kubernetes.yaml", "deploy/kubernetes-sidecar.yaml", "docs/containers.md"] {
+        assert!(read_page(path).contains(concat!(" tidings:", env!("CARGO_PKG_VERSION"))), "{path}");
     }
 }

@@ -57,8 +57,9 @@ pub struct ContactHistory {
     last_silence: Option<EndedSilence>,
     /// When each unreachable peer was marked as such.
     convicted_at: BTreeMap<NodeId, Moment>,
-    /// The peers whose gossip ports were found closed since they were last heard from.
-    crashed_peers: BTreeSet<NodeId>,
+    /// The peers whose silence is not the local node's fault. Since they were last heard from, their gossip ports
+    /// were found closed, or they were marked as unreachable after contact with the others had resumed.
+    failed_peers: BTreeSet<NodeId>,
 }
 
 /// The arrival of a message from any peer.
@@ -67,6 +68,8 @@ struct Contact {
     at: Moment,
     live_peer_count: usize,
     is_while_joining: bool,
+    /// The gossip interval.
+    interval: Duration,
 }
 
 impl Contact {
@@ -81,6 +84,7 @@ impl Contact {
 #[derive(Debug, Clone, Copy)]
 struct EndedSilence {
     began_after: Contact,
+    ended_at: Moment,
     recovery_ends_at: Moment,
 }
 
@@ -104,7 +108,7 @@ impl ContactHistory {
         now: Moment,
         interval: Duration,
     ) {
-        self.record_datagram(sender, Contact { at: now, live_peer_count, is_while_joining: false }, interval);
+        self.record_datagram(sender, Contact { at: now, live_peer_count, is_while_joining: false, interval });
     }
 
     /// Does the same as [`record_contact`](Self::record_contact) while the local node has not joined its
@@ -120,15 +124,14 @@ impl ContactHistory {
         if live_peer_count > 0 || self.last_contact.is_some() {
             self.record_datagram(
                 sender,
-                Contact { at: now, live_peer_count, is_while_joining: true },
-                interval,
+                Contact { at: now, live_peer_count, is_while_joining: true, interval },
             );
         }
     }
 
-    fn record_datagram(&mut self, sender: NodeId, contact: Contact, interval: Duration) {
-        let now = contact.at;
-        self.crashed_peers.remove(&sender);
+    fn record_datagram(&mut self, sender: NodeId, contact: Contact) {
+        let Contact { at: now, interval, .. } = contact;
+        self.failed_peers.remove(&sender);
         self.has_one_way_traffic = self.last_reply_at.is_none_or(|reply_at| now.since(reply_at) > interval);
         if self.has_one_way_traffic {
             return;
@@ -141,6 +144,7 @@ impl ContactHistory {
             let unfinished = self.silence_in_recovery(previous.at);
             self.last_silence = Some(EndedSilence {
                 began_after: unfinished.map_or(previous, |silence| silence.began_after),
+                ended_at: now,
                 recovery_ends_at: unfinished
                     .map_or(now, |silence| silence.recovery_ends_at)
                     .max(now + recovery),
@@ -151,7 +155,7 @@ impl ContactHistory {
 
     /// Records that the machine of `peer` refuses traffic to the gossip ports, so the process has ended.
     pub fn record_closed_ports(&mut self, peer: NodeId) {
-        self.crashed_peers.insert(peer);
+        self.failed_peers.insert(peer);
     }
 
     /// Records `event` if it changes the state of a member.
@@ -159,13 +163,16 @@ impl ContactHistory {
         match event.kind {
             EventKind::Unreachable { .. } => {
                 self.convicted_at.insert(event.node.id(), now);
+                if self.has_resumed_contact(now) {
+                    self.failed_peers.insert(event.node.id());
+                }
             }
             EventKind::Live | EventKind::Departed | EventKind::Forgotten { .. } => {
                 self.convicted_at.remove(&event.node.id());
-                self.crashed_peers.remove(&event.node.id());
+                self.failed_peers.remove(&event.node.id());
             }
             EventKind::Restarted => {
-                self.crashed_peers.remove(&event.node.id());
+                self.failed_peers.remove(&event.node.id());
             }
             EventKind::Joined
             | EventKind::Set { .. }
@@ -198,7 +205,7 @@ impl ContactHistory {
             if self.convicted_at.get(&id).is_some_and(|convicted_at| *convicted_at < began_after.at) {
                 continue;
             }
-            if self.crashed_peers.contains(&id) {
+            if self.failed_peers.contains(&id) {
                 isolation.silent_peer_count = isolation.silent_peer_count.saturating_sub(1);
             } else if !is_responsive(peer, unresponsive) || unresponsive.outdated.contains(&peer.name) {
                 isolation.lost_peers.insert(peer.name.clone());
@@ -224,6 +231,14 @@ impl ContactHistory {
         } else {
             self.silence_in_recovery(now).map(|silence| silence.began_after)
         }
+    }
+
+    /// Returns whether the local node is recovering from a silence, and has been in contact again for an interval.
+    /// An earlier verdict may rest on nothing but the probes that were lost in that silence.
+    fn has_resumed_contact(&self, now: Moment) -> bool {
+        self.last_contact.zip(self.silence_in_recovery(now)).is_some_and(|(contact, silence)| {
+            !contact.is_silent_at(now, contact.interval) && now.since(silence.ended_at) >= contact.interval
+        })
     }
 
     fn silence_in_recovery(&self, at: Moment) -> Option<EndedSilence> {

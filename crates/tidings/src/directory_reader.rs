@@ -127,6 +127,12 @@ impl MembershipInputs {
         }
     }
 
+    pub(crate) fn read_with_members(view: &DriverStateView<'_>) -> (Vec<Member>, Self) {
+        let members = view.core.members(view.now.moment);
+        let inputs = Self::read(view, members.iter());
+        (members, inputs)
+    }
+
     pub(crate) fn build<'a>(&self, members: impl Iterator<Item = &'a Member> + Clone) -> Membership {
         let encoded = self.encoded_descriptions.iter();
         let descriptions =

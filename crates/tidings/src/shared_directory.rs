@@ -15,6 +15,10 @@ use tokio::time::Instant;
 /// The maximum age of the directory. Events usually invalidate it sooner, but no event reports that a live node
 /// has stopped responding.
 const MAX_DIRECTORY_AGE: Duration = Duration::from_millis(500);
+/// How long a node that has woken from sleep expects its doubts about its peers to end at any moment.
+pub(crate) const WAKE_SETTLING_TIME: Duration = Duration::from_secs(1);
+/// How often waiting readers look again during that time, because no event reports the end of a doubt.
+pub(crate) const WAKE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of changes that are recorded one by one. Beyond that, the next refresh reads all services.
 const MAX_PENDING_CHANGES: usize = 4_096;
 
@@ -35,6 +39,8 @@ struct State {
     refreshed_at: Option<Instant>,
     /// The same time by the wall clock, which also runs while the machine is suspended.
     refreshed_at_wall_time: Option<SystemTime>,
+    /// Whether the node had just woken at that time, and still doubted a peer.
+    is_settling: bool,
     changes: PendingChanges,
     subscribers: BTreeMap<Scope, Subscribers>,
     has_refresh_task: bool,
@@ -127,6 +133,7 @@ impl SharedDirectory {
         // No event reports that the node has joined, so the directory is refreshed every time until then.
         let is_current = state.changes.count == 0
             && state.directory.has_joined()
+            && !state.is_settling
             && state.refreshed_at?.elapsed() < MAX_DIRECTORY_AGE
             && state.refreshed_at_wall_time?.elapsed().is_ok_and(|age| age < MAX_DIRECTORY_AGE);
         is_current.then(|| Arc::clone(&state.directory))
@@ -134,7 +141,9 @@ impl SharedDirectory {
 
     /// Returns the time until the directory is too old, even if no event arrives.
     pub(crate) fn remaining_lifetime(&self) -> Duration {
-        self.lock().refreshed_at.map_or(Duration::ZERO, |at| MAX_DIRECTORY_AGE.saturating_sub(at.elapsed()))
+        let state = self.lock();
+        let max_age = if state.is_settling { WAKE_POLL_INTERVAL } else { MAX_DIRECTORY_AGE };
+        state.refreshed_at.map_or(Duration::ZERO, |at| max_age.saturating_sub(at.elapsed()))
     }
 
     /// Brings the directory up to date with `core`, and wakes the subscribers of the changed services.
@@ -166,6 +175,7 @@ impl SharedDirectory {
         state.directory = Arc::clone(&directory);
         state.refreshed_at = Some(Instant::now());
         state.refreshed_at_wall_time = Some(SystemTime::now());
+        state.is_settling = core.doubts_peer_after_waking(WAKE_SETTLING_TIME, now);
         state.changes = PendingChanges::default();
         let senders = state.senders_to_wake(&previous, affected);
         drop(state);

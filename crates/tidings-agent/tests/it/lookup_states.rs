@@ -163,6 +163,29 @@ fn agent_that_wakes_is_cut_off_from_the_first_request_on() {
 }
 
 #[test]
+fn agent_that_wakes_beside_running_peers_never_shows_them_to_consul_clients_as_failed() {
+    let (agent, peers) = start_cluster(["b", "c"]);
+    let consul = agent.consul_address.unwrap();
+    let request = "GET /v1/health/service/web?passing";
+    let headers = http_request(consul, &format!("{request} HTTP/1.1"), &["Host: localhost"], b"").headers;
+    let index = headers.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
+    agent.signal("STOP");
+    peers[0].poll_json_until("/v1/members/a", |member| member["last_contact_ms"].as_u64() > Some(3_500));
+    let streams = [String::new(), format!("&index={index}&wait=2s")].map(|params| {
+        let mut stream = TcpStream::connect(consul).unwrap();
+        write!(stream, "{request}{params} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+        stream
+    });
+    agent.signal("CONT");
+    assert_eq!(ask(&agent, "dns web.service.consul A"), "a b c");
+    for stream in streams {
+        let response = read_to_string(stream).unwrap();
+        assert_eq!(response.matches("\"Service\":{").count(), 3, "{response}");
+        assert!(response.contains(&format!("x-consul-index: {index}")), "{response}");
+    }
+}
+
+#[test]
 fn stopping_agent_refuses_all_lookups() {
     let (agent, peers) = start_cluster(["b", "c"]);
     // Without a peer to confirm it, the leave takes seconds.

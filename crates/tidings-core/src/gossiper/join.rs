@@ -24,7 +24,7 @@ use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
-use crate::types::time::Time;
+use crate::types::time::{Moment, Time};
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
 fn is_lone_founder(progress: &JoinProgress, address_book: &AddressBook) -> bool {
@@ -69,15 +69,19 @@ impl Gossiper {
         if let Some(status) = self.join_tracker().join_status_for_ack(now) {
             return Some(status);
         }
-        let rules = self.detection_rules(now.moment);
+        self.doubts_peer_after_waking(ISOLATION_TIMEOUT_INTERVALS * self.config.interval, now.moment)
+            .then_some(JoinStatus { informed_ago: Some(Duration::ZERO) })
+    }
+
+    /// Returns whether this node woke from sleep less than `within` ago, and still doubts a peer that counts as live.
+    #[must_use]
+    pub fn doubts_peer_after_waking(&self, within: Duration, now: Moment) -> bool {
+        let rules = self.detection_rules(now);
         let is_doubted = |id: &NodeId| {
             self.cluster.member_state(*id) == Some(MemberState::Live)
                 && (rules.outage(*id).is_some() || self.needs.is_doubted(*id))
         };
-        let has_just_woken =
-            now.moment.since(self.detector.woke_at) < ISOLATION_TIMEOUT_INTERVALS * self.config.interval;
-        (has_just_woken && self.detector.may_have_run_until.keys().any(is_doubted))
-            .then_some(JoinStatus { informed_ago: Some(Duration::ZERO) })
+        now.since(self.detector.woke_at) < within && self.detector.may_have_run_until.keys().any(is_doubted)
     }
 
     /// Returns the handler that tracks this node's progress in joining.

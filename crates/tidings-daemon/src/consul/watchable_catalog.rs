@@ -254,7 +254,8 @@ impl CatalogView {
         let mut read_count = 0;
         let read_at = SystemTime::now();
         let membership = loop {
-            let membership = self.node.membership().await?;
+            // Consul has no doubtful state, so a node that has just woken would show all its peers as failed.
+            let membership = self.node.settled_membership().await?;
             read_count += 1;
             let mut may_be_outdated = false;
             while let Some(notice) = unconstrained(watch.next()).now_or_never().flatten() {

@@ -20,6 +20,7 @@ use crate::maintenance_mask::{MaintenanceMask, unmask};
 use crate::rate_limit::RateLimit;
 use crate::service_drain::DrainReport;
 use crate::services::{Membership, ServiceName, Services};
+use crate::shared_directory::{WAKE_POLL_INTERVAL, WAKE_SETTLING_TIME};
 
 /// # Services
 ///
@@ -301,14 +302,24 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn membership(&self) -> Result<Membership, Error> {
-        let (members, inputs) = self
-            .inspect_state(|view| {
-                let members = view.core.members(view.now.moment);
-                let inputs = MembershipInputs::read(view, members.iter());
-                (members, inputs)
-            })
-            .await?;
+        let (members, inputs) = self.inspect_state(MembershipInputs::read_with_members).await?;
         Ok(inputs.build(members.iter()))
+    }
+
+    /// Returns the [membership](Self::membership), but first gives the peers of a node that has just woken up to a
+    /// second to answer. It is public only for the agent.
+    #[doc(hidden)]
+    pub async fn settled_membership(&self) -> Result<Membership, Error> {
+        loop {
+            let read = self.inspect_state(|view| {
+                let is_settling = view.core.doubts_peer_after_waking(WAKE_SETTLING_TIME, view.now.moment);
+                (!is_settling).then(|| MembershipInputs::read_with_members(view))
+            });
+            if let Some((members, inputs)) = read.await? {
+                return Ok(inputs.build(members.iter()));
+            }
+            self.runtime().sleep(WAKE_POLL_INTERVAL).await?;
+        }
     }
 
     /// Returns a rendezvous hashing ring of the currently live nodes, which assigns any key to one or more of

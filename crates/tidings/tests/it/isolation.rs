@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tidings::Node;
 use tidings::services::{Instance, Label, LookupState, Registration, Services};
 use tidings::testing::{Network, NetworkFaults};
+use tidings::{Member, MemberState, Node};
 use tokio::time::sleep;
 
 const STEP: Duration = Duration::from_millis(100);
@@ -217,4 +217,31 @@ async fn live_service_doubts_other_nodes_before_its_task_has_run_after_a_sleep()
     assert_eq!((web.instances().len(), count_live(&web.instances())), (3, 1));
     assert_eq!(count_live(&web.changed().await.unwrap()), 1);
     web.wait_for(|instances| count_live(instances) == 3).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn directory_trusts_the_peers_of_a_node_that_wakes_as_soon_as_they_answer() {
+    let mut cluster = Cluster::start(5, 0).await;
+    let pause = cluster.nodes[0].pause().await.unwrap();
+    sleep(Duration::from_secs(6)).await;
+    drop(pause);
+    assert_eq!(cluster.services.directory().await.unwrap().membership().state(), LookupState::CutOff);
+    assert_eq!(cluster.nodes[0].settled_membership().await.unwrap().state(), LookupState::Normal);
+    assert_eq!(cluster.services.directory().await.unwrap().membership().state(), LookupState::Normal);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_wakes_drops_a_lost_machine_from_its_rings_with_the_verdict() {
+    for seed in 0..8 {
+        let mut cluster = Cluster::start(5, seed).await;
+        let pause = cluster.nodes[0].pause().await.unwrap();
+        cluster.cut_off(4);
+        sleep(Duration::from_secs(6)).await;
+        drop(pause);
+        let is_unreachable = |member: &Member| member.standing == MemberState::Unreachable;
+        while !cluster.nodes[0].members().await.unwrap().iter().any(is_unreachable) {
+            sleep(STEP).await;
+        }
+        assert_eq!(cluster.observe(15).await, [observation(LookupState::Normal, 4)], "seed {seed}");
+    }
 }

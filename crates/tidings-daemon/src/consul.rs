@@ -8,7 +8,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use tidings::shared::SavedMap;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
 use tidings_consul::{DefinitionDirectory, RequestError};
@@ -20,10 +22,12 @@ use crate::http::app_state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 pub(crate) use dns_catalog::DnsCatalog;
+use new_cluster::NewClusterCheck;
 use watchable_catalog::CatalogView;
 
 mod definition_sync;
 mod dns_catalog;
+mod new_cluster;
 mod request_handlers;
 mod watchable_catalog;
 mod write_handlers;
@@ -39,6 +43,7 @@ struct BoundConsulListener {
     datacenter: String,
     has_data_dir: bool,
     serves_kv: bool,
+    gossip_interval: Duration,
 }
 
 /// The state shared by all Consul API request handlers.
@@ -50,6 +55,8 @@ pub(crate) struct ConsulApi {
     catalog_view: CatalogView,
     /// Whether the shared keys are served under `kv/`.
     serves_kv: bool,
+    /// `None` if the agent does not serve `kv/`, or if its disk is no evidence of a new cluster.
+    new_cluster_check: Option<NewClusterCheck>,
     reload_sender: mpsc::Sender<ReloadRequest>,
     /// The warnings that are in the log already.
     logged_warnings: Mutex<BTreeSet<String>>,
@@ -109,6 +116,7 @@ impl ConsulListener {
             datacenter,
             has_data_dir,
             serves_kv: config.serves_consul_kv,
+            gossip_interval: config.gossip_interval,
         })))
     }
 
@@ -128,8 +136,15 @@ impl ConsulListener {
         definitions: &DefinitionDirectory,
         reload_sender: mpsc::Sender<ReloadRequest>,
     ) -> Option<Arc<ConsulApi>> {
-        let BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir, serves_kv } =
-            self.0?;
+        let BoundConsulListener {
+            listeners,
+            connections,
+            api_address,
+            datacenter,
+            has_data_dir,
+            serves_kv,
+            gossip_interval,
+        } = self.0?;
         if !has_data_dir {
             tracing::warn!(
                 "this agent has no data directory, so services registered through the Consul API \
@@ -145,12 +160,16 @@ impl ConsulListener {
             );
         }
         let (node, registry, catalog) = state.node_registry_and_catalog();
+        let never_saved_keys =
+            matches!(node.shared().and_then(|shared| shared.saved_map()), Ok(SavedMap::Absent));
         let consul = Arc::new(ConsulApi {
             registry: Arc::clone(registry),
             catalog: Arc::clone(catalog),
             catalog_view: CatalogView::new(node.clone(), &datacenter),
             datacenter,
             serves_kv,
+            new_cluster_check: (serves_kv && never_saved_keys)
+                .then(|| NewClusterCheck::spawn(node, gossip_interval)),
             app_state: Arc::clone(state),
             reload_sender,
             logged_warnings: Mutex::default(),

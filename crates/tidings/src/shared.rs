@@ -350,6 +350,11 @@ impl SharedKeys {
         self.node.inspect_state(move |view| scope.read(view.core)).await
     }
 
+    /// Returns the index that [`peek`](Self::peek) would return, without copying any key.
+    pub async fn peek_index(&self, scope: SharedScope) -> Result<u64, Error> {
+        self.node.inspect_state(move |view| scope.index(view.core)).await
+    }
+
     /// Like [`changed`](Self::changed).
     pub async fn scope_changed(&self, scope: SharedScope, index: u64) -> Result<(), Error> {
         self.wait_in(&scope.clone(), move |core| (scope.index(core) != index).then_some(())).await

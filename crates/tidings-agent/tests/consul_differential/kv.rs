@@ -35,6 +35,7 @@ struct Outcome {
     write: Response,
     after: Response,
     has_woken: bool,
+    has_store_changed: bool,
 }
 
 impl Step {
@@ -50,13 +51,15 @@ impl Step {
 
     /// With two nodes, both have a write once it is confirmed.
     fn run(&self, cluster: &Cluster) -> Outcome {
+        let (store, _) = read(cluster, self.reader, "?recurse");
         let (before, index) = read(cluster, self.reader, &self.read_path);
         let (write, _) = cluster.send_kv(self.writer, self.method, &self.write_path, self.value);
         let path = format!("{}&index={}&wait={}ms", self.read_path, index.unwrap_or(0), WAIT.as_millis());
         let started_at = Instant::now();
         let (after, next_index) = read(cluster, self.reader, &path);
         let has_woken = next_index != index || index.is_some() && started_at.elapsed() < WAIT;
-        Outcome { before, write, after, has_woken }
+        let has_store_changed = read(cluster, self.reader, "?recurse").0 != store;
+        Outcome { before, write, after, has_woken, has_store_changed }
     }
 }
 
@@ -97,7 +100,10 @@ fn kv_store_responds_as_consul_does() {
                 "seed {seed}: {step:?}"
             );
             // Consul wakes some queries whose answer is the same, and can miss the deletion of a parent folder.
-            if consul.before == consul.after {
+            // It also spares a folder with recently deleted keys, whereas Tidings treats all empty answers alike.
+            if consul.before.status == 404 {
+                assert_eq!(tidings.has_woken, consul.has_store_changed, "seed {seed}: {step:?}");
+            } else if consul.before == consul.after {
                 assert!(consul.has_woken || !tidings.has_woken, "seed {seed} woke needlessly: {step:?}");
             } else {
                 assert!(tidings.has_woken, "seed {seed} did not wake: {step:?}");

@@ -12,6 +12,8 @@ pub enum AgentCommand {
     SetMaintenance(Option<String>),
     /// Reloads the agent's configuration.
     Reload,
+    /// Removes the node with this name from the cluster.
+    ForceLeave(String),
 }
 
 impl AgentCommand {
@@ -28,17 +30,26 @@ impl AgentCommand {
         if method == "PUT" && path == ["agent", "check", "deregister", "_node_maintenance"] {
             return Ok(Some(Self::SetMaintenance(None)));
         }
-        let is_reload = path == ["agent", "reload"];
-        if !is_reload && path != ["agent", "maintenance"] {
+        let path: Vec<_> = path.iter().map(String::as_str).collect();
+        if !matches!(path[..], ["agent", "reload" | "maintenance"] | ["agent", "force-leave", ..]) {
             return Ok(None);
         }
         if method != "PUT" {
             return Err(RequestError::new(405, format!("method {method} not allowed: use PUT")));
         }
-        if is_reload {
+        if path[1] == "reload" {
             return Ok(Some(Self::Reload));
         }
         let query = QueryParams(query);
+        if path[1] == "force-leave" {
+            // Unlike other writes, this one is meant for another pool of nodes if it has `wan`.
+            query.reject_unsupported(false)?;
+            let node = path[2..].join("/");
+            if node.is_empty() {
+                return Err(RequestError::bad_request("Missing node name"));
+            }
+            return Ok(Some(Self::ForceLeave(node)));
+        }
         let reason = query.first_value("reason").unwrap_or_default();
         Ok(Some(Self::SetMaintenance(query.parse_enable()?.then(|| reason.to_owned()))))
     }

@@ -76,16 +76,20 @@ pub(super) async fn remove_member(
     MemberPath(name): MemberPath,
 ) -> Result<Json<RemovedNodeBody>, Problem> {
     let name = if name == SELF_ALIAS { state.node.name().to_string() } else { name };
-    let removed = match state.node.remove(&name).await {
-        Err(tidings::Error::Remove(RemoveError::Unknown { .. }) | tidings::Error::Name(_)) => {
-            return Err(unknown_node_problem(&name, &state.node.members().await?));
-        }
-        removed => removed?,
-    };
-    Ok(Json(RemovedNodeBody::new(name, &removed)))
+    Ok(Json(state.remove_node(&name).await?))
 }
 
 impl AppState {
+    /// Makes all nodes forget the node `name`, unless it is live.
+    pub(crate) async fn remove_node(&self, name: &str) -> Result<RemovedNodeBody, Problem> {
+        match self.node.remove(name).await {
+            Err(tidings::Error::Remove(RemoveError::Unknown { .. }) | tidings::Error::Name(_)) => {
+                Err(unknown_node_problem(name, &self.node.members().await?))
+            }
+            removed => Ok(RemovedNodeBody::new(name.to_owned(), &removed?)),
+        }
+    }
+
     /// Builds the JSON response body for each node in the member list. Each body combines the node's member
     /// state, its gossiped description, its last contact and its history in the timeline.
     async fn build_member_bodies(&self) -> Result<Vec<MemberBody>, tidings::Error> {

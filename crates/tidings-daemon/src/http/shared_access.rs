@@ -44,7 +44,7 @@ impl AppState {
             return Ok(());
         }
         let shared = self.node.shared()?;
-        let index = shared.peek(scope.clone()).await?.index;
+        let index = shared.peek_index(scope.clone()).await?;
         if known_index < index && shared.is_own_index(known_index).await? {
             return Ok(());
         }
@@ -135,7 +135,7 @@ impl AppState {
     }
 
     /// Waits for `event` as a blocking query, and returns whether it came within `wait`.
-    pub(super) async fn block_on_shared(
+    pub(crate) async fn block_on_shared(
         &self,
         wait: Duration,
         event: impl Future<Output = Result<(), Error>>,

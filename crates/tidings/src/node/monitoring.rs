@@ -131,6 +131,12 @@ impl Node {
         self.inspect_state(|view| view.seed_contacts()).await
     }
 
+    /// Returns the seeds that have never answered and are no known members. It is public only for the agent.
+    #[doc(hidden)]
+    pub async fn unheard_seeds(&self) -> Result<Vec<String>, Error> {
+        self.inspect_state(|view| view.unheard_seeds()).await
+    }
+
     /// Returns the gossip exchanges that this node initiated recently, oldest first.
     ///
     /// Exchanges are recorded only on demand: from the first call until ten seconds after the last one. The

@@ -85,6 +85,31 @@ impl DriverStateView<'_> {
             && is_local_ip(address.ip()) != Some(false)
     }
 
+    /// Returns the seeds behind which a cluster may exist that this node has not met.
+    ///
+    /// A name can stand for several nodes, so each of its addresses must have answered or belong to a member. One IP
+    /// version is enough, because a machine with both has two addresses but one node.
+    pub(crate) fn unheard_seeds(&self) -> Vec<String> {
+        let Some(seeds) = &self.stats.seeds else { return Vec::new() };
+        let member_addresses: BTreeSet<_> =
+            self.core.members(self.now.moment).into_iter().map(|member| member.address).collect();
+        let is_heard = |address: &SocketAddr| {
+            member_addresses.contains(address)
+                || self.core.has_seed_answered(*address)
+                || self.core.is_self_seed(*address)
+        };
+        let are_all_heard = |addresses: &[SocketAddr], is_ipv4: bool| {
+            let mut of_version = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();
+            of_version.peek().is_some() && of_version.all(is_heard)
+        };
+        let seeds = seeds.borrow();
+        let unheard = seeds
+            .seeds
+            .iter()
+            .filter(|(_, addresses)| !are_all_heard(addresses, true) && !are_all_heard(addresses, false));
+        unheard.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns a warning if all other nodes are unreachable. Otherwise, returns any warning about seeds that
     /// do not answer.
     pub(crate) fn isolation_warning(&self) -> Option<String> {

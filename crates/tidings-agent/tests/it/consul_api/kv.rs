@@ -17,7 +17,7 @@ use crate::harness::{Agent, http_request, reserve_address, wait_for_log};
 use crate::shared_keys::import::{export, import};
 use crate::third_party_tools::{start_server, write_temp_file};
 
-const KV_FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--consul-kv", "on"];
+pub(super) const KV_FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--consul-kv", "on"];
 
 #[test]
 fn keys_are_unknown_until_the_first_write_and_then_read_as_in_consul() {
@@ -46,7 +46,7 @@ fn keys_are_unknown_until_the_first_write_and_then_read_as_in_consul() {
     assert_eq!(status("DELETE", "kv/unknown?recurse"), 500);
 }
 
-fn kv_status(agent: &Agent, method: &str, path: &str) -> u16 {
+pub(super) fn kv_status(agent: &Agent, method: &str, path: &str) -> u16 {
     consul_request(agent, method, &format!("kv/{path}"), &json!(1)).status
 }
 
@@ -112,6 +112,30 @@ fn query_blocks_unless_its_answer_has_changed() {
     }
     // A client with another agent's index may lack a change, so it is not kept waiting.
     assert_eq!(kv_status(agent, "GET", &format!("first?index={}&wait=10m", indexes[2])), 200);
+}
+
+/// Spring keeps the first index of an empty folder for good, and notices no change while it waits on that folder.
+#[test]
+fn query_of_an_empty_folder_ends_with_any_change_and_blocks_otherwise() {
+    let agent = Agent::start("a", &KV_FLAGS);
+    for (method, key) in [("PUT", "shop/old"), ("PUT", "deleted/a"), ("DELETE", "deleted/a")] {
+        assert_eq!(kv_status(&agent, method, key), 200);
+    }
+    let folder_index = kv_header(&agent, "shop/?recurse", "x-consul-index");
+    for (number, empty) in ["unwritten/?recurse", "deleted/?keys", "unwritten?raw"].into_iter().enumerate() {
+        let index = kv_header(&agent, empty, "x-consul-index");
+        let query = |wait| kv_header(&agent, &format!("{empty}&index={index}&wait={wait}"), "x-consul-index");
+        assert_eq!(kv_status(&agent, "PUT", "shop/old"), 200);
+        let started_at = Instant::now();
+        assert_eq!(query("200ms"), index, "the same value is no change");
+        assert!(started_at.elapsed() >= Duration::from_millis(200), "{empty}");
+        thread::scope(|scope| {
+            scope.spawn(|| assert_ne!(query("30s"), index, "{empty}"));
+            assert_eq!(kv_status(&agent, "PUT", &format!("other/{number}")), 200);
+        });
+        assert_ne!(query("30s"), index, "{empty}");
+    }
+    assert_eq!(kv_header(&agent, "shop/?recurse", "x-consul-index"), folder_index);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::lookups::sorted_ids;
 use super::{CONSUL_FLAGS, consul_get};
 use crate::harness::Agent;
 use crate::harness::process::Process;
+use crate::harness::wait::wait_until;
 
 pub(super) fn consul_command(agent: &Agent, args: &[&str]) -> Command {
     let address = agent.consul_address.expect("it serves Consul's API");
@@ -71,4 +72,9 @@ fn members_catalog_services_watch_and_maint_work() {
     run_consul(&agent, &["services", "deregister", "-id=w1"]);
     wait_for_instances(&["w2"]);
     assert_eq!(consul_get(&peer, "catalog/services"), json!({"web": []}));
+
+    agent.signal("KILL");
+    peer.wait_for_live_members(1);
+    run_consul(&peer, &["force-leave", "-prune", "a"]);
+    wait_until("the node is gone", || column(&run_consul(&peer, &["members"]), 0) == ["b"]);
 }

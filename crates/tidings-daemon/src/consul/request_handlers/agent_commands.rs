@@ -1,4 +1,4 @@
-//! Runs the Consul requests that act on the whole agent: node maintenance and reloading.
+//! Runs the Consul requests that act on the whole agent: node maintenance, reloading and removing a node.
 
 use tidings::services::NODE_MAINTENANCE_KEY;
 use tidings_consul::{AgentCommand, RequestError};
@@ -10,12 +10,12 @@ impl ConsulApi {
     pub(super) async fn run_agent_command(&self, command: AgentCommand) -> Result<(), RequestError> {
         match command {
             AgentCommand::SetMaintenance(reason) => {
-                self.set_node_maintenance(reason.as_deref()).await.map_err(|error| {
-                    let (status, message) = Problem::from(error).into_status_and_message();
-                    RequestError::new(status, message)
-                })
+                self.set_node_maintenance(reason.as_deref()).await.map_err(to_request_error)
             }
             AgentCommand::Reload => self.reload_config().await,
+            AgentCommand::ForceLeave(name) => {
+                self.app_state.remove_node(&name).await.map(drop).map_err(to_request_error)
+            }
             _ => Err(RequestError::permission_denied("Tidings does not support this command")),
         }
     }
@@ -28,4 +28,9 @@ impl ConsulApi {
         self.catalog_view.wait_for_own_key(NODE_MAINTENANCE_KEY).await;
         Ok(())
     }
+}
+
+fn to_request_error(problem: impl Into<Problem>) -> RequestError {
+    let (status, message) = problem.into().into_status_and_message();
+    RequestError::new(status, message)
 }

@@ -2,14 +2,21 @@
 
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use tidings::shared::{SavedMap, SharedScope};
+use futures_util::FutureExt as _;
+use tidings::shared::SharedScope;
 use tidings_consul::{KvRequest, ReadRequest};
+use tokio::time::Instant;
 
 use super::{json_response, kv_path};
 use crate::consul::ConsulApi;
+use crate::consul::new_cluster::NewClusterCheck;
 use crate::http::consul_server::plain_text_error_response;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::shared_access::{Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING};
+
+/// The scope whose index an empty answer has, and whose changes wake a query that got one. Spring waits on its folders
+/// in turn, most of which are empty, and relies on any write ending those waits, as it does in Consul.
+const WHOLE_STORE: SharedScope = SharedScope::Prefix(String::new());
 
 impl ConsulApi {
     pub(super) async fn handle_kv_request(
@@ -64,11 +71,14 @@ impl ConsulApi {
     }
 
     /// Reads `scope`. Clients take 404 for an empty configuration, so a store that was never written is an error
-    /// unless the data directory shows that this node never had keys.
+    /// unless the cluster is known to be new.
     async fn read_unless_lost(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
-        let read = self.app_state.read_shared(scope).await?;
+        let read = match &self.new_cluster_check {
+            Some(check) => self.read_once_checked(scope, check).await?,
+            None => self.read_kv_scope(scope).await?,
+        };
         if read.listing.is_never_written {
-            if self.app_state.node.shared()?.saved_map()? != SavedMap::Absent {
+            if self.new_cluster_check.is_none() {
                 let detail = "this node knows of no shared key, and has no data directory or one with an unusable \
                               map, so it cannot tell a new cluster from a lost store";
                 let fix = "start a node that has the keys, or import a backup; only if the cluster is new, \
@@ -79,6 +89,53 @@ impl ConsulApi {
                 "Consul clients are told that the KV store is empty, because no known node has ever had a shared \
                  key: that is normal in a new cluster, but if every disk was lost, import a backup",
             );
+        }
+        Ok(read)
+    }
+
+    /// Reads `scope`, and returns a store that was never written only once `check` has found the cluster new.
+    async fn read_once_checked(
+        &self,
+        scope: &SharedScope,
+        check: &NewClusterCheck,
+    ) -> Result<SharedRead, Problem> {
+        let deadline = check.deadline();
+        let mut has_waited = false;
+        loop {
+            let is_new = check.is_new();
+            let read = self.read_kv_scope(scope).await;
+            match &read {
+                Ok(SharedRead { listing, .. }) if is_new || !listing.is_never_written => return read,
+                Ok(_) if !has_waited => {}
+                Ok(_) => {
+                    check.refuse_if_seeds_are_unheard().await?;
+                    let detail = "this node knows of no shared key, but has only just met its cluster";
+                    return Err(Problem::new(
+                        ProblemKind::SharedKeysUnknown,
+                        detail,
+                        "try again in a few seconds",
+                    ));
+                }
+                Err(_) => {
+                    if !self.catalog.state_gaps().await?.has_joined {
+                        check.refuse_if_seeds_are_unheard().await?;
+                    }
+                    return read;
+                }
+            }
+            let wait = deadline.saturating_duration_since(Instant::now());
+            self.app_state.block_on_shared(wait, check.ended().map(Ok)).await?;
+            has_waited = true;
+        }
+    }
+
+    /// Reads `scope`, and gives an empty answer the index of the [`WHOLE_STORE`].
+    async fn read_kv_scope(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
+        // This index is read first, because a later one could cover a key that the answer lacks.
+        let store_index = self.app_state.node.shared()?.peek_index(WHOLE_STORE).await?;
+        let mut read = self.app_state.read_shared(scope).await?;
+        if read.listing.records.is_empty() {
+            read.listing.index = read.listing.index.max(store_index);
         }
         Ok(read)
     }
@@ -96,8 +153,9 @@ impl ConsulApi {
             let has_current_stamp = !request.is_recursive
                 && read.listing.records.iter().any(|record| record.stamp() == request.index);
             let known_index = if has_current_stamp { read.listing.index } else { request.index };
+            let watched_scope = if read.listing.records.is_empty() { WHOLE_STORE } else { scope.clone() };
             drop(read);
-            self.app_state.wait_for_shared_change(&scope, known_index, request.wait).await?;
+            self.app_state.wait_for_shared_change(&watched_scope, known_index, request.wait).await?;
             read = self.read_unless_lost(&scope).await?;
         }
         let SharedRead { listing, warning } = read;

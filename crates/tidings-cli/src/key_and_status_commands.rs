@@ -392,7 +392,7 @@ fn describe_disk(disk: &str) -> String {
         "none" => "none (no data directory, so nothing survives a restart)",
         "well" => "healthy",
         "recovered" => "recovered (a damaged file was found at startup; see the agent's log)",
-        "damaged" => "damaged (a file was moved aside at startup, and its contents are lost)",
+        "damaged" => "damaged (a file was missing or damaged at startup, and its contents are lost)",
         "failing" => "failing (writes cannot be saved)",
         other => other,
     })

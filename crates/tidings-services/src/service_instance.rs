@@ -329,7 +329,10 @@ pub(crate) fn parse_instance(
     if owner.is_displaced && ip == owner.ip {
         instance.is_doubtful = false;
         instance.is_node_address_reused = true;
-        instance.reason = Some("another node has taken over its node's address".to_owned());
+        // Clients tell a retired instance from a lost one by its reason.
+        if !owner.has_left {
+            instance.reason = Some("another node has taken over its node's address".to_owned());
+        }
     }
     Some(instance)
 }

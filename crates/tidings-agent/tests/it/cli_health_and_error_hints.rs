@@ -25,7 +25,8 @@ fn status_reports_degraded_services_without_failing_the_check() {
 #[test]
 fn instances_of_departed_nodes_do_not_degrade_a_service() {
     let staying = Agent::start("api-1", &[]);
-    let leaving = Agent::start_with_seed("api-2", &staying, &[]);
+    let address = reserve_address().to_string();
+    let mut leaving = Agent::start_with_seed("api-2", &staying, &["--listen", &address]);
     for agent in [&staying, &leaving] {
         agent.run_cli_ok(&["service", "register", "web", "--address", ":80"]);
     }
@@ -36,6 +37,13 @@ fn instances_of_departed_nodes_do_not_degrade_a_service() {
     assert!(status.contains("1 service in the cluster, all instances live\n"), "{status}");
     let table = staying.run_cli_ok(&["services"]);
     assert!(table.ends_with("\n1 instance, 1 live, not counting 1 departed\n"), "{table}");
+
+    // The next pod of a rollout may get the same address.
+    leaving.wait_for_exit();
+    let _successor = Agent::start_with_seed("api-3", &staying, &["--listen", &address]);
+    staying.wait_for_live_members(2);
+    let status = staying.run_cli_ok(&["status"]);
+    assert!(status.contains("1 service in the cluster, all instances live\n"), "{status}");
 
     staying.run_cli_ok(&["service", "deregister", "web"]);
     let status = staying.run_cli_ok(&["status", "--check"]);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
@@ -13,6 +14,7 @@ use tidings::shared::default_cluster_warning;
 use tidings::{Member, MemberState};
 use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 use tidings_api::shared_keys::SharedStatusBody;
+use tokio::time::timeout;
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::parse_query;
@@ -21,6 +23,9 @@ use crate::http::node_maintenance_handlers::maintenance_body;
 use crate::http::not_found_errors::still_joining_problem;
 use crate::http::one_way_link_detection;
 use crate::http::problem_details::Problem;
+
+/// How long the response to a leave waits for the last save of the services, because the disk may hang.
+const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
     let mut warnings = state.access_control().warnings(&state.api_address);
@@ -126,6 +131,8 @@ pub(super) async fn leave_cluster(
     State(state): State<Arc<AppState>>,
 ) -> Result<Json<LeaveResponseBody>, Problem> {
     state.leave().await?;
+    // The caller may copy or empty the data directory as soon as it has the response.
+    let _ = timeout(FINAL_SAVE_TIMEOUT, state.registry.stop()).await;
     Ok(Json(LeaveResponseBody {
         name: state.node.name().to_string(),
         state: json_bodies::MemberStateBody::Departed,

@@ -29,6 +29,8 @@ pub(super) struct InstanceStore {
     /// The open journal. `None` before the first snapshot is written and after a failed write, so that the
     /// next save writes a snapshot.
     journal: Option<InstanceJournal>,
+    /// Whether nothing has changed since the final save. Files that are deleted after it stay deleted.
+    is_closed: bool,
 }
 
 #[derive(Debug)]
@@ -50,12 +52,16 @@ const MIN_JOURNAL_CAPACITY_BYTES: usize = 64 << 10;
 
 impl InstanceStore {
     pub(super) fn new(files: SavedServiceFiles, has_damaged_files: bool) -> Self {
-        Self { files, has_damaged_files, instances: BTreeMap::new(), journal: None }
+        Self { files, has_damaged_files, instances: BTreeMap::new(), journal: None, is_closed: false }
     }
 
     /// Saves `changes`, along with earlier changes whose save failed. Once this returns `Ok`, they survive a
     /// crash of the machine.
     pub(super) fn save(&mut self, changes: InstanceChanges) -> io::Result<()> {
+        if self.is_closed && changes.is_empty() {
+            return Ok(());
+        }
+        self.is_closed = false;
         if self.journal.is_some() && self.files.is_any_missing() {
             tracing::warn!(
                 "the saved services were deleted from the data directory, so the agent writes them again"
@@ -85,6 +91,7 @@ impl InstanceStore {
             self.journal = None;
             self.journal = Some(self.rewrite_snapshot()?);
         }
+        self.is_closed = true;
         Ok(())
     }
 

@@ -46,6 +46,19 @@ fn leave(mut agent: Agent) {
 }
 
 #[test]
+fn a_directory_that_is_emptied_as_soon_as_the_node_has_left_is_new() {
+    let dir = TempDir::new().unwrap();
+    let mut agent = start(&dir);
+    write(&agent, "web");
+    assert_eq!(agent.request("POST", "/v1/leave", b"").status, 200);
+    delete(dir.path(), &[""]);
+    assert!(agent.wait_for_exit().success());
+    let agent = start(&dir);
+    assert_eq!(agent.get_json("/v1/status")["disk"], "well");
+    assert_eq!(agent.get_json("/v1/services?node=@self"), serde_json::json!([]));
+}
+
+#[test]
 fn a_write_restores_deleted_files() {
     let dir = TempDir::new().unwrap();
     let agent = start(&dir);

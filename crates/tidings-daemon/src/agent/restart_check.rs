@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tidings::shared::SharedScope;
-use tidings::{DiskHealth, Node};
+use tidings::{DiskHealth, Member, MemberState, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
 
@@ -103,7 +103,15 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
         return refuse(message, "stop the agent with `tidings leave`, and start it with `data_dir` set");
     }
     let name = node.name().as_str();
-    if next.validate()? != name && next.previous_node_name.as_deref() != Some(name) {
+    let next_name = next.validate()?;
+    let members = node.members().await.map_err(|error| node_error_to_cli_error(&error))?;
+    let is_namesake = |member: &Member| {
+        !member.is_self && member.standing == MemberState::Live && member.name.as_str() == next_name
+    };
+    if members.iter().any(is_namesake) {
+        return refuse(format!("its new name, {next_name}, belongs to a live node"), "choose another `name`");
+    }
+    if next_name != name && next.previous_node_name.as_deref() != Some(name) {
         let message = format!("its name has changed, but its data directory belongs to {name}");
         return refuse(message, "set `name` or `renamed_from` to the old name");
     }

@@ -104,3 +104,12 @@ fn restart_signal_does_not_depart_if_the_names_are_unknown() {
     pair.interrupt();
     assert!(!event_kinds(&pair.peer, "ann").contains(&json!("departed")));
 }
+
+#[test]
+fn command_refuses_the_name_of_a_live_node() {
+    let pair = Pair::start();
+    assert_eq!(pair.run_cli(&["wait", "--members", "2"]).exit_code, Some(0));
+    pair.configure("name = 'peer'\nrenamed_from = 'ann'\ncluster = 'first'");
+    pair.run_cli(&["restart"]).assert_failed(1, "belongs to a live node");
+    assert_eq!(pair.peer.member("ann")["state"], "live");
+}

@@ -111,12 +111,7 @@ impl HostCheckResults {
         if !is_running {
             findings.problems.extend(self.port_conflicts.iter().cloned());
         }
-        for fault in
-            diagnosis.faults.iter().filter(|fault| !(is_running && is_caused_by_running_agent(fault)))
-        {
-            let hint = fault.suggested_fix().map_or_else(String::new, |hint| format!(": {hint}"));
-            findings.problems.push(format!("{fault}{hint}"));
-        }
+        findings.problems.extend(describe_faults(&diagnosis.faults, is_running));
         match (&self.agent_status, self.running_agent_status(diagnosis)) {
             (_, Some(status)) => findings.problems.extend(running_agent_problems(status)),
             (Ok(status), None) => findings.problems.push(other_node_problem(config, status)),
@@ -161,9 +156,11 @@ impl HostCheckResults {
         &self,
         config: &AgentConfig,
         name: &str,
+        faults: &[tidings::Error],
         findings: &mut DoctorFindings,
     ) {
         findings.problems.extend(self.credential_file_errors.iter().cloned());
+        findings.problems.extend(describe_faults(faults, true));
         match self.agent_status() {
             Some(status) if status.name == name => findings.problems.extend(running_agent_problems(status)),
             Some(status) => findings.problems.push(other_node_problem(config, status)),
@@ -181,6 +178,13 @@ impl HostCheckResults {
             )
         })
     }
+}
+
+fn describe_faults(faults: &[tidings::Error], is_running: bool) -> impl Iterator<Item = String> {
+    faults.iter().filter(move |fault| !(is_running && is_caused_by_running_agent(fault))).map(|fault| {
+        let hint = fault.suggested_fix().map_or_else(String::new, |hint| format!(": {hint}"));
+        format!("{fault}{hint}")
+    })
 }
 
 fn running_agent_problems(status: &StatusBody) -> impl Iterator<Item = String> {

@@ -161,6 +161,11 @@ fn doctor_sends_nothing_if_the_running_agent_has_other_settings() {
         assert_eq!((output.exit_code, &report["cluster"]), (Some(0), &ann.get_json("/v1/status")["cluster"]));
         assert!(report["notes"].to_string().contains("the network was not tested"), "{report}");
     }
+    let missing_file = dir.path().join("missing").display().to_string();
+    let output =
+        run_doctor(&[&addresses[..], &["--cluster", "another", "--key-file", &missing_file]].concat());
+    output.assert_failed(1, "1 problem found");
+    assert!(output.stdout.contains(&missing_file), "{}", output.stdout);
     for agent in [&ann, &bob] {
         assert_eq!(agent.get_json("/v1/status")["reasons"], json!([]));
     }

@@ -40,7 +40,14 @@ impl DnsServer {
             [name, "service"] => self.resolve_service(name, None, query_type, NameForm::Plain).await,
             [name, protocol, "service"] if name.starts_with('_') && protocol.starts_with('_') => {
                 let tag = Some(&protocol[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
-                self.resolve_service(&name[1..], tag, query_type, NameForm::Rfc2782).await
+                let result = self.resolve_service(&name[1..], tag, query_type, NameForm::Rfc2782).await;
+                // A proxy drops all its servers after NXDOMAIN, although those of a missing member may be running.
+                if result == DnsLookupResult::NoSuchName
+                    && !self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_empty())
+                {
+                    return DnsLookupResult::NotReady;
+                }
+                result
             }
             [tag @ .., name, "service"] => {
                 self.resolve_service(name, Some(&tag.join(".")), query_type, NameForm::Plain).await

@@ -4,9 +4,12 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::Stdio;
 
+use domain::base::iana::{Rcode, Rtype};
+
 use super::*;
 use crate::harness::process::{OUTPUT_TIMEOUT, Process};
 use crate::harness::tidings_command;
+use crate::service_discovery::dns_lookup;
 
 /// Opens a stream, and returns a function that reads through the next line with some text.
 fn open_stream(agent: &Agent, path: &str) -> impl FnMut(&str) -> String + use<> {
@@ -75,6 +78,21 @@ fn restart_without_owner(machine: &Machine, args: &[&str]) -> [Agent; 2] {
     let agent = machine.start("api-1", &[args, &["--seed", &seed.gossip_address.to_string()]].concat());
     agent.run_cli_ok(&["wait", "--ready"]);
     [agent, seed]
+}
+
+#[test]
+fn proxies_are_not_told_to_drop_their_servers_while_a_member_is_missing() {
+    let machine = Machine::new();
+    let [agent, _seed] = restart_without_owner(&machine, &["--dns", "127.0.0.1:0"]);
+    agent.run_cli_ok(&["service", "register", "web", "--address", ":80"]);
+    agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
+    let rcodes = || {
+        ["_web._tcp.service.tidings", "_db._tcp.service.tidings"]
+            .map(|name| dns_lookup(agent.dns_address.unwrap(), name, Rtype::SRV).rcode)
+    };
+    assert_eq!(rcodes(), [Rcode::SERVFAIL; 2]);
+    agent.run_cli_ok(&["remove", "owner"]);
+    assert_eq!(rcodes(), [Rcode::NXDOMAIN; 2]);
 }
 
 #[test]

@@ -56,6 +56,9 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: TIDINGS_LISTEN, value: "[$(POD_IP)]:8434"}
+            # The sidecar saves nothing. Kubernetes also runs its `preStop` hook when it restarts only this container, and
+            # a saved drain would then never end. Peers would also expect a node with a disk to return.
+            - {name: TIDINGS_DATA_DIR, value: ""}
           # The application starts once the agent can answer its lookups.
           startupProbe:
             exec: {command: [tidings, wait, --ready, --timeout, 1s]}
@@ -88,7 +91,6 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: agent-config, mountPath: /etc/tidings, readOnly: true}
-            - {name: agent-data, mountPath: /var/lib/tidings}
       containers:
         # Put your application here. This one serves its pod's name, and exits on SIGTERM.
         - name: web
@@ -111,6 +113,4 @@ spec:
             - {name: www, mountPath: /www}
       volumes:
         - {name: agent-config, configMap: {name: web-agent}}
-        # Each pod is a new node, so its data only has to outlast a restart of the agent's container.
-        - {name: agent-data, emptyDir: {}}
         - {name: www, emptyDir: {}}

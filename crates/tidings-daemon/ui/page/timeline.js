@@ -245,7 +245,10 @@ function mergeCheckAndNodeHistories(checkSteps, nodeSteps) {
     else checkStep = step;
     let { condition } = checkStep;
     if (nodeStep.condition === "unreachable" && condition !== "maintenance") condition = "unreachable";
-    else if (nodeStep.condition === "absent" && condition !== "absent") condition = "departed";
+    else if (nodeStep.condition === "absent" && condition !== "absent") {
+      const hasYetToJoin = nodeSteps.length > 1 && step.at < nodeSteps[1].at;
+      condition = hasYetToJoin ? "absent" : "departed";
+    }
     return { at: step.at, condition, reason: checkStep.reason };
   });
 }

@@ -160,3 +160,10 @@ test("a departure is a problem for a service only if no instance is left", () =>
   const [block] = buildTrack(timeWindow, histories.slice(1), summariseInstances).blocks;
   assert.deepEqual([block.from, block.severity, block.labels[0]], [NOW - 10 * MINUTE, "alarm", "no instance left"]);
 });
+
+test("the time before a node joined is not drawn as a departure", () => {
+  const timeWindow = windowWithChanges([{ at: minutesAgo(10), node: "b", state: "live" }]);
+  const instance = /** @type {any} */ ({ service: "web", node: "b", id: "1", health: "passing" });
+  const history = instanceHistory(timeWindow, instance, buildNode("b"));
+  assert.deepEqual(buildTrack(timeWindow, [history], summariseInstances).blocks, []);
+});

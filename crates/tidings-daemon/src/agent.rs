@@ -21,7 +21,7 @@ use crate::config::reload_request::{ReloadRequest, RestartRequest};
 use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
-use crate::dns::DnsServer;
+use crate::dns::{DnsServer, ServedNames};
 use crate::http::access_control::AccessControl;
 use crate::http::app_state::{AppConfig, AppState};
 use crate::http::event_log::EventLog;
@@ -245,6 +245,7 @@ async fn run_node_and_servers(
         let dns_server = DnsServer {
             node: node.clone(),
             catalog,
+            served_names: ServedNames::default(),
             #[cfg(feature = "consul")]
             consul: consul_api.as_ref().map(consul::ConsulApi::dns_catalog),
         };

@@ -29,6 +29,7 @@ use crate::limits;
 use crate::services::ServiceCatalog;
 use message::DnsTransport;
 use records::{DnsLookupResult, DnsName, Zone, lowercase_labels};
+pub(crate) use served_names::ServedNames;
 use udp_response_limits::LocalNetworks;
 use udp_socket::DnsUdpSocket;
 
@@ -39,6 +40,7 @@ mod consul_zone;
 mod message;
 mod name_resolution;
 mod records;
+mod served_names;
 mod udp_response_limits;
 mod udp_socket;
 
@@ -46,6 +48,7 @@ mod udp_socket;
 pub(crate) struct DnsServer {
     pub(crate) node: Node,
     pub(crate) catalog: Arc<ServiceCatalog>,
+    pub(crate) served_names: ServedNames,
     /// The source of the names under `consul.`, or `None` if the Consul API is disabled.
     #[cfg(feature = "consul")]
     pub(crate) consul: Option<crate::consul::DnsCatalog>,

@@ -39,15 +39,7 @@ impl DnsServer {
             [tag, "service"] if tag.starts_with('_') => DnsLookupResult::NO_DATA,
             [name, "service"] => self.resolve_service(name, None, query_type, NameForm::Plain).await,
             [name, protocol, "service"] if name.starts_with('_') && protocol.starts_with('_') => {
-                let tag = Some(&protocol[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
-                let result = self.resolve_service(&name[1..], tag, query_type, NameForm::Rfc2782).await;
-                // A proxy drops all its servers after NXDOMAIN, although those of a missing member may be running.
-                if result == DnsLookupResult::NoSuchName
-                    && !self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_empty())
-                {
-                    return DnsLookupResult::NotReady;
-                }
-                result
+                self.resolve_rfc2782_name(&name[1..], &protocol[1..], query_type).await
             }
             [tag @ .., name, "service"] => {
                 self.resolve_service(name, Some(&tag.join(".")), query_type, NameForm::Plain).await
@@ -58,6 +50,28 @@ impl DnsServer {
             [label, "addr"] => resolve_hex_address(label),
             _ => DnsLookupResult::NoSuchName,
         }
+    }
+
+    /// Resolves `_name._protocol.service`, where the protocol may be a tag.
+    async fn resolve_rfc2782_name(&self, name: &str, protocol: &str, query_type: Rtype) -> DnsLookupResult {
+        let tag = Some(protocol).filter(|tag| !matches!(*tag, "tcp" | "udp"));
+        let result = self.resolve_service(name, tag, query_type, NameForm::Rfc2782).await;
+        let key = format!("{name}.{protocol}");
+        match &result {
+            DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) => {
+                if !records.is_empty() {
+                    self.served_names.insert(key);
+                }
+            }
+            // NXDOMAIN would make a proxy drop the servers of a missing member, which may be running.
+            DnsLookupResult::NoSuchName if !self.served_names.contains(&key) => {
+                if !self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_empty()) {
+                    return DnsLookupResult::NotReady;
+                }
+            }
+            DnsLookupResult::NoSuchName | DnsLookupResult::NotReady => {}
+        }
+        result
     }
 
     /// Resolves a service to its instances, or to those with `tag`, in random order.

@@ -81,7 +81,7 @@ fn restart_without_owner(machine: &Machine, args: &[&str]) -> [Agent; 2] {
 }
 
 #[test]
-fn proxies_are_not_told_to_drop_their_servers_while_a_member_is_missing() {
+fn proxies_keep_the_servers_that_a_missing_member_may_have() {
     let machine = Machine::new();
     let [agent, _seed] = restart_without_owner(&machine, &["--dns", "127.0.0.1:0"]);
     agent.run_cli_ok(&["service", "register", "web", "--address", ":80"]);
@@ -91,6 +91,11 @@ fn proxies_are_not_told_to_drop_their_servers_while_a_member_is_missing() {
             .map(|name| dns_lookup(agent.dns_address.unwrap(), name, Rtype::SRV).rcode)
     };
     assert_eq!(rcodes(), [Rcode::SERVFAIL; 2]);
+    // Once a proxy has had this agent's list, it has no server of the missing member left.
+    agent.run_cli_ok(&["service", "maintenance", "web", "off"]);
+    assert_eq!(rcodes(), [Rcode::NOERROR, Rcode::SERVFAIL]);
+    agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
+    assert_eq!(rcodes(), [Rcode::NXDOMAIN, Rcode::SERVFAIL]);
     agent.run_cli_ok(&["remove", "owner"]);
     assert_eq!(rcodes(), [Rcode::NXDOMAIN; 2]);
 }

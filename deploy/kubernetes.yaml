@@ -42,7 +42,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: tidings}
     spec:
-      # The agent needs up to eight seconds to drain its services and announce its departure.
+      # This covers the `preStop` hook, and up to nine seconds for the agent's departure.
       terminationGracePeriodSeconds: 20
       # Stop Kubernetes from injecting variables such as TIDINGS_PORT, which look like agent settings but are not.
       enableServiceLinks: false
@@ -91,6 +91,10 @@ spec:
             initialDelaySeconds: 30
             periodSeconds: 20
             timeoutSeconds: 10
+          lifecycle:
+            # When the whole namespace stops, outlast the sidecars, to see them depart and to save their last writes.
+            preStop:
+              exec: {command: [sleep, "10"]}
           resources:
             requests: {cpu: 20m, memory: 32Mi}
             limits: {memory: 256Mi}

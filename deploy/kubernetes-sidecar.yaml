@@ -11,6 +11,8 @@ data:
     seed = ["tidings:8434"]
     # The application must not start beside an agent that has not found the cluster.
     ready_alone_after = "never"
+    # Sidecars have no disks, so a write that they confirm while the StatefulSet is down would be lost with them.
+    shared_writes = "off"
 
     [[service]]
     name = "web"

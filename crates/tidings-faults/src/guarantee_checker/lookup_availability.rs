@@ -138,9 +138,13 @@ fn must_answer(model: &ClusterModel<'_>, lookup: &Lookup, expected: &[Port]) -> 
             (has_contact() && !may_await_lost_peers(model, observer, time))
                 || expected.iter().any(must_be_live)
         }
+        // NXDOMAIN would deny the instances of a host whose state the agent has not received since its start.
+        LookupInterface::Dns => {
+            HOSTS.into_iter().all(|host| model.knowledge(observer, host, time).is_owner_remembered())
+                || instance_that_forbids_empty_answer(model, lookup, expected).is_some()
+        }
         LookupInterface::HttpCatalog
         | LookupInterface::HttpLive
-        | LookupInterface::Dns
         | LookupInterface::ConsulAgent
         | LookupInterface::Events => true,
     }

@@ -75,6 +75,18 @@ fn a_refusal_has_the_status_that_makes_clients_try_again() {
 }
 
 #[test]
+fn dns_may_fail_only_instead_of_denying_the_instances_of_an_unknown_host() {
+    let restarted = Scenario::new().down(OBSERVER, ago(21.0, 20.0));
+    assert_eq!(restarted.clone().out(Outage::Exit, since(30.0)).fails(Dns), Breaks(AgentAnswers));
+    let without_owner = restarted.with(LowLimits(OBSERVER), since(NOW)).with(Ballast(OWNER), since(30.0));
+    let without_owner = without_owner.with(Rejecting { observer: OBSERVER, owner: OWNER }, since(20.0));
+    assert_eq!(without_owner.fails(Dns), Accepted);
+    assert_eq!(without_owner.fails(HttpLive), Breaks(AgentAnswers));
+    let elsewhere = without_owner.with_instance(|instance| instance.node = BYSTANDER);
+    assert_eq!(elsewhere.fails(Dns), Breaks(AgentAnswers));
+}
+
+#[test]
 fn a_cut_off_agent_falls_back_on_native_interfaces() {
     let cut_off = Scenario::new().cut_off(OBSERVER, since(10.0));
     for interface in [HttpLive, Dns] {

@@ -20,6 +20,7 @@ mod receive;
 mod seed_retry_socket;
 mod shared_keys;
 mod transmitter;
+mod unheard_seed;
 mod unresponsive_node_waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +69,7 @@ use self::local_address::LocalAddressState;
 use self::missing_members::MissingMemberSync;
 use self::persistence::{PeerSaveWaiters, PendingSave};
 use self::seed_retry_socket::SeedRetrySocket;
+use self::unheard_seed::UnheardSeedSync;
 use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
 
 /// The sending half of the channel that returns the result of a write to its caller.
@@ -125,6 +127,7 @@ pub(crate) struct Driver {
     peer_save_deadline: Instant,
     has_saved_peers_since_join: bool,
     missing_member_sync: MissingMemberSync,
+    unheard_seed_sync: UnheardSeedSync,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
     /// `None` if they all match.
     maintenance_sync_at: Option<Instant>,
@@ -248,6 +251,7 @@ impl Driver {
             peer_save_deadline: Instant::now(),
             has_saved_peers_since_join: false,
             missing_member_sync: MissingMemberSync::Done,
+            unheard_seed_sync: UnheardSeedSync::FirstCheck,
             maintenance_sync_at: Some(Instant::now()),
             pending_writes: Vec::new(),
             pending_change_requests: BTreeMap::new(),
@@ -510,6 +514,7 @@ impl Driver {
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();
         self.publish_missing_members_if_due();
+        self.publish_unheard_seed_if_due();
         self.emit_events();
         self.sync_maintenance_if_due();
         let now = self.clock.now();

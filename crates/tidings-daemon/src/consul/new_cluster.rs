@@ -1,12 +1,12 @@
 //! Decides when an agent that has never seen a shared key may tell Consul clients that the store is empty.
 //!
-//! An empty data directory shows only that this agent is new. The cluster counts as new once every seed has
-//! answered, and an existing cluster has then had time to contact this agent or its peers.
+//! An empty data directory shows only that this agent is new. The cluster counts as new once the seeds of all
+//! live nodes have answered, and an existing cluster has then had time to contact this agent or its peers.
 
 use std::time::Duration;
 
 use tidings::shared::SharedScope;
-use tidings::{Error, Node};
+use tidings::{Error, MemberState, Node};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -56,9 +56,10 @@ impl NewClusterCheck {
 
     /// Fails with the names of the seeds that have never answered, if there are any.
     pub(super) async fn refuse_if_seeds_are_unheard(&self) -> Result<(), Problem> {
-        let seeds = self.node.unheard_seeds().await?.join(", ");
+        let mut seeds = self.node.unheard_seeds().await?.join(", ");
         if seeds.is_empty() {
-            return Ok(());
+            let Some(seed) = unheard_seed_of_peer(&self.node).await? else { return Ok(()) };
+            seeds = seed;
         }
         Err(Problem::new(
             ProblemKind::SharedKeysUnknown,
@@ -77,7 +78,21 @@ async fn wait_for_contact(node: &Node, interval: Duration) -> Result<(), Error> 
         sleep(interval / 2).await;
     }
     sleep(CONTACT_INTERVALS * interval).await;
+    while unheard_seed_of_peer(node).await?.is_some() {
+        sleep(interval).await;
+    }
     Ok(())
+}
+
+/// Returns a seed that has never answered a live peer, with the name of that peer.
+async fn unheard_seed_of_peer(node: &Node) -> Result<Option<String>, Error> {
+    let mut descriptions = node.descriptions().await?;
+    descriptions.remove(node.name());
+    let mut live = node.members().await?.into_iter().filter(|member| member.standing == MemberState::Live);
+    Ok(live.find_map(|member| {
+        let seed = descriptions.remove(&member.name)?.unheard_seed?;
+        Some(format!("{seed}, which is a seed of {}", member.name))
+    }))
 }
 
 async fn wait_for_first_key(node: &Node) -> Result<(), Error> {

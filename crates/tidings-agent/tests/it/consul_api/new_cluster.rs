@@ -67,6 +67,21 @@ fn new_agents_name_a_silent_seed_and_never_deny_its_keys() {
 }
 
 #[test]
+fn new_agent_denies_no_key_until_the_seeds_of_its_peers_have_answered() {
+    let dir = TempDir::new().unwrap();
+    let [near, far, silent] = [(); 3].map(|()| reserve_address());
+    let _peer = start_new(&dir, "a", near, &[far, silent]);
+    let agent = start_new(&dir, "b", far, &[near]);
+    agent.run_cli_ok(&["wait", "--ready"]);
+    let response = consul_request(&agent, "GET", "kv/app", &Value::Null);
+    assert_eq!(response.status, 500);
+    assert!(response.body.contains(&format!("{silent}, which is a seed of a")), "{}", response.body);
+
+    let _seed = start_new(&dir, "c", silent, &[near]);
+    wait_until("the cluster has turned out to be new", || kv_status(&agent, "GET", "app") == 404);
+}
+
+#[test]
 fn founder_that_meets_another_new_agent_still_waits_for_an_existing_cluster() {
     let dir = TempDir::new().unwrap();
     // The founder's wait is long enough that the test can bring in the cluster with the key.

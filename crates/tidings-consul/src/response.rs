@@ -4,6 +4,7 @@
 //! as the Serf port, hold fixed values.
 
 mod agent_info;
+mod health_checks;
 mod isolation;
 mod json_array;
 mod local_services;
@@ -14,27 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::health_check::Status;
-use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
-use crate::response_items::{CatalogEntry, CheckItem, HealthEntry, NodeItem, ServiceItem};
-use crate::service_catalog::{CatalogNode, Directory, InstanceRef, ListedInstance, TagsByName};
+use crate::request::{ReadEndpoint, ReadRequest};
+use crate::response_items::{CatalogEntry, HealthEntry, NodeItem, ServiceItem};
+use crate::service_catalog::{Directory, InstanceRef, ListedInstance, TagsByName};
 use json_array::JsonArray;
 pub use local_services::LatestCheckOutputs;
 pub use read_response::ReadResponse;
-
-/// Something that has health checks.
-enum CheckOwner<'a> {
-    Node(&'a str, &'a CatalogNode),
-    Instance(ListedInstance<'a>),
-}
-
-impl CheckOwner<'_> {
-    fn node(&self) -> &str {
-        match self {
-            Self::Node(node, _) => node,
-            Self::Instance(listed) => listed.node,
-        }
-    }
-}
 
 impl Directory {
     /// Returns the JSON response to a read request, or `None` if the requested instance or key does not
@@ -265,66 +251,6 @@ impl Directory {
             }
         });
         entries.finish()
-    }
-
-    fn checks_text(&self, request: &ReadRequest, selector: &HealthCheckSelector) -> String {
-        let mut checks = JsonArray::new();
-        self.for_each_check(request, selector, |check, _| checks.push(check));
-        checks.finish()
-    }
-
-    /// Calls `visit` with each check that the request selects, and with its instance unless it checks a node.
-    fn for_each_check(
-        &self,
-        request: &ReadRequest,
-        selector: &HealthCheckSelector,
-        mut visit: impl FnMut(&CheckItem<'_>, Option<InstanceRef<'_>>),
-    ) {
-        if request.excludes_all_nodes {
-            return;
-        }
-        let mut owners = self.check_owners(selector);
-        self.move_near_node_first(request, &mut owners, CheckOwner::node);
-        let is_selected = |check: &CheckItem<'_>| {
-            !matches!(selector, HealthCheckSelector::ByStatus(status) if check.status != *status)
-                && request.matches_filter(check)
-        };
-        for owner in owners {
-            match owner {
-                CheckOwner::Node(node, host) => {
-                    for check in CheckItem::of_node(node, host).filter(is_selected) {
-                        visit(&check, None);
-                    }
-                }
-                CheckOwner::Instance(listed) => listed.read(|instance_ref @ (node, _, instance)| {
-                    let checks =
-                        instance.checks.iter().map(|check| CheckItem::new(node, check, &instance.service));
-                    for check in checks.filter(is_selected) {
-                        visit(&check, Some(instance_ref));
-                    }
-                }),
-            }
-        }
-    }
-
-    /// Returns the nodes and then the instances that may have a check that `selector` selects.
-    fn check_owners(&self, selector: &HealthCheckSelector) -> Vec<CheckOwner<'_>> {
-        let nodes = self.hosts.iter().map(|(node, host)| CheckOwner::Node(node, host));
-        match selector {
-            HealthCheckSelector::ByService(name) => {
-                self.instances_of_service(name).map(CheckOwner::Instance).collect()
-            }
-            HealthCheckSelector::ByNode(name) => {
-                let Some((node, host)) = self.find_host(name) else { return Vec::new() };
-                let instances = self.instances_on_node(node).map(CheckOwner::Instance);
-                std::iter::once(CheckOwner::Node(node, host)).chain(instances).collect()
-            }
-            HealthCheckSelector::ByStatus(status) => {
-                let instances = self.all_instances().filter(|listed| listed.status() >= *status);
-                nodes.chain(instances.map(CheckOwner::Instance)).collect()
-            }
-            HealthCheckSelector::All => nodes.chain(self.all_instances().map(CheckOwner::Instance)).collect(),
-        }
     }
 }
 

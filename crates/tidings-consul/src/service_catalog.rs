@@ -506,8 +506,40 @@ mod tests {
         let first_answer = response_json(&directory, "health/service/web-0");
         assert_eq!(directory.instance_cache.len(), 10);
         assert_eq!(response_json(&directory, "health/state/any").as_array().map(Vec::len), Some(6_002));
+        assert_eq!(directory.instance_cache.len(), 10, "a list of checks leaves the cache alone");
+        assert_eq!(
+            response_json(&directory, "catalog/services").as_object().map(|names| names.len()),
+            Some(600)
+        );
         assert!(directory.instance_cache.len() < 5_000);
         assert_eq!(response_json(&directory, "health/service/web-0"), first_answer);
+    }
+
+    #[test]
+    fn lists_of_checks_follow_changes() {
+        let mut directory = directory_with_two_hosts();
+        let mut statuses_after = |version, checks: Value| {
+            let value =
+                json!({"port": 90, "consul": {"ID": "u", "Service": "u", "Checks": checks}}).to_string();
+            directory.apply_key_update("b", "service/u/u", version, Some(value.as_bytes()), 1_100);
+            ["any", "passing", "warning"].map(|state| {
+                let checks = response_json(&directory, &format!("health/state/{state}"));
+                let of_service = checks.as_array().unwrap().iter().filter(|check| check["ServiceID"] == "u");
+                of_service.map(|check| check["Status"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+            })
+        };
+        let check = |id, status| json!([id, id, status, ""]);
+        let both = "passing passing";
+        assert_eq!(
+            statuses_after(1, json!([check("a", "passing"), check("b", "passing")])),
+            [both, both, ""]
+        );
+        assert_eq!(
+            statuses_after(2, json!([check("a", "passing"), check("b", "warning")])),
+            ["passing warning", "passing", "warning"]
+        );
+        assert_eq!(statuses_after(3, json!([check("a", "warning")])), ["warning", "", "warning"]);
+        assert_eq!(statuses_after(4, json!([])), ["", "", ""]);
     }
 
     #[test]

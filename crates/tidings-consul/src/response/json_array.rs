@@ -14,7 +14,7 @@ impl JsonArray {
         self.begin_item().push_str(&serde_json::to_string(item).expect("text and numbers are JSON"));
     }
 
-    /// Returns the text so far, to which the caller must append exactly one item.
+    /// Returns the text so far, to which the caller must append an item, or several with commas between them.
     pub(super) fn begin_item(&mut self) -> &mut String {
         if self.0.len() > 1 {
             self.0.push(',');

@@ -21,11 +21,18 @@ impl PartialEq for JsonCache {
 impl JsonCache {
     /// Appends the item's text to `output`. Calls `build_item` only if the text is not cached.
     pub(crate) fn append_to<T: Serialize>(&self, output: &mut String, build_item: impl FnOnce() -> T) {
+        self.append_text_to(output, || {
+            serde_json::to_string(&build_item()).expect("text and numbers are JSON")
+        });
+    }
+
+    /// Appends the cached text to `output`. Calls `build_text` only if there is none.
+    pub(crate) fn append_text_to(&self, output: &mut String, build_text: impl FnOnce() -> String) {
         if let Some(text) = self.0.get() {
             output.push_str(text);
             return;
         }
-        let text = serde_json::to_string(&build_item()).expect("text and numbers are JSON");
+        let text = build_text();
         output.push_str(&text);
         if text.len() <= MAX_CACHED_BYTES {
             self.0.get_or_init(|| text.into());

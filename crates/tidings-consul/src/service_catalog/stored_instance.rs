@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tidings_core::{Key, Value};
 
 use super::instance::{CatalogInstance, ItemIndexes};
+use super::json_cache::JsonCache;
 use super::{CatalogNode, InstanceId, InstanceRef};
 use crate::health_check::Status;
 
@@ -27,13 +28,23 @@ pub(super) struct StoredInstance {
     status: Status,
     indexes: ItemIndexes,
     check_indexes: Box<[ItemIndexes]>,
+    /// The instance's items in a list of checks. Of its node, they contain only the name, so they never go stale.
+    checks_json: JsonCache,
 }
 
 impl StoredInstance {
     /// Stores `instance`, which was parsed from `value`.
     pub(super) fn new(version: u64, value: Value, service: Arc<str>, instance: &CatalogInstance) -> Self {
         let check_indexes = instance.checks.iter().map(|check| check.indexes).collect();
-        Self { version, value, service, status: instance.status(), indexes: instance.indexes, check_indexes }
+        Self {
+            version,
+            value,
+            service,
+            status: instance.status(),
+            indexes: instance.indexes,
+            check_indexes,
+            checks_json: JsonCache::default(),
+        }
     }
 
     pub(super) fn parse(&self, key: &Key) -> CatalogInstance {
@@ -112,6 +123,16 @@ impl ListedInstance<'_> {
     pub(crate) fn read<T>(&self, read: impl FnOnce(InstanceRef<'_>) -> T) -> T {
         let id = InstanceId { node: Arc::clone(self.node), key: self.key.clone() };
         read((self.node, self.host, &self.cache.get_or_parse(id, self.stored)))
+    }
+
+    /// Appends the text of the instance's checks to `output`. Calls `build_text` only if that text is not cached.
+    pub(crate) fn append_checks_to(
+        &self,
+        output: &mut String,
+        build_text: impl FnOnce(&CatalogInstance) -> String,
+    ) {
+        // A list of all checks would push the instances that lookups need out of the cache.
+        self.stored.checks_json.append_text_to(output, || build_text(&self.stored.parse(self.key)));
     }
 
     /// Returns the worst status of the instance's own checks.

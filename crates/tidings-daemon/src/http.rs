@@ -54,6 +54,7 @@ pub mod problem_details;
 mod prometheus_discovery;
 pub mod propagation_settings;
 pub(crate) mod propagation_trace;
+mod publish_refusals;
 mod query_rules;
 mod reload_handler;
 mod request_limits;

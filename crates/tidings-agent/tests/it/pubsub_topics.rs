@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::event_stream::EventStream;
 use crate::harness::process::Process;
-use crate::harness::{Agent, tidings_command};
+use crate::harness::{Agent, tidings_command, wait_for_log};
 
 fn publish(agent: &Agent, topic: &str, message: &[u8]) -> Value {
     let response = agent.request("POST", &format!("/v1/topics/{topic}"), message);
@@ -149,6 +149,27 @@ fn full_topic_storage_names_the_setting_that_drops_old_messages() {
     publish(&dropping, "news", b"new");
     let mut events = EventStream::open_route(dropping.api_address, "/v1/topics/news?since=1m", None);
     assert_eq!(events.next_event().expect("a message")["value"], "new");
+}
+
+#[test]
+fn full_publisher_says_so_but_stays_healthy() {
+    let dir = tempfile::tempdir().unwrap();
+    let log_path = dir.path().join("log");
+    let agent = Agent::start_with_log_file("ann", &["--topic-keys", "2", "--log-level", "warn"], &log_path);
+    let assert_refusals = |count: u32| {
+        assert_eq!(agent.run_cli_ok(&["status"]).contains("`topic_overflow`"), count > 0);
+        let metrics = agent.request("GET", "/metrics", b"").body;
+        assert!(metrics.contains(&format!("\ntidings_messages_refused_total {count}\n")), "{metrics}");
+        agent.run_cli_ok(&["status", "--check"]);
+    };
+    publish(&agent, "news", b"old");
+    assert_ne!(agent.request("POST", "/v1/topics/news", &[b'x'; 65_500]).status, 200);
+    assert_refusals(0);
+    for _ in 0..2 {
+        assert_eq!(agent.request("POST", "/v1/topics/news", b"new").status, 429);
+    }
+    assert_refusals(2);
+    assert_eq!(wait_for_log(&log_path, &["`topic_overflow`"]).matches("`topic_overflow`").count(), 1);
 }
 
 /// Runs `tidings publish log --lines` with the numbers below `count`, and returns its stderr.

@@ -32,6 +32,7 @@ pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
     warnings.extend(lost_log_lines_warning());
     warnings.extend(state.consul_definition_notes.lock().unwrap_or_else(PoisonError::into_inner).clone());
     warnings.extend(state.shared_label_notes().await);
+    warnings.extend(state.publish_refusals.note());
     let mut status = state.node.status().await?;
     let members = state.node.members().await?;
     status.disk = state.registry.disk_health(status.disk);

@@ -20,6 +20,7 @@ use crate::http::event_log::EventLog;
 use crate::http::extractors::SELF_ALIAS;
 use crate::http::problem_details::Problem;
 use crate::http::propagation_settings::GossipTiming;
+use crate::http::publish_refusals::PublishRefusals;
 use crate::loopback::GossipAddressSettings;
 use crate::services::{RemoteCheckCache, ServiceCatalog, ServiceRegistry};
 
@@ -55,6 +56,7 @@ pub struct AppState {
     pub(super) seeds_setting_origin: Mutex<Option<String>>,
     /// What the agent ignores in Consul's definition files, for the notes in the status.
     pub(super) consul_definition_notes: Mutex<Vec<String>>,
+    pub(super) publish_refusals: PublishRefusals,
     /// The settings that determine the gossip address. `None` in `tidings demo`, because other machines are
     /// not meant to join the demo's nodes.
     gossip_address_settings: Option<GossipAddressSettings>,
@@ -123,6 +125,7 @@ impl AppState {
             started_at_rfc3339: timestamps::timestamp_now(),
             seeds_setting_origin: Mutex::new(seeds_source),
             consul_definition_notes: Mutex::default(),
+            publish_refusals: PublishRefusals::default(),
             gossip_address_settings: gossip_settings,
             reload_sender: None,
             restart_sender: None,

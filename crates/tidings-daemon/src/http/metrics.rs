@@ -317,6 +317,12 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         "0 if the data directory is failing or damaged, otherwise 1.",
         f64::from(u8::from(!is_failing)),
     );
+    writer.add_counter(
+        "tidings_messages_refused",
+        "Number of messages that this agent refused because its space for them was full. See the setting \
+         topic_overflow.",
+        to_f64(state.publish_refusals.count()),
+    );
     let active_reader_count = state.max_watchers - state.watcher_permits.available_permits();
     writer.add_gauge(
         "tidings_event_readers",

@@ -99,7 +99,10 @@ pub(super) async fn publish(
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
     let cut_off = state.catalog.is_cut_off().await?;
-    let seq = state.node.publish(&topic, message).await.map_err(Problem::from_publish_error)?;
+    let result = state.node.publish(&topic, message).await;
+    let seq = result
+        .inspect_err(|error| state.publish_refusals.record(error))
+        .map_err(Problem::from_publish_error)?;
     Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq, cut_off }))
 }
 

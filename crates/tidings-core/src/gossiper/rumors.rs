@@ -110,7 +110,7 @@ impl Gossiper {
             self.receive_crash_report(received, crashed);
         }
         self.check_own_digest_entry(now, &rumor.lines);
-        self.rumor_handler().record_push_receipt(sender.id, &rumor.lines);
+        self.rumor_handler().record_push_receipt(now, sender.id, &rumor.lines);
         let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
         let delivered: Vec<DigestEntry> = rumor.deltas.iter().map(digest_entry_of).collect();
@@ -119,8 +119,13 @@ impl Gossiper {
         self.raise_expected_cluster_size(now, &rumor.deltas, &[], !self.has_caught_up);
         self.apply_deltas(now, sender.id, ArrivalPath::Rumor, &rumor.deltas);
         let sender_entry = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
-        let offered: Vec<DigestEntry> =
+        let mut offered: Vec<DigestEntry> =
             rumor.lines.iter().chain(&delivered).chain([&sender_entry]).copied().collect();
+        // A request for a receipt may have overtaken its push, so an ASK would fetch a second copy.
+        if direct_push::is_receipt_request(rumor) {
+            offered.clear();
+            already_known = vec![self.cluster.digest_entry(sender.id)];
+        }
         // Feedback consists only of the digest entries of updates that the peer already had.
         let is_feedback = rumor.deltas.is_empty() && !rumor.wants_feedback;
         self.rumor_handler().record_peer_versions(
@@ -163,7 +168,7 @@ impl Gossiper {
         self.address_validator.validate_with_rumor_token(from, offer_token, now.moment);
         self.on_direct_contact(now, sender);
         self.check_own_digest_entry(now, digest_entries);
-        self.rumor_handler().record_push_receipt(sender.id, digest_entries);
+        self.rumor_handler().record_push_receipt(now, sender.id, digest_entries);
         let reply_allowance = self.max_reply_bytes(received);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
         let max_bytes = payload_capacity(datagram_size.min(reply_allowance));
@@ -617,7 +622,7 @@ impl RumorHandler<'_> {
             if self.rumors.queue_mut(class).request_budget().earliest_send_at() > now.moment {
                 return;
             }
-            if class == RumorClass::Topics && !self.rumors.try_spend_topic_pull(offerer.address, now.moment) {
+            if !self.rumors.try_spend_pull(class, offerer.address, now.moment) {
                 return;
             }
             let digest_entries: Vec<_> = owners.iter().map(|&id| self.cluster.digest_entry(id)).collect();

@@ -36,6 +36,10 @@ const FETCHING_PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of requests for publications per second to one peer. This is half of what a peer
 /// accepts from one address, because beyond that limit it would drop this node's probes too.
 const MAX_TOPIC_PULLS_PER_PEER: u32 = 128;
+/// The same limit for other updates, which may wait behind publications.
+const MAX_KEY_PULLS_PER_PEER: u32 = 176;
+/// How much further ahead those requests may spend, so that they do not wait if publications have used the budget.
+const KEY_PULL_OVERDRAFT: Duration = Duration::from_millis(100);
 /// The burst size of the rumor rate limiters: a node may send at once as much as the configured rate allows
 /// in this time.
 const BURST_WINDOW: Duration = Duration::from_millis(250);
@@ -44,6 +48,9 @@ const BURST_WINDOW: Duration = Duration::from_millis(250);
 pub(crate) const MIN_RELAY_DELAY: Duration = Duration::from_millis(5);
 /// The limit to which the time between sends grows under a high update rate, if round-trip times are short.
 pub(crate) const MAX_RELAY_DELAY: Duration = Duration::from_millis(40);
+/// The minimum time between two sends if the second goes out ahead of its queue's schedule. A peer accepts 256
+/// messages a second from one address.
+const MIN_EARLY_SPACING: Duration = Duration::from_millis(10);
 
 /// The kind of updates that a rumor carries. Topic publications have a separate budget, so that they never
 /// delay other updates.
@@ -62,8 +69,8 @@ pub(crate) enum RumorClass {
 pub(crate) struct Rumors {
     state_queue: RumorQueue,
     topic_queue: RumorQueue,
-    /// The rate limits for the peers that were recently asked for publications.
-    topic_pull_budgets: BTreeMap<SocketAddr, SendBudget>,
+    /// The rate limits for the peers that were recently asked for updates.
+    pull_budgets: BTreeMap<SocketAddr, SendBudget>,
     /// The peers that are waiting for a large transfer, and until when that is assumed.
     fetching_peers: BTreeMap<NodeId, Moment>,
     pub direct_pushes: DirectPushes,
@@ -194,7 +201,7 @@ impl Rumors {
         Self {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
-            topic_pull_budgets: BTreeMap::new(),
+            pull_budgets: BTreeMap::new(),
             fetching_peers: BTreeMap::new(),
             direct_pushes: DirectPushes::new(extended_config.push_datagrams),
         }
@@ -207,11 +214,20 @@ impl Rumors {
         self.topic_queue.rumor_budget.backoff_level = level;
     }
 
-    /// Charges a request for publications to the rate limit for `peer`. Returns whether it may be sent.
-    pub(crate) fn try_spend_topic_pull(&mut self, peer: SocketAddr, now: Moment) -> bool {
-        self.topic_pull_budgets.retain(|_, budget| budget.spent_until > now);
-        let new_budget = || SendBudget::new(MAX_TOPIC_PULLS_PER_PEER, u32::MAX);
-        self.topic_pull_budgets.entry(peer).or_insert_with(new_budget).try_spend(now, 0)
+    /// Charges a request to the rate limit for `peer`, which both classes share. Returns whether it may be sent.
+    pub(crate) fn try_spend_pull(&mut self, class: RumorClass, peer: SocketAddr, now: Moment) -> bool {
+        self.pull_budgets.retain(|_, budget| budget.spent_until > now);
+        let (rate, overdraft) = match class {
+            RumorClass::Topics => (MAX_TOPIC_PULLS_PER_PEER, Duration::ZERO),
+            RumorClass::MembershipAndKeys => (MAX_KEY_PULLS_PER_PEER, KEY_PULL_OVERDRAFT),
+        };
+        let budget = self.pull_budgets.entry(peer).or_insert_with(|| SendBudget::new(rate, u32::MAX));
+        budget.time_per_datagram = Duration::from_secs(1) / rate;
+        let has_budget = budget.earliest_send_at() <= now + overdraft;
+        if has_budget {
+            budget.spend(now, 0);
+        }
+        has_budget
     }
 
     /// Records that `peer` has to fetch a large update. It could not apply the deltas that follow that update,
@@ -248,11 +264,13 @@ impl Rumors {
         send_at: Moment,
     ) {
         // An owner's updates are sent in version order, so its publications move to the state queue while it
-        // has other updates.
-        let class = if self.state_queue.hot_rumors.contains_key(&owner_id) {
-            RumorClass::MembershipAndKeys
+        // has other updates. `send_at` then ignores that queue's last send, and so needs a lower bound.
+        let (class, send_at) = if class == RumorClass::Topics
+            && self.state_queue.hot_rumors.contains_key(&owner_id)
+        {
+            (RumorClass::MembershipAndKeys, send_at.max(self.state_queue.last_sent_at + MIN_EARLY_SPACING))
         } else {
-            class
+            (class, send_at)
         };
         if class == RumorClass::MembershipAndKeys
             && let Some(topic_rumor) = self.topic_queue.hot_rumors.remove(&owner_id)
@@ -279,6 +297,17 @@ impl Rumors {
         rumor.redundant_send_count = 0;
         rumor.informed_peers.clear();
         rumor.informed_peers.extend(informed_peer);
+    }
+
+    /// Moves the rumor about `owner_id` forward to `now`, or to `spacing` after the last rumors of either class.
+    pub(crate) fn send_early(&mut self, owner_id: NodeId, spacing: Duration, now: Moment) {
+        let last_sent_at = self.state_queue.last_sent_at.max(self.topic_queue.last_sent_at);
+        let send_at = now.max(last_sent_at + spacing.max(MIN_EARLY_SPACING));
+        for queue in [&mut self.state_queue, &mut self.topic_queue] {
+            if queue.hot_rumors.contains_key(&owner_id) {
+                queue.next_send_at = queue.next_send_at.min(send_at);
+            }
+        }
     }
 
     /// Records that `peer_id` already has all updates of the node `owner_id` that this node has. Returns the

@@ -614,7 +614,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         value_name: "DURATION",
         help: "How long to batch this node's writes. A write after at least this long without one is sent \
                at once, and those that follow are batched for this long. A longer time sends fewer \
-               datagrams, but updates arrive later. Among up to 17 nodes, only the writes beyond \
+               datagrams, but updates arrive later. Among up to 65 nodes, only the writes beyond \
                `push_datagrams` are batched",
         valid_values_hint: "a duration such as 20ms or 1s, up to 1h",
         is_repeatable: false,
@@ -629,8 +629,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "push_datagrams",
         value_name: "NUMBER",
-        help: "The maximum number of datagrams per second in which a busy node pushes each of its writes \
-               straight to all peers, in a cluster of up to 17 nodes. With 0, such writes wait for --hold",
+        help: "The maximum number of datagrams per second in which a busy node pushes its writes and messages \
+               straight to all peers, in a cluster of up to 65 nodes. With 0, such writes wait for --hold",
         valid_values_hint: "a number from 0 to 100000",
         is_repeatable: false,
         parse_into: |config, value| {

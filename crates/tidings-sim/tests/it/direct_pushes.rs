@@ -3,8 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{EventKind, Key};
-use tidings_sim::{NodeIndex, PerMille, Simulation};
+use tidings_core::{Config, EventKind, Key, SharedWriteState, TopicOverflow};
+use tidings_sim::scenario::ScenarioFile;
+use tidings_sim::{Links, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, config, offset_seed, start_cluster, value_text};
 
@@ -55,6 +56,92 @@ fn steady_writes_arrive_after_one_hop() {
 }
 
 #[test]
+fn steady_messages_arrive_after_one_hop() {
+    for rate in [100, 1_000] {
+        let (mut sim, nodes) = cluster(3);
+        let subscriber = sim.subscribe(nodes[2], "topic", Duration::ZERO);
+        let mut due_at = Vec::new();
+        for number in 0..2 * rate {
+            due_at.push(sim.moment() + MILLISECOND);
+            sim.publish(nodes[0], "topic", &value(number));
+            sim.run(SECOND / rate);
+        }
+        sim.run(SECOND);
+        let received_at: Vec<_> = sim.deliveries(subscriber).iter().map(|(at, _)| *at).collect();
+        assert!(received_at == due_at, "at {rate} a second");
+    }
+}
+
+#[test]
+fn writes_of_ten_nodes_among_24_arrive_before_any_batch() {
+    let (mut sim, nodes) = cluster(24);
+    for number in 0..200 {
+        let writer = nodes[number as usize % 10];
+        sim.set(writer, "key", &value(number));
+        sim.run(10 * MILLISECOND);
+        let has_write = |&node| value_text(&sim, node, writer, "key") == Some(value(number));
+        assert!(nodes.iter().all(has_write), "write {number}");
+    }
+}
+
+/// With jitter, a request for a receipt often overtakes the push that it follows.
+#[test]
+fn jitter_does_not_pause_pushes() {
+    let (mut sim, nodes) = cluster(17);
+    sim.network.latency = (MILLISECOND / 10, MILLISECOND / 5);
+    let slowest = slowest_write(&mut sim, &nodes, 100, 5);
+    assert!(slowest < MILLISECOND, "{slowest:?}");
+}
+
+#[test]
+fn consecutive_shared_writes_that_exceed_a_datagram_do_not_wait_for_hold() {
+    let mut sim = Simulation::new(offset_seed(7));
+    sim.network.latency = (MILLISECOND / 10, MILLISECOND / 5);
+    sim.enable_shared_keys();
+    let writer = start_cluster(&mut sim, 3, &config())[0];
+    sim.run(10 * SECOND);
+    sim.write_shared(writer, "key", Some(b"first")).unwrap();
+    sim.run(10 * SECOND);
+    let started_at = sim.now();
+    for number in 0..200 {
+        let record = sim.write_shared(writer, "key", Some(&[number; 2_000])).unwrap().unwrap();
+        let is_confirmed =
+            |sim: &Simulation| sim.core(writer).shared_write_state(&record) == SharedWriteState::Confirmed;
+        sim.run_until(SECOND, is_confirmed).unwrap();
+    }
+    let mean = (sim.now() - started_at) / 200;
+    assert!(mean < 15 * MILLISECOND, "{mean:?}");
+    assert_no_drops(&sim);
+}
+
+#[test]
+fn a_flooding_publisher_stays_within_the_request_limits_of_all_nodes() {
+    for (count, bytes, rate) in [(3, 64, 10_000), (3, 500, 2_000), (3, 2_000, 500), (10, 64, 5_000)] {
+        let mut sim = Simulation::new(offset_seed(7));
+        sim.network.latency = (MILLISECOND / 10, MILLISECOND / 5);
+        let config = Config { topic_overflow: TopicOverflow::DropOldest, ..config() };
+        let nodes = start_cluster(&mut sim, count, &config);
+        for number in 0..3 * rate {
+            // The publisher may be throttled.
+            let _ = sim.try_publish(nodes[0], "topic", &"x".repeat(bytes));
+            if number % (rate / 100) == 0 {
+                sim.set(nodes[0], "key", &value(number));
+            }
+            sim.run(SECOND / rate);
+        }
+        assert_no_drops(&sim);
+    }
+}
+
+#[track_caller]
+fn assert_no_drops(sim: &Simulation) {
+    for node in sim.node_indices() {
+        let drops = sim.core(node).drop_counts();
+        assert!(drops.is_empty(), "{drops:?} at {node:?} of {}", sim.node_indices().len());
+    }
+}
+
+#[test]
 fn writes_beyond_the_budget_share_a_datagram() {
     let (mut sim, nodes) = cluster(10);
     let slowest = slowest_write(&mut sim, &nodes, 1_000, 4);
@@ -83,7 +170,7 @@ fn a_large_cluster_batches_steady_writes() {
         slowest_write(&mut sim, &nodes, 100, 1);
         (sim.counts() - counts_before).ack2s as f64 / (100 * (count - 1)) as f64
     };
-    let [pushed, batched] = [17, 18].map(datagrams_per_copy);
+    let [pushed, batched] = [20, 66].map(datagrams_per_copy);
     // Batches travel as rumors, so only the replies to requests remain as ACK2s.
     assert!(pushed > 0.9 && batched < 0.5, "{pushed} and {batched} ACK2s for each write and peer");
 }
@@ -95,6 +182,46 @@ fn pushes_do_not_fill_the_queue_of_a_slow_link() {
     sim.network.bandwidth = NonZeroU32::new(1_000_000 / 8);
     let slowest = slowest_write(&mut sim, &nodes, 1_000, 10);
     assert!(slowest < SECOND / 3, "{slowest:?}");
+}
+
+/// The uplink carries the batches, but not a datagram for each write and peer.
+#[test]
+fn pushes_stop_while_they_queue_on_the_uplink_but_not_after_a_stall() {
+    let (mut sim, nodes) = cluster(10);
+    let pushes_in_a_second = |sim: &mut Simulation| {
+        let counts_before = sim.counts();
+        for number in 0..100 {
+            sim.set(nodes[0], "key", &value(number));
+            sim.run(10 * MILLISECOND);
+        }
+        (sim.counts() - counts_before).ack2s
+    };
+    for &peer in &nodes[1..] {
+        sim.pause(peer, PausedDelivery::Wait);
+    }
+    for number in 0..30 {
+        sim.set(nodes[0], "key", &value(number));
+        sim.run(10 * MILLISECOND);
+    }
+    for &peer in &nodes[1..] {
+        sim.resume(peer);
+    }
+    assert!(pushes_in_a_second(&mut sim) >= 900);
+
+    sim.network.limit_bandwidth(Links::FromAny([nodes[0]].into()), NonZeroU32::new(1_000_000 / 8).unwrap());
+    pushes_in_a_second(&mut sim);
+    let later = [(); 3].map(|()| pushes_in_a_second(&mut sim));
+    assert!(later.iter().all(|&count| count < 500), "only the responses to requests remain: {later:?}");
+}
+
+#[test]
+fn late_receipts_of_distant_peers_do_not_stop_pushes() {
+    let text = "name = 'x'\nnodes = 4\nchaos = '15s'\nlatency = ['1ms', '1ms']
+        link = [{ to = [2], latency = ['80ms', '80ms'] }, { to = [3], latency = ['200ms', '200ms'] }]
+        step = [{ at = '10s', do = 'set', node = 0, key = 'k', bytes = 64, every = '10ms' }]";
+    let (_, measurements) = ScenarioFile::parse(text).unwrap().run();
+    let counts = measurements.traffic.counts;
+    assert!(counts.ack2s >= 3 * 490, "{counts:?}");
 }
 
 #[test]

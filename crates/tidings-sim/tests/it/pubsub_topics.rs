@@ -104,8 +104,11 @@ fn only_unclean_publisher_restart_causes_a_delivery_gap() {
         let (mut sim, nodes) = cluster_with_invariant_checks(seed, 4, &durable_config());
         let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
         publish_numbers(&mut sim, nodes[3], 0, 2, SECOND);
-        // The first of these is sent at once, but the second is still being held when the node stops.
-        publish_numbers(&mut sim, nodes[3], 2, 4, Duration::ZERO);
+        publish_numbers(&mut sim, nodes[3], 2, 3, 10 * MILLISECOND);
+        // This message has reached no other node when the node stops.
+        sim.network.partition(&nodes[..3], &nodes[3..]);
+        publish_numbers(&mut sim, nodes[3], 3, 4, 5 * MILLISECOND);
+        sim.network.heal();
         if leaves_gracefully {
             sim.leave(nodes[3]);
             sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();

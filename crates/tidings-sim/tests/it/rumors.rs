@@ -22,7 +22,28 @@ fn config_with_rumors(strategy: &str) -> Config {
 
 /// Returns a converged cluster with LAN latencies that has run for a few seconds.
 fn lan_cluster(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+    start_on_lan(Simulation::new(seed), seed, count, config)
+}
+
+/// Returns a cluster like [`lan_cluster`], in which busy nodes have only rumors.
+fn lan_cluster_without_direct_pushes(
+    seed: u64,
+    count: usize,
+    config: &Config,
+) -> (Simulation, Vec<NodeIndex>) {
+    let mut extended_config = ExtendedConfig::default();
+    extended_config.push_datagrams = 0;
     let mut sim = Simulation::new(seed);
+    sim.set_extended_config(extended_config);
+    start_on_lan(sim, seed, count, config)
+}
+
+fn start_on_lan(
+    mut sim: Simulation,
+    seed: u64,
+    count: usize,
+    config: &Config,
+) -> (Simulation, Vec<NodeIndex>) {
     sim.network.latency = (MILLISECOND / 2, MILLISECOND * 3 / 2);
     let nodes = sim.start_with_known_members(count, config);
     sim.run(3 * SECOND + u32::try_from(seed).unwrap() * SECOND / 64);
@@ -147,7 +168,7 @@ fn write_reaches_all_nodes_despite_25_percent_loss() {
 #[test]
 fn rumors_respect_the_rate_limit_under_load() {
     let limited_config = Config { rumor_datagrams: 40, ..config() };
-    let (mut sim, nodes) = lan_cluster(1, 32, &limited_config);
+    let (mut sim, nodes) = lan_cluster_without_direct_pushes(1, 32, &limited_config);
     let counts_before = sim.counts();
     let seconds = 10;
     for step in 0..100 * seconds {
@@ -164,7 +185,7 @@ fn rumors_respect_the_rate_limit_under_load() {
 /// Updates that one node writes within a short time share one rumor, and so one datagram.
 #[test]
 fn writes_in_quick_succession_share_a_rumor() {
-    let (mut sim, nodes) = lan_cluster(2, 32, &config());
+    let (mut sim, nodes) = lan_cluster_without_direct_pushes(2, 32, &config());
     let owner = sim.name(nodes[3]).clone();
     let counts_before = sim.counts();
     for key in 0..20 {

@@ -125,6 +125,8 @@ const MAX_PENDING_EXCHANGES: usize = 256;
 /// peers at once: to peers before and after itself in the circular order of all members, or to all its
 /// configured neighbours.
 const RUMOR_BURST_ALLOWANCE: u32 = 64;
+/// The largest number of peers that get a direct push (M6).
+const MAX_DIRECT_PEERS: u32 = 64;
 /// The maximum number of outgoing streams that a node may have open at once.
 const MAX_OUTGOING_STREAMS: usize = 16;
 /// The maximum number of incoming streams that a node may serve at once.
@@ -188,11 +190,13 @@ impl Checker {
         }
     }
 
-    /// Checks that a node's direct pushes stay within their budget, plus the fiftieth that it may spend in advance
-    /// (promise B3).
+    /// Checks that a node's direct pushes stay within their budget, plus the fiftieth that it may spend in advance,
+    /// plus the last push, which goes to every peer with a request for a receipt (promise B3).
     fn check_direct_push_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let budget = node.extended_config.push_datagrams;
-        let max_datagrams = if budget == 0 { 0 } else { budget + budget / 50 + RUMOR_BURST_ALLOWANCE };
+        let peer_count = u32::try_from(self.node_observations.len() - 1).unwrap_or(u32::MAX);
+        let last_push = 2 * peer_count.min(MAX_DIRECT_PEERS);
+        let max_datagrams = if budget == 0 { 0 } else { budget + budget / 50 + last_push };
         let rates = &mut self.node_observations_mut(node_index).send_rates;
         let sent_count = rates.direct_pushes_sent.increment(now, Duration::from_secs(1));
         if sent_count > max_datagrams {

@@ -163,7 +163,7 @@ impl Builder {
     /// Limits the datagrams per second in which this node, while it is busy, pushes each of its writes straight
     /// to all peers. The default is 2,500, and 0 turns these pushes off.
     ///
-    /// Writes beyond the budget share a datagram. In a cluster of more than 17 nodes, a busy node always
+    /// Writes beyond the budget share a datagram. In a cluster of more than 65 nodes, a busy node always
     /// batches its writes for [`hold`](Self::hold).
     #[must_use]
     pub fn push_budget(mut self, datagrams_per_second: u32) -> Self {

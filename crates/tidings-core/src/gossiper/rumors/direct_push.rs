@@ -6,23 +6,36 @@
 
 use super::{RumorHandler, payload_capacity};
 use crate::protocol::digest;
+use crate::protocol::rumor::MAX_RELAY_DELAY;
 use crate::protocol::rumor::direct_pushes::{MAX_DIRECT_PEERS, PushPermit};
-use crate::types::delta::Delta;
+use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Time;
-use crate::types::version::Version;
 use crate::wire::message::{Body, DeltaBatch, Rumor};
 use crate::wire::size;
 
 impl RumorHandler<'_> {
-    /// Sends the scheduled direct push, if the budget allows. Whatever it leaves out, the next offer covers.
+    /// Sends the scheduled direct push, if the budget allows. Whatever it leaves out, the next offer covers. That
+    /// offer goes out early if peers have to fetch a write that exceeds a datagram.
     pub(super) fn send_direct_push(&mut self, now: Time) {
         let Some(base) = self.rumors.direct_pushes.take_due(now.moment) else { return };
-        let peers = self.direct_push_targets(now);
+        let mut peers = self.direct_push_targets();
         let datagram_size = peers.iter().map(|&peer| self.routes.max_datagram_bytes(Some(peer))).min();
         let Some(datagram_size) = datagram_size else { return };
-        let Some(delta) = self.build_own_delta(now, base, datagram_size) else { return };
+        let max_bytes = payload_capacity(datagram_size);
+        let (mut batch, _) =
+            digest::build_delta_batch(self.cluster, &[base], now.moment, max_bytes, datagram_size);
+        let fetching_count =
+            peers.extract_if(.., |peer| self.rumors.is_peer_fetching(*peer, now.moment)).count();
+        if fetching_count > 0 || !batch.large.is_empty() {
+            self.rumors.send_early(base.id, self.config.hold / 2, now.moment);
+        }
+        let is_complete = |delta: &Delta| delta.generation == base.generation && delta.through == delta.max;
+        let Some(delta) = batch.deltas.pop().filter(is_complete) else {
+            // Pushes that follow a gap are useless, so writes that outrun the budget must not get it back.
+            return self.rumors.direct_pushes.spend(peers.len(), now.moment);
+        };
         self.rumors.direct_pushes.retain_peers(self.cluster.live_members());
         let bytes = size::MESSAGE_OVERHEAD + size::delta_len(&delta);
         for &peer in &peers {
@@ -33,46 +46,49 @@ impl RumorHandler<'_> {
                 self.outbox.send_datagram(self.cluster, address, 0, Body::Ack2(batch));
             }
             if permit == PushPermit::PushAndRequestReceipt {
-                // The peer sends feedback if it has the last write, and an ASK if it lacks an earlier one. Both
-                // state its version.
-                let before_last_write = DigestEntry { max: Version(delta.through.0 - 1), ..base };
-                let deltas = Vec::from_iter(self.build_own_delta(now, before_last_write, datagram_size));
-                let rumor = Rumor { deltas, wants_feedback: true, ..Rumor::default() };
                 let offer_token = self.address_validator.rumor_token(address, now.moment);
-                self.outbox.send_datagram(self.cluster, address, offer_token, Body::Rumor(rumor));
+                let request = Body::Rumor(receipt_request(&delta));
+                self.outbox.send_datagram(self.cluster, address, offer_token, request);
             }
         }
     }
 
-    /// Returns the peers that can probably apply a push now, or none if the cluster is too large.
-    fn direct_push_targets(&self, now: Time) -> Vec<NodeId> {
+    /// Returns the peers that a push would probably reach, or none if the cluster is too large.
+    fn direct_push_targets(&self) -> Vec<NodeId> {
         if self.cluster.live_members().len() > MAX_DIRECT_PEERS {
             return Vec::new();
         }
         let mut peers = self.routes.gossip_partners().into_owned();
         peers.retain(|&peer| {
             self.detection_rules.is_unsuspected(peer)
-                && !self.rumors.is_peer_fetching(peer, now.moment)
                 && !self.rtt_estimator.congestion.is_path_congested(peer)
         });
         peers
     }
 
-    /// Builds the delta with all of this node's writes after `base`, or returns `None` if they do not fit.
-    fn build_own_delta(&self, now: Time, base: DigestEntry, datagram_size: usize) -> Option<Delta> {
-        let max_bytes = payload_capacity(datagram_size);
-        let (mut batch, _) =
-            digest::build_delta_batch(self.cluster, &[base], now.moment, max_bytes, datagram_size);
-        batch.deltas.pop().filter(|delta| delta.generation == base.generation && delta.through == delta.max)
-    }
-
     /// Opens the window of `peer` if `digest_entries`, which it has sent, state its version of this node.
-    pub(super) fn record_push_receipt(&mut self, peer: NodeId, digest_entries: &[DigestEntry]) {
+    pub(super) fn record_push_receipt(&mut self, now: Time, peer: NodeId, digest_entries: &[DigestEntry]) {
         let own_entry = self.cluster.digest_entry(self.cluster.local_id());
+        // A push that waits longer than this in a queue is slower than a batch.
+        let max_delay = self.rtt_estimator.congestion.base_rtt().unwrap_or_default() + MAX_RELAY_DELAY;
         for entry in digest_entries {
             if (entry.id, entry.generation) == (own_entry.id, own_entry.generation) {
-                self.rumors.direct_pushes.on_receipt(peer, entry.max);
+                self.rumors.direct_pushes.on_receipt(peer, entry.max, max_delay, now.moment);
             }
         }
     }
+}
+
+pub(super) fn is_receipt_request(rumor: &Rumor) -> bool {
+    let [delta] = &rumor.deltas[..] else { return false };
+    rumor.wants_feedback && delta.introduction.is_none() && delta.span == DeltaSpan::After(delta.through)
+}
+
+/// Builds the request for a receipt of `push`. Its delta is empty, because releases before 0.1.5 would not respond
+/// to one with the last write if it overtook the push. They send an ASK for an empty one, which is a receipt too.
+fn receipt_request(push: &Delta) -> Rumor {
+    let delta =
+        Delta { introduction: None, span: DeltaSpan::After(push.through), entries: Vec::new(), ..*push };
+    let is_of_topics = push.entries.iter().all(|(key, _)| key.is_topic_or_query_key());
+    Rumor { deltas: vec![delta], wants_feedback: true, is_of_topics, ..Rumor::default() }
 }

@@ -60,7 +60,8 @@ impl RumorHandler<'_> {
         if may_push && is_idle {
             queue.pending_push.get_or_insert(*previous);
         }
-        if may_push && is_own && class == RumorClass::MembershipAndKeys {
+        // On slow links, the RUMORs carry messages themselves, and `hold` is a small part of their delay.
+        if may_push && is_own && (class == RumorClass::MembershipAndKeys || slow_rtt.is_none()) {
             if is_idle {
                 self.rumors.direct_pushes.on_tree_push(*previous);
             } else {

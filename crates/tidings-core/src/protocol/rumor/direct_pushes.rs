@@ -4,8 +4,10 @@
 //! A pull adapts to a slow link, because the next one waits for the last response. A push does not, and a full
 //! queue on the link would delay probes. Each peer therefore has a window of bytes that it has not confirmed.
 //! A full window pauses the pushes to that peer, because they would take the bandwidth that it needs to catch up.
+//! If the queue is on the writer's own link, all receipts are late, and all pushes pause.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::types::digest_entry::DigestEntry;
@@ -14,18 +16,22 @@ use crate::types::time::Moment;
 use crate::types::version::Version;
 
 /// The largest number of peers to which writes are pushed directly.
-pub(crate) const MAX_DIRECT_PEERS: usize = 16;
+pub(crate) const MAX_DIRECT_PEERS: usize = 64;
 /// The window of one peer, which a link of 1 Mbit/s carries in an eighth of a second.
 const MAX_WINDOW_BYTES: usize = 16 << 10;
 /// The windows of all peers together, because the slow link may be the writer's own.
 const MAX_TOTAL_WINDOW_BYTES: usize = 64 << 10;
-/// The first pause after a peer's window has filled up. It is short, because the peer may only have stalled.
-const MIN_PAUSE: Duration = Duration::from_millis(500);
-/// The limit to which the pause doubles, as long as the window fills up again within this time.
-const MAX_PAUSE: Duration = Duration::from_secs(8);
-/// The minimum time between two requests for a receipt. A request is a RUMOR, and so counts towards the 256
-/// messages a second that a peer accepts from one address.
-const MIN_RECEIPT_SPACING: Duration = Duration::from_millis(10);
+/// The first and the longest pause for one peer. The first is short, because the peer may only have stalled.
+const PEER_PAUSES: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(8);
+/// The first and the longest pause for all peers. Each attempt after one fills the queue for a moment.
+const UPLINK_PAUSES: RangeInclusive<Duration> = Duration::from_secs(4)..=Duration::from_secs(128);
+/// A pause doubles if the next one is needed within this time after it.
+const RELAPSE_TIME: Duration = Duration::from_secs(8);
+/// How long all receipts must have been late. Those that waited out a stall arrive together.
+const MIN_LATE_TIME: Duration = Duration::from_millis(100);
+/// The minimum time between two requests for a receipt. A request and its response are RUMORs, and so count
+/// towards the 256 messages a second that a node accepts from one address.
+const MIN_RECEIPT_SPACING: Duration = Duration::from_millis(20);
 /// How much of the budget may be spent in advance. A longer burst of small datagrams would fill the windows.
 const BURST_WINDOW: Duration = Duration::from_millis(20);
 
@@ -40,6 +46,9 @@ pub(crate) struct DirectPushes {
     base: Option<DigestEntry>,
     is_due: bool,
     windows: BTreeMap<NodeId, Window>,
+    /// Since when the last receipt of every peer has been late.
+    late_since: Option<Moment>,
+    uplink_pause: Pause,
 }
 
 /// The pushes that one peer has not confirmed.
@@ -50,14 +59,30 @@ struct Window {
     total_bytes: usize,
     bytes_since_receipt_request: usize,
     next_receipt_request_at: Moment,
-    /// The end and the length of the last pause.
-    pause: Option<(Moment, Duration)>,
+    is_receipt_late: bool,
+    pause: Pause,
+}
+
+/// The last pause of pushes, which has no length if there was none.
+#[derive(Debug, Default, Clone, Copy)]
+struct Pause {
+    ends_at: Moment,
+    length: Duration,
+}
+
+impl Pause {
+    fn begin(&mut self, lengths: RangeInclusive<Duration>, now: Moment) {
+        let length = if now.since(self.ends_at) < RELAPSE_TIME { 2 * self.length } else { Duration::ZERO };
+        self.length = length.clamp(*lengths.start(), *lengths.end());
+        self.ends_at = now + self.length;
+    }
 }
 
 #[derive(Debug)]
 struct SentPush {
     through: Version,
     bytes: usize,
+    sent_at: Moment,
 }
 
 /// What to send to one peer.
@@ -70,12 +95,14 @@ pub(crate) enum PushPermit {
 
 impl Window {
     fn admit(&mut self, push: SentPush, capacity: usize, now: Moment) -> PushPermit {
-        if self.total_bytes >= capacity {
-            let recent_pause = self.pause.filter(|(ended_at, _)| now.since(*ended_at) < MAX_PAUSE);
-            let length = recent_pause.map_or(MIN_PAUSE, |(_, length)| MAX_PAUSE.min(2 * length));
-            *self = Self { pause: Some((now + length, length)), ..Self::default() };
+        if now < self.pause.ends_at {
+            return PushPermit::Nothing;
         }
-        if self.pause.is_some_and(|(ends_at, _)| now < ends_at) {
+        if self.pushes.front().is_some_and(|oldest| oldest.sent_at < self.pause.ends_at) {
+            *self = Self { pause: self.pause, ..Self::default() };
+        }
+        if self.total_bytes >= capacity {
+            self.pause.begin(PEER_PAUSES, now);
             return PushPermit::Nothing;
         }
         self.total_bytes += push.bytes;
@@ -99,6 +126,8 @@ impl DirectPushes {
             base: None,
             is_due: false,
             windows: BTreeMap::new(),
+            late_since: None,
+            uplink_pause: Pause::default(),
         }
     }
 
@@ -128,7 +157,7 @@ impl DirectPushes {
             return None;
         }
         self.is_due = false;
-        self.base.take()
+        self.base.take().filter(|_| now >= self.uplink_pause.ends_at)
     }
 
     /// Forgets the windows of all nodes but `peers`.
@@ -147,23 +176,37 @@ impl DirectPushes {
         now: Moment,
     ) -> PushPermit {
         let capacity = MAX_WINDOW_BYTES.min(MAX_TOTAL_WINDOW_BYTES / peer_count);
-        let permit = self.windows.entry(peer).or_default().admit(SentPush { through, bytes }, capacity, now);
+        let push = SentPush { through, bytes, sent_at: now };
+        let permit = self.windows.entry(peer).or_default().admit(push, capacity, now);
         let datagram_count = match permit {
             PushPermit::Nothing => 0,
             PushPermit::Push => 1,
             PushPermit::PushAndRequestReceipt => 2,
         };
-        self.spent_until =
-            self.spent_until.max(now) + self.time_per_datagram.unwrap_or_default() * datagram_count;
+        self.spend(datagram_count, now);
         permit
     }
 
-    /// Records that `peer` has the local node's writes up to `version`.
-    pub(crate) fn on_receipt(&mut self, peer: NodeId, version: Version) {
+    pub(crate) fn spend(&mut self, datagram_count: usize, now: Moment) {
+        let count = u32::try_from(datagram_count).unwrap_or(u32::MAX);
+        self.spent_until = self.spent_until.max(now) + self.time_per_datagram.unwrap_or_default() * count;
+    }
+
+    /// Records that `peer` has the local node's writes up to `version`. The receipt is late if it leaves a push
+    /// unconfirmed that is older than `max_delay`.
+    pub(crate) fn on_receipt(&mut self, peer: NodeId, version: Version, max_delay: Duration, now: Moment) {
         let Some(window) = self.windows.get_mut(&peer) else { return };
         while let Some(push) = window.pushes.front().filter(|push| push.through <= version) {
             window.total_bytes -= push.bytes;
             window.pushes.pop_front();
+        }
+        window.is_receipt_late =
+            window.pushes.front().is_some_and(|oldest| now.since(oldest.sent_at) > max_delay);
+        let are_all_late = self.windows.values().all(|window| window.is_receipt_late);
+        self.late_since = self.late_since.or(Some(now)).filter(|_| are_all_late);
+        if self.late_since.take_if(|since| now.since(*since) >= MIN_LATE_TIME).is_some() {
+            self.uplink_pause.begin(UPLINK_PAUSES, now);
+            self.windows.clear();
         }
     }
 }

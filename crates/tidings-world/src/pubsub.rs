@@ -21,8 +21,8 @@ pub(crate) struct Subscription {
     node_index: NodeIndex,
     /// Whether the subscriber is still reading. False from the crash of its node until it resubscribes.
     is_attached: bool,
-    reader: TopicReader,
-    deliveries: Vec<(Moment, Delivery)>,
+    pub(crate) reader: TopicReader,
+    pub(crate) deliveries: Vec<(Moment, Delivery)>,
 }
 
 impl Subscription {
@@ -61,6 +61,9 @@ impl Simulation {
         let result = core.publish(now, &topic, value.clone());
         if let Ok(seq) = result {
             self.trace.record_event_as_text(self.now, node_index, format_args!("publishes {seq} on {topic}"));
+            self.with_observer(|observer, sim| {
+                observer.message_tracker.on_publish(sim.now, sim.id(node_index), &topic, seq);
+            });
             // The checker must know of the message before any subscriber receives it.
             if let Some(checker) = &mut self.checker {
                 let overflow = self.nodes[node_index.0].config.topic_overflow;

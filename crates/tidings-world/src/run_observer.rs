@@ -6,6 +6,7 @@
 mod convergence_tracker;
 mod crash_detection_tracker;
 mod measurements;
+mod message_tracker;
 mod traffic_meter;
 mod write_spread_tracker;
 
@@ -17,6 +18,7 @@ use crash_detection_tracker::CrashDetectionTracker;
 pub use measurements::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
+use message_tracker::MessageTracker;
 use traffic_meter::TrafficMeter;
 pub(crate) use write_spread_tracker::AcceptedWrite;
 use write_spread_tracker::WriteSpreadTracker;
@@ -28,6 +30,7 @@ pub(crate) struct RunObserver {
     /// Whether the message being handled is a rumor, or delivers updates that were requested because of a
     /// rumor.
     pub(crate) is_handling_rumor: bool,
+    pub(crate) message_tracker: MessageTracker,
     convergence_tracker: ConvergenceTracker,
     write_tracker: WriteSpreadTracker,
     crash_tracker: CrashDetectionTracker,
@@ -114,6 +117,7 @@ impl RunObserver {
             islands: if islands.len() > 1 { islands } else { Vec::new() },
             running: sim.running_nodes().len(),
             writes: self.write_tracker.finish(),
+            message_delays: self.message_tracker.finish(sim),
             requests: self.change_requests.into_iter().map(with_answer).collect(),
             marked_while_running: self.crash_tracker.falsely_marked_unreachable.len(),
             crashes: self.crash_tracker.finish(),

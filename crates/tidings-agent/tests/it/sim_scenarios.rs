@@ -208,6 +208,26 @@ fn compare_fails_if_an_ordinary_scenario_has_become_slower() {
 }
 
 #[test]
+fn compare_fails_if_messages_wait_for_a_batch() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = fs::read_to_string(format!("{}/ordinary/busy-topic.toml", scenarios_dir())).unwrap();
+    let compare = |setting: &str, args: &[&str]| {
+        fs::write(dir.path().join("topic.toml"), format!("{setting}\n{scenario}")).unwrap();
+        run_tidings(&[&["sim", "compare", dir.path().to_str().unwrap(), "-o", "json"], args].concat())
+    };
+    assert_eq!(compare("", &["--update", "--runs", "2"]).exit_code, Some(0));
+    // Rumors that are spread at random always wait for `hold`.
+    let rows = parse_json(&compare("mongering = 'blind-counter-2x2'", &[]));
+    let row = rows
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|row| row["figure"] == "delivery of messages, p50 (ms)")
+        .unwrap();
+    assert!(row["now"].as_u64().unwrap() > row["limit"].as_u64().unwrap(), "{row}");
+}
+
+#[test]
 fn compare_counts_the_runs_in_which_a_write_misses_its_deadline() {
     let dir = tempfile::tempdir().unwrap();
     for (pause, late_runs) in [("1s", 0), ("8s", 3)] {

@@ -21,6 +21,8 @@ pub struct Measurements {
     pub running: usize,
     /// The propagation of each set and delete in the scenario, in chronological order.
     pub writes: Vec<WriteSpread>,
+    /// The time that each message took to each subscriber, in no particular order.
+    pub message_delays: Vec<Duration>,
     /// The result of each change request, in chronological order.
     pub requests: Vec<RequestResult>,
     /// The detection of each crash, in chronological order.

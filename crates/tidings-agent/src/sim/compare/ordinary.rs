@@ -20,7 +20,8 @@ const DEFAULT_RUNS: u16 = 2;
 const DEFAULT_RECORDED_RUNS: u16 = 200;
 
 const TIME_MARGIN: f64 = 0.25;
-const MIN_TIME_MARGIN_MS: f64 = 50.0;
+/// This is half of what an update waits on average if it is batched.
+const MIN_TIME_MARGIN_MS: f64 = 5.0;
 const TRAFFIC_MARGIN: f64 = 0.1;
 /// No margin is narrower than this many standard errors, which matters only for a few runs.
 const NOISE_MARGIN: f64 = 4.0;
@@ -173,7 +174,7 @@ mod tests {
         };
         assert_eq!(limit("bytes", 1_000, 200), 1_100);
         assert_eq!(limit("p50 (ms)", 1_000, 200), 1_250);
-        assert_eq!(limit("p50 (ms)", 10, 200), 60);
+        assert_eq!(limit("p50 (ms)", 10, 200), 15);
         assert_eq!(limit("p50 (ms)", 1_000, 1), 1_401);
     }
 

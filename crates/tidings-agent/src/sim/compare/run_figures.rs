@@ -77,6 +77,7 @@ fn figures(measurements: &Measurements) -> BTreeMap<String, f64> {
     for (name, took) in writes.chain(crashes) {
         times.entry(name).or_default().extend(took);
     }
+    times.insert("delivery of messages".to_owned(), measurements.message_delays.clone());
     let counts = measurements.traffic.counts;
     let mut figures = BTreeMap::from([
         ("bytes".to_owned(), (counts.bytes + counts.stream_bytes) as f64),

@@ -5,7 +5,7 @@
 
 pub(crate) mod comparison;
 pub(crate) mod consul;
-mod etcd;
+pub(crate) mod etcd;
 mod grpc;
 pub(crate) mod http_client;
 pub(crate) mod load;

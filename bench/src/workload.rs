@@ -1,6 +1,6 @@
 //! The list of workloads, and what they share: the options of a run, and a small thread pool.
 //!
-//! Each submodule defines one workload as its constant `WORKLOAD`.
+//! Each submodule defines one workload as its constant `WORKLOAD`, or several that share a method.
 
 mod change_reconciliation;
 mod cold_join;
@@ -14,10 +14,13 @@ mod idle_exchange;
 mod largest_cluster;
 mod memory_per_member;
 mod real_catalog;
+mod real_check_list;
+mod real_confirmed_write;
 mod real_crash_detection;
 mod real_health_query;
 mod real_message_throughput;
 mod real_shared_write;
+mod real_steady_load;
 mod real_write_cost;
 mod real_write_latency;
 mod real_write_load;
@@ -107,7 +110,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
 pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
-pub(crate) const ALL_WORKLOADS: [Workload; 23] = [
+pub(crate) const ALL_WORKLOADS: [Workload; 27] = [
     idle_exchange::WORKLOAD,
     change_reconciliation::WORKLOAD,
     cpu_instruction_count::WORKLOAD,
@@ -124,11 +127,15 @@ pub(crate) const ALL_WORKLOADS: [Workload; 23] = [
     encryption_overhead::WORKLOAD,
     real_write_latency::WORKLOAD,
     real_write_load::WORKLOAD,
+    real_steady_load::WRITERS_WORKLOAD,
     real_write_spread::WORKLOAD,
     real_shared_write::WORKLOAD,
+    real_confirmed_write::WORKLOAD,
     real_crash_detection::WORKLOAD,
+    real_steady_load::TOPIC_WORKLOAD,
     real_message_throughput::WORKLOAD,
     real_health_query::WORKLOAD,
+    real_check_list::WORKLOAD,
     real_catalog::WORKLOAD,
     real_write_cost::WORKLOAD,
 ];

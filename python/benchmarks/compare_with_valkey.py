@@ -18,8 +18,8 @@ from pathlib import Path
 
 ROUNDS = 5
 LATENCY_SAMPLES = 100
-# The seconds between two timed operations. A node batches messages that are less than 20 ms apart.
-PAUSES = {"write": 0.05, "publish": 0.05, "publish often": 0.01}
+# The seconds between two timed operations.
+PAUSES = {"write": 0.05, "publish": 0.05, "publish often": 0.01, "publish very often": 0.001}
 READS = 20_000
 MESSAGES = 20_000
 
@@ -146,6 +146,7 @@ def measure(kind: type[TidingsClient | ValkeyClient], directory: str, port: int)
         "Durable write to a watcher, ms": 1e3 * transfer("write"),
         "Message to a subscriber, ms": 1e3 * transfer("publish"),
         "The same with messages 10 ms apart, ms": 1e3 * transfer("publish often"),
+        "The same with messages 1 ms apart, ms": 1e3 * transfer("publish very often"),
         "Added private memory, MiB": max(ask(pipe, "memory") for pipe in pipes),
         "Messages a second": transfer("flood"),
         "The same memory after that flood, MiB": max(ask(pipe, "memory") for pipe in pipes),

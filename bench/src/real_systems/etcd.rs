@@ -27,7 +27,7 @@ const STATUS_LEADER: u64 = 4;
 const HEADER_MEMBER_ID: u64 = 2;
 
 /// A running etcd cluster.
-pub(super) struct EtcdCluster {
+pub(crate) struct EtcdCluster {
     _servers: Vec<ServerProcess>,
     /// One connection to each member, starting with the leader.
     channels: Vec<GrpcChannel>,
@@ -35,7 +35,7 @@ pub(super) struct EtcdCluster {
 
 impl EtcdCluster {
     /// Starts `count` members, and waits until they have elected a leader.
-    pub(super) async fn start(program: &Path, count: usize) -> Result<Self> {
+    pub(crate) async fn start(program: &Path, count: usize) -> Result<Self> {
         let mut peer_urls = Vec::new();
         let mut members = Vec::new();
         for index in 0..count {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use serde::Deserialize;
 
 use super::http_client::HttpConnection;
-use super::store::{KEY_PREFIX, PAYLOAD, Store, Watcher, Writer, key_name};
+use super::store::{KEY_PREFIX, PAYLOAD, Store, Watcher, Writer, key_name, numbered_payload};
 use crate::tidings_nodes::agent_processes::AgentCluster;
 
 /// The number of watched keys, which are written in turn. Each response to a long-poll lists all of them.
@@ -69,7 +69,7 @@ impl Store for SharedKeys {
 impl Writer for Client {
     async fn write(&mut self, number: u32) -> Result<bool> {
         let path = format!("/v1/shared/{}", key_name(number % WATCHED_KEYS));
-        let value = format!("{number:0width$}", width = PAYLOAD.len());
+        let value = numbered_payload(number, PAYLOAD.len());
         self.connection.request("PUT", &path, value.as_bytes()).await?.success()?;
         Ok(true)
     }

@@ -1,5 +1,7 @@
 //! The interfaces through which a workload writes keys and publishes messages in any system.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 
@@ -7,7 +9,7 @@ use async_trait::async_trait;
 pub(super) const KEY_PREFIX: &str = "bench/";
 
 /// The value of every key, and the payload of every message.
-pub(super) const PAYLOAD: &[u8] = &[b'x'; 64];
+pub(crate) const PAYLOAD: &[u8] = &[b'x'; 64];
 
 /// Where a cluster keeps its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +28,11 @@ pub(crate) trait Store {
 
     /// Returns an established watch on each of the other nodes.
     async fn watchers(&self) -> Result<Vec<Box<dyn Watcher>>>;
+
+    /// Returns the CPU time that all servers have used so far, if it is measured.
+    fn cpu_time(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// A client that writes keys.
@@ -76,6 +83,11 @@ pub(crate) enum Delivery {
 /// Returns the name of the key with this number.
 pub(super) fn key_name(number: u32) -> String {
     format!("{KEY_PREFIX}{number}")
+}
+
+/// Returns a payload of `len` bytes that consists of `number` and leading zeros.
+pub(crate) fn numbered_payload(number: u32, len: usize) -> String {
+    format!("{number:0len$}")
 }
 
 /// Returns the number in a name from [`key_name`].

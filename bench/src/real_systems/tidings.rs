@@ -1,16 +1,17 @@
 //! Drives a cluster of Tidings agents through their HTTP API.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use serde::Deserialize;
 
 use super::http_client::{EventStream, HttpConnection, Response};
 use super::store::{
     Broker, Delivery, KEY_PREFIX, PAYLOAD, Requester, Store, Subscriber, Watcher, Writer, key_name,
-    key_number,
+    key_number, numbered_payload,
 };
 use super::wait_for;
 use crate::tidings_nodes::agent_processes::AgentCluster;
@@ -131,5 +132,74 @@ impl Subscriber for EventStream {
     async fn next_delivery(&mut self) -> Result<Delivery> {
         let event: TopicEvent<'_> = serde_json::from_slice(self.next_data().await?)?;
         Ok(if event.value.is_some() { Delivery::Message } else { Delivery::Gap(event.missed) })
+    }
+}
+
+/// A cluster whose writes are numbered messages on a topic.
+pub(crate) struct AgentTopic(pub(crate) AgentCluster);
+
+struct TopicWatcher(EventStream);
+
+#[async_trait(?Send)]
+impl Store for AgentTopic {
+    async fn writer(&self) -> Result<Box<dyn Writer>> {
+        Ok(Box::new(Publisher(HttpConnection::connect(self.0.agents()[0].api).await?)))
+    }
+
+    async fn watchers(&self) -> Result<Vec<Box<dyn Watcher>>> {
+        let mut watchers: Vec<Box<dyn Watcher>> = Vec::new();
+        for agent in &self.0.agents()[1..] {
+            watchers.push(Box::new(TopicWatcher(EventStream::open(agent.api, TOPIC_PATH).await?)));
+        }
+        Ok(watchers)
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        self.0.cpu_time().ok()
+    }
+}
+
+#[async_trait]
+impl Writer for Publisher {
+    async fn write(&mut self, number: u32) -> Result<bool> {
+        let payload = numbered_payload(number, PAYLOAD.len());
+        is_accepted(&self.0.request("POST", TOPIC_PATH, payload.as_bytes()).await?)
+    }
+}
+
+#[async_trait]
+impl Watcher for TopicWatcher {
+    async fn next_writes(&mut self) -> Result<Vec<u32>> {
+        let event: TopicEvent<'_> = serde_json::from_slice(self.0.next_data().await?)?;
+        Ok(vec![event.value.context("a subscriber fell behind")?.parse()?])
+    }
+}
+
+/// A cluster in which each new client writes at the next of the first `writer_count` agents.
+pub(crate) struct RotatingWriters {
+    cluster: AgentCluster,
+    writer_count: usize,
+    client_count: Cell<usize>,
+}
+
+impl RotatingWriters {
+    pub(crate) fn new(cluster: AgentCluster, writer_count: usize) -> Self {
+        Self { cluster, writer_count, client_count: Cell::new(0) }
+    }
+}
+
+#[async_trait(?Send)]
+impl Store for RotatingWriters {
+    async fn writer(&self) -> Result<Box<dyn Writer>> {
+        let index = self.client_count.replace(self.client_count.get() + 1) % self.writer_count;
+        Ok(Box::new(HttpConnection::connect(self.cluster.agents()[index].api).await?))
+    }
+
+    async fn watchers(&self) -> Result<Vec<Box<dyn Watcher>>> {
+        self.cluster.watchers().await
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        self.cluster.cpu_time().ok()
     }
 }

@@ -14,6 +14,7 @@ use super::poll_until;
 use super::server_process::{ServerProcess, free_address};
 use super::store::{
     Broker, Delivery, PAYLOAD, Requester, Storage, Store, Subscriber, Watcher, Writer, key_name, key_number,
+    numbered_payload,
 };
 
 const MESSAGE_CHANNEL: &[u8] = b"bench";
@@ -177,5 +178,39 @@ impl Subscriber for RespConnection {
     async fn next_delivery(&mut self) -> Result<Delivery> {
         self.read_last_of_array().await?;
         Ok(Delivery::Message)
+    }
+}
+
+/// A cluster whose writes are numbered messages on a channel.
+pub(crate) struct ValkeyChannel(pub(crate) ValkeyCluster);
+
+struct ChannelClient(RespConnection);
+
+#[async_trait(?Send)]
+impl Store for ValkeyChannel {
+    async fn writer(&self) -> Result<Box<dyn Writer>> {
+        Ok(Box::new(ChannelClient(RespConnection::connect(self.0.addresses[0]).await?)))
+    }
+
+    async fn watchers(&self) -> Result<Vec<Box<dyn Watcher>>> {
+        let connections = self.0.subscribe_at_replicas(MESSAGE_CHANNEL).await?;
+        Ok(connections.into_iter().map(|connection| Box::new(ChannelClient(connection)) as _).collect())
+    }
+}
+
+#[async_trait]
+impl Writer for ChannelClient {
+    async fn write(&mut self, number: u32) -> Result<bool> {
+        self.0
+            .call(&[b"PUBLISH", MESSAGE_CHANNEL, numbered_payload(number, PAYLOAD.len()).as_bytes()])
+            .await?;
+        Ok(true)
+    }
+}
+
+#[async_trait]
+impl Watcher for ChannelClient {
+    async fn next_writes(&mut self) -> Result<Vec<u32>> {
+        Ok(vec![self.0.read_last_of_array().await?.parse()?])
     }
 }

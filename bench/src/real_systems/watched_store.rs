@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -105,6 +106,11 @@ impl WatchedStore {
         self.latencies.clear();
         self.record_latencies(&writes).await?;
         Ok(self.latencies_to_each())
+    }
+
+    /// Returns the CPU time that all servers have used so far, if it is measured.
+    pub(crate) fn cpu_time(&self) -> Option<Duration> {
+        self.store.cpu_time()
     }
 
     /// Returns the milliseconds that each write took to reach each watcher.

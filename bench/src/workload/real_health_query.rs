@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use async_trait::async_trait;
 use serde_json::json;
 
+use crate::process_usage::ProcessUsage;
 use crate::real_systems::comparison::{Comparison, Metric};
 use crate::real_systems::consul::ConsulServer;
 use crate::real_systems::http_client::HttpConnection;
@@ -28,7 +29,8 @@ const INSTANCES: usize = 10;
 const CONNECTIONS: usize = 8;
 const QUERY_PATH: &str = "/v1/health/service/web?passing=true";
 
-enum Server {
+/// A server that has the Consul API.
+pub(super) enum Server {
     Tidings(AgentCluster),
     Consul(ConsulServer),
 }
@@ -56,7 +58,22 @@ async fn compare(bench: &BenchContext<'_>) -> Vec<Row> {
 }
 
 impl Server {
-    fn address(&self) -> Result<SocketAddr> {
+    pub(super) async fn start(system: System, program: &Path) -> Result<Self> {
+        if system == System::Consul {
+            return Ok(Self::Consul(ConsulServer::start(program).await?));
+        }
+        let options = AgentOptions { flags: &["--consul", "127.0.0.1:0"], ..AgentOptions::default() };
+        Ok(Self::Tidings(AgentCluster::start(program, "bench", 1, &options)?))
+    }
+
+    pub(super) fn usage(&self) -> ProcessUsage {
+        match self {
+            Self::Tidings(cluster) => cluster.usage(0),
+            Self::Consul(server) => server.usage(),
+        }
+    }
+
+    pub(super) fn address(&self) -> Result<SocketAddr> {
         match self {
             Self::Tidings(cluster) => cluster.agents()[0].consul.context("the agent has no Consul API"),
             Self::Consul(server) => Ok(server.address),
@@ -66,12 +83,7 @@ impl Server {
 
 impl QueriedServer {
     async fn start(system: System, program: &Path) -> Result<Self> {
-        let server = if system == System::Consul {
-            Server::Consul(ConsulServer::start(program).await?)
-        } else {
-            let options = AgentOptions { flags: &["--consul", "127.0.0.1:0"], ..AgentOptions::default() };
-            Server::Tidings(AgentCluster::start(program, "bench", 1, &options)?)
-        };
+        let server = Server::start(system, program).await?;
         wait_for("the registrations", register_instances(server.address()?)).await?;
         Ok(Self { server, rates: Vec::new() })
     }

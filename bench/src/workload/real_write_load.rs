@@ -15,8 +15,8 @@ use crate::workload::{BenchContext, Workload};
 /// Measures the same latency as `real-write`, but under load. Each figure is the median of several runs, between
 /// which the systems take turns.
 ///
-/// The larger clusters have only the baseline as a peer. In a cluster of 30, Tidings batches the writes of a
-/// busy node, so the setting `hold` dominates its latency.
+/// The larger clusters have only the baseline as a peer. In those, the setting `push_datagrams` limits how
+/// often a busy node sends its writes.
 pub(crate) const WORKLOAD: Workload = Workload { name: "real-load", run };
 
 const WATCHERS: usize = 2;

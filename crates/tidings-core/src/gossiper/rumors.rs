@@ -124,6 +124,7 @@ impl Gossiper {
         // A request for a receipt may have overtaken its push, so an ASK would fetch a second copy.
         if direct_push::is_receipt_request(rumor) {
             offered.clear();
+            self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, from, now.moment);
             already_known = vec![self.cluster.digest_entry(sender.id)];
         }
         // Feedback consists only of the digest entries of updates that the peer already had.

@@ -214,7 +214,7 @@ impl Rumors {
         self.topic_queue.rumor_budget.backoff_level = level;
     }
 
-    /// Charges a request to the rate limit for `peer`, which both classes share. Returns whether it may be sent.
+    /// Charges an ASK, a receipt or its request to the limit for `peer`. Returns whether an ASK may be sent.
     pub(crate) fn try_spend_pull(&mut self, class: RumorClass, peer: SocketAddr, now: Moment) -> bool {
         self.pull_budgets.retain(|_, budget| budget.spent_until > now);
         let (rate, overdraft) = match class {

@@ -133,6 +133,29 @@ fn a_flooding_publisher_stays_within_the_request_limits_of_all_nodes() {
     }
 }
 
+#[test]
+fn two_publishers_stay_within_each_others_request_limit() {
+    let mut sim = Simulation::new(offset_seed(7));
+    sim.network.latency = (MILLISECOND / 10, MILLISECOND);
+    let nodes = start_cluster(&mut sim, 2, &Config { topic_overflow: TopicOverflow::DropOldest, ..config() });
+    for _ in 0..4_000 {
+        for &node in &nodes {
+            sim.publish(node, "topic", &"x".repeat(400));
+        }
+        sim.run(MILLISECOND);
+    }
+    assert_no_drops(&sim);
+}
+
+#[test]
+fn early_offers_are_not_batched_again_by_the_nodes_that_relay_them() {
+    let text = "name = 'x'\nnodes = 5\nchaos = '13s'\nlatency = ['200us', '1ms']
+        step = [{ at = '10s', do = 'set', node = 0, key = 'k', bytes = 2000, every = '10ms' }]";
+    let (_, measurements) = ScenarioFile::parse(text).unwrap().run();
+    let slowest = measurements.writes.iter().map(|write| write.took.unwrap()).max().unwrap();
+    assert!(slowest < 20 * MILLISECOND, "{slowest:?}");
+}
+
 #[track_caller]
 fn assert_no_drops(sim: &Simulation) {
     for node in sim.node_indices() {
@@ -212,12 +235,23 @@ fn pushes_stop_while_they_queue_on_the_uplink_but_not_after_a_stall() {
     pushes_in_a_second(&mut sim);
     let later = [(); 3].map(|()| pushes_in_a_second(&mut sim));
     assert!(later.iter().all(|&count| count < 500), "only the responses to requests remain: {later:?}");
+
+    // The next pause is longer, although the link was idle in between.
+    sim.run(MINUTE);
+    pushes_in_a_second(&mut sim);
+    sim.run(20 * SECOND);
+    let counts_before = sim.counts();
+    for number in 0..10 {
+        sim.set(nodes[0], "key", &value(number));
+        sim.run(10 * MILLISECOND);
+    }
+    assert!((sim.counts() - counts_before).ack2s < 60, "{:?}", sim.counts() - counts_before);
 }
 
 #[test]
 fn late_receipts_of_distant_peers_do_not_stop_pushes() {
     let text = "name = 'x'\nnodes = 4\nchaos = '15s'\nlatency = ['1ms', '1ms']
-        link = [{ to = [2], latency = ['80ms', '80ms'] }, { to = [3], latency = ['200ms', '200ms'] }]
+        link = [{ to = [2], latency = ['42ms', '42ms'] }, { to = [3], latency = ['145ms', '145ms'] }]
         step = [{ at = '10s', do = 'set', node = 0, key = 'k', bytes = 64, every = '10ms' }]";
     let (_, measurements) = ScenarioFile::parse(text).unwrap().run();
     let counts = measurements.traffic.counts;

@@ -6,8 +6,8 @@
 
 use super::{RumorHandler, payload_capacity};
 use crate::protocol::digest;
-use crate::protocol::rumor::MAX_RELAY_DELAY;
 use crate::protocol::rumor::direct_pushes::{MAX_DIRECT_PEERS, PushPermit};
+use crate::protocol::rumor::{MAX_RELAY_DELAY, RumorClass};
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
@@ -26,10 +26,12 @@ impl RumorHandler<'_> {
         let max_bytes = payload_capacity(datagram_size);
         let (mut batch, _) =
             digest::build_delta_batch(self.cluster, &[base], now.moment, max_bytes, datagram_size);
-        let fetching_count =
-            peers.extract_if(.., |peer| self.rumors.is_peer_fetching(*peer, now.moment)).count();
-        if fetching_count > 0 || !batch.large.is_empty() {
-            self.rumors.send_early(base.id, self.config.hold / 2, now.moment);
+        let peer_count = peers.len();
+        peers.retain(|&peer| !self.rumors.is_peer_fetching(peer, now.moment));
+        if peers.len() < peer_count || !batch.large.is_empty() {
+            // A node that has to relay offers would batch them again if they were less than a `hold` apart.
+            let divisor = if self.rumor_targets().len() < peer_count { 1 } else { 2 };
+            self.rumors.send_early(base.id, self.config.hold / divisor, now.moment);
         }
         let is_complete = |delta: &Delta| delta.generation == base.generation && delta.through == delta.max;
         let Some(delta) = batch.deltas.pop().filter(is_complete) else {
@@ -46,6 +48,7 @@ impl RumorHandler<'_> {
                 self.outbox.send_datagram(self.cluster, address, 0, Body::Ack2(batch));
             }
             if permit == PushPermit::PushAndRequestReceipt {
+                self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, address, now.moment);
                 let offer_token = self.address_validator.rumor_token(address, now.moment);
                 let request = Body::Rumor(receipt_request(&delta));
                 self.outbox.send_datagram(self.cluster, address, offer_token, request);

@@ -24,9 +24,9 @@ const MAX_TOTAL_WINDOW_BYTES: usize = 64 << 10;
 /// The first and the longest pause for one peer. The first is short, because the peer may only have stalled.
 const PEER_PAUSES: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(8);
 /// The first and the longest pause for all peers. Each attempt after one fills the queue for a moment.
-const UPLINK_PAUSES: RangeInclusive<Duration> = Duration::from_secs(4)..=Duration::from_secs(128);
-/// A pause doubles if the next one is needed within this time after it.
-const RELAPSE_TIME: Duration = Duration::from_secs(8);
+const UPLINK_PAUSES: RangeInclusive<Duration> = Duration::from_secs(16)..=Duration::from_secs(1_024);
+/// A pause doubles if the next one is needed within this many pushes, however long they take.
+const RELAPSE_PUSHES: u32 = 1_000;
 /// How long all receipts must have been late. Those that waited out a stall arrive together.
 const MIN_LATE_TIME: Duration = Duration::from_millis(100);
 /// The minimum time between two requests for a receipt. A request and its response are RUMORs, and so count
@@ -68,13 +68,20 @@ struct Window {
 struct Pause {
     ends_at: Moment,
     length: Duration,
+    pushes_since: u32,
 }
 
 impl Pause {
     fn begin(&mut self, lengths: RangeInclusive<Duration>, now: Moment) {
-        let length = if now.since(self.ends_at) < RELAPSE_TIME { 2 * self.length } else { Duration::ZERO };
-        self.length = length.clamp(*lengths.start(), *lengths.end());
-        self.ends_at = now + self.length;
+        let length = if self.pushes_since < RELAPSE_PUSHES { 2 * self.length } else { Duration::ZERO };
+        let length = length.clamp(*lengths.start(), *lengths.end());
+        *self = Self { ends_at: now + length, length, pushes_since: 0 };
+    }
+
+    /// Returns whether the pause is over, and counts a push if so.
+    fn try_push(&mut self, now: Moment) -> bool {
+        self.pushes_since = self.pushes_since.saturating_add(u32::from(now >= self.ends_at));
+        now >= self.ends_at
     }
 }
 
@@ -95,7 +102,7 @@ pub(crate) enum PushPermit {
 
 impl Window {
     fn admit(&mut self, push: SentPush, capacity: usize, now: Moment) -> PushPermit {
-        if now < self.pause.ends_at {
+        if !self.pause.try_push(now) {
             return PushPermit::Nothing;
         }
         if self.pushes.front().is_some_and(|oldest| oldest.sent_at < self.pause.ends_at) {
@@ -157,7 +164,7 @@ impl DirectPushes {
             return None;
         }
         self.is_due = false;
-        self.base.take().filter(|_| now >= self.uplink_pause.ends_at)
+        self.base.take().filter(|_| self.uplink_pause.try_push(now))
     }
 
     /// Forgets the windows of all nodes but `peers`.

@@ -238,7 +238,9 @@ fn pushes_stop_while_they_queue_on_the_uplink_but_not_after_a_stall() {
 
     // The next pause is longer, although the link was idle in between.
     sim.run(MINUTE);
-    pushes_in_a_second(&mut sim);
+    for _ in 0..3 {
+        pushes_in_a_second(&mut sim);
+    }
     sim.run(20 * SECOND);
     let counts_before = sim.counts();
     for number in 0..10 {

@@ -1,5 +1,6 @@
 //! Finds out whether the agent would come back from a requested restart, while it can still refuse.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::{fs, io};
@@ -186,7 +187,10 @@ fn has_several_listeners(port: u16) -> bool {
     // The local port is followed by the remote address and the state, in hexadecimal.
     [("/proc/net/tcp", "0A"), ("/proc/net/udp", "07")].into_iter().any(|(table, state)| {
         let listener = format!(":{port:04X} 00000000:0000 {state}");
-        fs::read_to_string(table).is_ok_and(|sockets| sockets.matches(&listener).count() > 1)
+        // The table is no snapshot, so one read can skip or repeat a socket while others open and close.
+        let sockets: String = (0..3).filter_map(|_| fs::read_to_string(table).ok()).collect();
+        let ips = sockets.lines().filter_map(|line| line.split_once(&listener)?.0.rsplit(' ').next());
+        ips.collect::<BTreeSet<_>>().len() > 1
     })
 }
 

@@ -134,20 +134,6 @@ fn a_flooding_publisher_stays_within_the_request_limits_of_all_nodes() {
 }
 
 #[test]
-fn two_publishers_stay_within_each_others_request_limit() {
-    let mut sim = Simulation::new(offset_seed(7));
-    sim.network.latency = (MILLISECOND / 10, MILLISECOND);
-    let nodes = start_cluster(&mut sim, 2, &Config { topic_overflow: TopicOverflow::DropOldest, ..config() });
-    for _ in 0..4_000 {
-        for &node in &nodes {
-            sim.publish(node, "topic", &"x".repeat(400));
-        }
-        sim.run(MILLISECOND);
-    }
-    assert_no_drops(&sim);
-}
-
-#[test]
 fn early_offers_are_not_batched_again_by_the_nodes_that_relay_them() {
     let text = "name = 'x'\nnodes = 5\nchaos = '13s'\nlatency = ['200us', '1ms']
         step = [{ at = '10s', do = 'set', node = 0, key = 'k', bytes = 2000, every = '10ms' }]";

@@ -7,7 +7,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, Delivery, EventKind, Key, Moment, SharedWriteState};
+use tidings_core::{Config, Delivery, EventKind, Key, Moment, Rng, SharedWriteState};
 use tidings_sim::{Links, NodeIndex, Simulation, ballast};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -80,14 +80,13 @@ fn numbered_value(number: usize, bytes: usize) -> String {
     format!("{number:0NUMBER_LEN$}{}", ballast(number as u64, bytes - NUMBER_LEN))
 }
 
-/// Writes for at least two seconds, and returns the time that each write took to each other node.
+/// Writes at random moments for about four seconds or more, and returns the time that each write took to each other node.
 fn write_steadily(sim: &mut Simulation, load: Load, kind: Kind) -> Vec<Duration> {
     let nodes = sim.node_indices();
     let subscribers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, TOPIC, Duration::ZERO)).collect();
     let mut writes: Vec<(NodeIndex, Moment)> = Vec::new();
-    // Pushes over a slow link pause for longer and longer, so a short run would show only the first attempt.
-    let seconds = if load.uplink.is_some() { 60 } else { 2 };
-    for number in 0..(seconds * load.rate as usize).max(20) {
+    let mut rng = Rng::new(1);
+    for number in 0..(4 * load.rate as usize).max(20) {
         let writer = nodes[number % load.writers];
         let value = numbered_value(number, load.bytes);
         writes.push((writer, sim.moment()));
@@ -95,7 +94,9 @@ fn write_steadily(sim: &mut Simulation, load: Load, kind: Kind) -> Vec<Duration>
             Kind::Key => sim.set(writer, &format!("key-{number}"), &value),
             Kind::Message => drop(sim.publish(writer, TOPIC, &value)),
         }
-        sim.run(SECOND / load.rate);
+        // Even gaps would keep the writes in step with the batches, so that every second one would never wait.
+        let percent = u32::try_from(rng.random_below(201)).expect("it is small");
+        sim.run(SECOND / load.rate * percent / 100);
     }
     sim.run(SECOND / 10);
     sim.run_until(60 * SECOND, Simulation::has_converged).expect("all writes arrive");

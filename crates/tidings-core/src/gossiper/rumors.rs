@@ -110,7 +110,9 @@ impl Gossiper {
             self.receive_crash_report(received, crashed);
         }
         self.check_own_digest_entry(now, &rumor.lines);
-        self.rumor_handler().record_push_receipt(now, sender.id, &rumor.lines);
+        if let Some(version) = self.rumor_handler().record_push_receipt(sender.id, &rumor.lines) {
+            self.rumors.direct_pushes.uplink.on_receipt(version, now.moment);
+        }
         let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
         let delivered: Vec<DigestEntry> = rumor.deltas.iter().map(digest_entry_of).collect();
@@ -121,9 +123,9 @@ impl Gossiper {
         let sender_entry = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
         let mut offered: Vec<DigestEntry> =
             rumor.lines.iter().chain(&delivered).chain([&sender_entry]).copied().collect();
-        // A request for a receipt may have overtaken its push, so an ASK would fetch a second copy.
+        // A request for a receipt may have overtaken the last write, of which an ASK would fetch a second copy.
         if direct_push::is_receipt_request(rumor) {
-            offered.clear();
+            offered = vec![DigestEntry { max: Version(sender.max.0.saturating_sub(1)), ..sender_entry }];
             self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, from, now.moment);
             already_known = vec![self.cluster.digest_entry(sender.id)];
         }
@@ -169,7 +171,7 @@ impl Gossiper {
         self.address_validator.validate_with_rumor_token(from, offer_token, now.moment);
         self.on_direct_contact(now, sender);
         self.check_own_digest_entry(now, digest_entries);
-        self.rumor_handler().record_push_receipt(now, sender.id, digest_entries);
+        self.rumor_handler().record_push_receipt(sender.id, digest_entries);
         let reply_allowance = self.max_reply_bytes(received);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
         let max_bytes = payload_capacity(datagram_size.min(reply_allowance));

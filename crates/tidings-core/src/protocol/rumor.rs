@@ -10,6 +10,7 @@ pub(crate) mod broadcast_tree;
 pub(crate) mod direct_pushes;
 pub(crate) mod paced_offers;
 pub(crate) mod ring_overlay;
+mod uplink_check;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

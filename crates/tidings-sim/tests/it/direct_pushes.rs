@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, EventKind, Key, SharedWriteState, TopicOverflow};
+use tidings_core::{Config, EventKind, ExtendedConfig, Key, SharedWriteState, TopicOverflow};
 use tidings_sim::scenario::ScenarioFile;
 use tidings_sim::{Links, NodeIndex, PausedDelivery, PerMille, Simulation};
 
@@ -23,8 +23,21 @@ fn value(number: u32) -> String {
     format!("{number:064}")
 }
 
-/// Overwrites 1,000 keys at `rate` for `seconds`, and returns the longest time that a write took to any node.
+/// Lets `writer` find out that its uplink carries pushes to all peers.
+fn finish_slow_start(sim: &mut Simulation, writer: NodeIndex) {
+    for number in 0..30 {
+        sim.set(writer, "warm-up", &value(number));
+        sim.run(10 * MILLISECOND);
+    }
+    sim.run(SECOND / 10);
+}
+
 fn slowest_write(sim: &mut Simulation, nodes: &[NodeIndex], rate: u32, seconds: u32) -> Duration {
+    write_delays(sim, nodes, rate, seconds).into_iter().max().unwrap()
+}
+
+/// Overwrites 1,000 keys at `rate` for `seconds`, and returns the time that each write took to each node.
+fn write_delays(sim: &mut Simulation, nodes: &[NodeIndex], rate: u32, seconds: u32) -> Vec<Duration> {
     let mut written_at = Vec::new();
     for number in 0..rate * seconds {
         written_at.push(sim.moment());
@@ -32,18 +45,16 @@ fn slowest_write(sim: &mut Simulation, nodes: &[NodeIndex], rate: u32, seconds: 
         sim.run(SECOND / rate);
     }
     sim.run(2 * SECOND);
-    let mut slowest = Duration::ZERO;
-    for &node in &nodes[1..] {
-        let mut received_count = 0;
-        for (at, event) in sim.events(node) {
-            if let EventKind::Set { value, .. } = &event.kind {
-                slowest = slowest.max(at.since(written_at[value.parse::<usize>().unwrap()]));
-                received_count += 1;
-            }
+    let mut delays = Vec::new();
+    for (at, event) in nodes[1..].iter().flat_map(|&node| sim.events(node)) {
+        if let EventKind::Set { key, value, .. } = &event.kind
+            && key.as_str().starts_with("key-")
+        {
+            delays.push(at.since(written_at[value.parse::<usize>().unwrap()]));
         }
-        assert_eq!(received_count, written_at.len());
     }
-    slowest
+    assert_eq!(delays.len(), written_at.len() * (nodes.len() - 1));
+    delays
 }
 
 #[test]
@@ -75,6 +86,9 @@ fn steady_messages_arrive_after_one_hop() {
 #[test]
 fn writes_of_ten_nodes_among_24_arrive_before_any_batch() {
     let (mut sim, nodes) = cluster(24);
+    for &writer in &nodes[..10] {
+        finish_slow_start(&mut sim, writer);
+    }
     for number in 0..200 {
         let writer = nodes[number as usize % 10];
         sim.set(writer, "key", &value(number));
@@ -89,6 +103,7 @@ fn writes_of_ten_nodes_among_24_arrive_before_any_batch() {
 fn jitter_does_not_pause_pushes() {
     let (mut sim, nodes) = cluster(17);
     sim.network.latency = (MILLISECOND / 10, MILLISECOND / 5);
+    finish_slow_start(&mut sim, nodes[0]);
     let slowest = slowest_write(&mut sim, &nodes, 100, 5);
     assert!(slowest < MILLISECOND, "{slowest:?}");
 }
@@ -153,6 +168,7 @@ fn assert_no_drops(sim: &Simulation) {
 #[test]
 fn writes_beyond_the_budget_share_a_datagram() {
     let (mut sim, nodes) = cluster(10);
+    finish_slow_start(&mut sim, nodes[0]);
     let slowest = slowest_write(&mut sim, &nodes, 1_000, 4);
     assert!(slowest < 10 * MILLISECOND, "{slowest:?}");
     assert!(nodes.iter().all(|&node| sim.core(node).drop_counts().is_empty()));
@@ -195,45 +211,51 @@ fn pushes_do_not_fill_the_queue_of_a_slow_link() {
 
 /// The uplink carries the batches, but not a datagram for each write and peer.
 #[test]
-fn pushes_stop_while_they_queue_on_the_uplink_but_not_after_a_stall() {
-    let (mut sim, nodes) = cluster(10);
-    let pushes_in_a_second = |sim: &mut Simulation| {
+fn pushes_do_not_slow_down_a_writer_with_a_slow_uplink() {
+    for count in [10, 24, 50] {
+        let [batched, pushed] = [0, ExtendedConfig::default().push_datagrams].map(|push_datagrams| {
+            let mut extended_config = ExtendedConfig::default();
+            extended_config.push_datagrams = push_datagrams;
+            let mut sim = Simulation::new(offset_seed(7));
+            sim.set_extended_config(extended_config);
+            let nodes = sim.start_with_known_members(count, &config());
+            sim.run(3 * SECOND);
+            let uplink = Links::FromAny([nodes[0]].into());
+            sim.network.limit_bandwidth(uplink, NonZeroU32::new(1_000_000 / 8).unwrap());
+            let delays = write_delays(&mut sim, &nodes, 90, 10);
+            let mean = delays.iter().sum::<Duration>() / u32::try_from(delays.len()).unwrap();
+            (mean, delays.into_iter().max().unwrap())
+        });
+        let summary = format!("{pushed:?} instead of {batched:?} among {count}");
+        assert!(pushed.0 < batched.0 * 6 / 5 && pushed.1 < batched.1 + SECOND / 10, "{summary}");
+    }
+}
+
+#[test]
+fn pushes_resume_soon_after_each_stall_of_all_peers() {
+    let mut sim = Simulation::new(offset_seed(7));
+    // With rare rounds, the stalls cause no suspicions, which would also stop pushes.
+    let nodes = sim.start_with_known_members(10, &Config { interval: MINUTE, ..config() });
+    sim.run(3 * MINUTE);
+    let count_pushes = |sim: &mut Simulation, write_count| {
         let counts_before = sim.counts();
-        for number in 0..100 {
+        for number in 0..write_count {
             sim.set(nodes[0], "key", &value(number));
             sim.run(10 * MILLISECOND);
         }
         (sim.counts() - counts_before).ack2s
     };
-    for &peer in &nodes[1..] {
-        sim.pause(peer, PausedDelivery::Wait);
+    for stall in 0..6 {
+        for &peer in &nodes[1..] {
+            sim.pause(peer, PausedDelivery::Wait);
+        }
+        count_pushes(&mut sim, 20);
+        for &peer in &nodes[1..] {
+            sim.resume(peer);
+        }
+        count_pushes(&mut sim, 100);
+        assert!(count_pushes(&mut sim, 100) >= 900, "after stall {stall}");
     }
-    for number in 0..30 {
-        sim.set(nodes[0], "key", &value(number));
-        sim.run(10 * MILLISECOND);
-    }
-    for &peer in &nodes[1..] {
-        sim.resume(peer);
-    }
-    assert!(pushes_in_a_second(&mut sim) >= 900);
-
-    sim.network.limit_bandwidth(Links::FromAny([nodes[0]].into()), NonZeroU32::new(1_000_000 / 8).unwrap());
-    pushes_in_a_second(&mut sim);
-    let later = [(); 3].map(|()| pushes_in_a_second(&mut sim));
-    assert!(later.iter().all(|&count| count < 500), "only the responses to requests remain: {later:?}");
-
-    // The next pause is longer, although the link was idle in between.
-    sim.run(MINUTE);
-    for _ in 0..3 {
-        pushes_in_a_second(&mut sim);
-    }
-    sim.run(20 * SECOND);
-    let counts_before = sim.counts();
-    for number in 0..10 {
-        sim.set(nodes[0], "key", &value(number));
-        sim.run(10 * MILLISECOND);
-    }
-    assert!((sim.counts() - counts_before).ack2s < 60, "{:?}", sim.counts() - counts_before);
 }
 
 #[test]

@@ -4,16 +4,22 @@
 //! The writes travel in unrequested ACK2 messages. Every release applies those, and does not count them towards
 //! its limit on requests from one address, beyond which it would drop the writer's probes too.
 
+use std::time::Duration;
+
 use super::{RumorHandler, payload_capacity};
 use crate::protocol::digest;
-use crate::protocol::rumor::direct_pushes::{MAX_DIRECT_PEERS, PushPermit};
-use crate::protocol::rumor::{MAX_RELAY_DELAY, RumorClass};
+use crate::protocol::rumor::RumorClass;
+use crate::protocol::rumor::direct_pushes::{MAX_DIRECT_PEERS, SentPush};
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Time;
+use crate::types::version::Version;
 use crate::wire::message::{Body, DeltaBatch, Rumor};
 use crate::wire::size;
+
+/// The time for which a write waits for its batch on average, with the default `hold`.
+const MEAN_BATCH_DELAY: Duration = Duration::from_millis(10);
 
 impl RumorHandler<'_> {
     /// Sends the scheduled direct push, if the budget allows. Whatever it leaves out, the next offer covers. That
@@ -34,25 +40,28 @@ impl RumorHandler<'_> {
             self.rumors.send_early(base.id, self.config.hold / divisor, now.moment);
         }
         let is_complete = |delta: &Delta| delta.generation == base.generation && delta.through == delta.max;
-        let Some(delta) = batch.deltas.pop().filter(is_complete) else {
-            // Pushes that follow a gap are useless, so writes that outrun the budget must not get it back.
-            return self.rumors.direct_pushes.spend(peers.len(), now.moment);
-        };
+        let Some(delta) = batch.deltas.pop().filter(is_complete) else { return };
         self.rumors.direct_pushes.retain_peers(self.cluster.live_members());
-        let bytes = size::MESSAGE_OVERHEAD + size::delta_len(&delta);
-        for &peer in &peers {
-            let Some(address) = self.routes.sendable_address(peer) else { continue };
-            let permit = self.rumors.direct_pushes.admit(peer, peers.len(), delta.through, bytes, now.moment);
-            if permit != PushPermit::Nothing {
-                let batch = DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() };
-                self.outbox.send_datagram(self.cluster, address, 0, Body::Ack2(batch));
-            }
-            if permit == PushPermit::PushAndRequestReceipt {
-                self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, address, now.moment);
-                let offer_token = self.address_validator.rumor_token(address, now.moment);
-                let request = Body::Rumor(receipt_request(&delta));
-                self.outbox.send_datagram(self.cluster, address, offer_token, request);
-            }
+        let push =
+            SentPush { through: delta.through, bytes: size::MESSAGE_OVERHEAD + size::delta_len(&delta) };
+        // A batch also costs a round trip for its request. A push that queues for longer than both gains nothing.
+        let rtt = peers.first().map(|&peer| self.rtt_estimator.peer_rtt(peer)).unwrap_or_default();
+        let timeout = rtt + self.rtt_estimator.congestion.base_rtt().unwrap_or_default() + MEAN_BATCH_DELAY;
+        let wants_receipts = self.rumors.direct_pushes.admit(&mut peers, push, timeout, now.moment);
+        let addresses: Vec<_> = peers.iter().filter_map(|&peer| self.routes.sendable_address(peer)).collect();
+        for &address in &addresses {
+            let batch = DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() };
+            self.outbox.send_datagram(self.cluster, address, 0, Body::Ack2(batch));
+        }
+        for &address in addresses.iter().filter(|_| wants_receipts) {
+            self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, address, now.moment);
+            let offer_token = self.address_validator.rumor_token(address, now.moment);
+            self.outbox.send_datagram(
+                self.cluster,
+                address,
+                offer_token,
+                Body::Rumor(receipt_request(&delta)),
+            );
         }
     }
 
@@ -69,16 +78,19 @@ impl RumorHandler<'_> {
         peers
     }
 
-    /// Opens the window of `peer` if `digest_entries`, which it has sent, state its version of this node.
-    pub(super) fn record_push_receipt(&mut self, now: Time, peer: NodeId, digest_entries: &[DigestEntry]) {
+    /// Opens the window of `peer` if `digest_entries`, which it has sent, state its version of this node. Returns
+    /// that version.
+    pub(super) fn record_push_receipt(
+        &mut self,
+        peer: NodeId,
+        digest_entries: &[DigestEntry],
+    ) -> Option<Version> {
         let own_entry = self.cluster.digest_entry(self.cluster.local_id());
-        // A push that waits longer than this in a queue is slower than a batch.
-        let max_delay = self.rtt_estimator.congestion.base_rtt().unwrap_or_default() + MAX_RELAY_DELAY;
-        for entry in digest_entries {
-            if (entry.id, entry.generation) == (own_entry.id, own_entry.generation) {
-                self.rumors.direct_pushes.on_receipt(peer, entry.max, max_delay, now.moment);
-            }
-        }
+        let is_own =
+            |entry: &&DigestEntry| (entry.id, entry.generation) == (own_entry.id, own_entry.generation);
+        let version = digest_entries.iter().find(is_own)?.max;
+        self.rumors.direct_pushes.on_receipt(peer, version);
+        Some(version)
     }
 }
 

@@ -4,12 +4,11 @@
 //! A pull adapts to a slow link, because the next one waits for the last response. A push does not, and a full
 //! queue on the link would delay probes. Each peer therefore has a window of bytes that it has not confirmed.
 //! A full window pauses the pushes to that peer, because they would take the bandwidth that it needs to catch up.
-//! If the queue is on the writer's own link, all receipts are late, and all pushes pause.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::uplink_check::UplinkCheck;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
@@ -21,17 +20,10 @@ pub(crate) const MAX_DIRECT_PEERS: usize = 64;
 const MAX_WINDOW_BYTES: usize = 16 << 10;
 /// The windows of all peers together, because the slow link may be the writer's own.
 const MAX_TOTAL_WINDOW_BYTES: usize = 64 << 10;
-/// The first and the longest pause for one peer. The first is short, because the peer may only have stalled.
-const PEER_PAUSES: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(8);
-/// The first and the longest pause for all peers. Each attempt after one fills the queue for a moment.
-const UPLINK_PAUSES: RangeInclusive<Duration> = Duration::from_secs(16)..=Duration::from_secs(1_024);
-/// A pause doubles if the next one is needed within this many pushes, however long they take.
-const RELAPSE_PUSHES: u32 = 1_000;
-/// How long all receipts must have been late. Those that waited out a stall arrive together.
-const MIN_LATE_TIME: Duration = Duration::from_millis(100);
-/// The minimum time between two requests for a receipt. A request and its response are RUMORs, and so count
-/// towards the 256 messages a second that a node accepts from one address.
-const MIN_RECEIPT_SPACING: Duration = Duration::from_millis(20);
+/// The first pause after a peer's window has filled up. It is short, because the peer may only have stalled.
+const MIN_PAUSE: Duration = Duration::from_millis(500);
+/// The limit to which the pause doubles, as long as the window fills up again within this time.
+const MAX_PAUSE: Duration = Duration::from_secs(8);
 /// How much of the budget may be spent in advance. A longer burst of small datagrams would fill the windows.
 const BURST_WINDOW: Duration = Duration::from_millis(20);
 
@@ -46,9 +38,7 @@ pub(crate) struct DirectPushes {
     base: Option<DigestEntry>,
     is_due: bool,
     windows: BTreeMap<NodeId, Window>,
-    /// Since when the last receipt of every peer has been late.
-    late_since: Option<Moment>,
-    uplink_pause: Pause,
+    pub uplink: UplinkCheck,
 }
 
 /// The pushes that one peer has not confirmed.
@@ -57,71 +47,29 @@ struct Window {
     /// The unconfirmed pushes, oldest first.
     pushes: VecDeque<SentPush>,
     total_bytes: usize,
-    bytes_since_receipt_request: usize,
-    next_receipt_request_at: Moment,
-    is_receipt_late: bool,
-    pause: Pause,
+    /// The end and the length of the last pause.
+    pause: Option<(Moment, Duration)>,
 }
 
-/// The last pause of pushes, which has no length if there was none.
-#[derive(Debug, Default, Clone, Copy)]
-struct Pause {
-    ends_at: Moment,
-    length: Duration,
-    pushes_since: u32,
-}
-
-impl Pause {
-    fn begin(&mut self, lengths: RangeInclusive<Duration>, now: Moment) {
-        let length = if self.pushes_since < RELAPSE_PUSHES { 2 * self.length } else { Duration::ZERO };
-        let length = length.clamp(*lengths.start(), *lengths.end());
-        *self = Self { ends_at: now + length, length, pushes_since: 0 };
-    }
-
-    /// Returns whether the pause is over, and counts a push if so.
-    fn try_push(&mut self, now: Moment) -> bool {
-        self.pushes_since = self.pushes_since.saturating_add(u32::from(now >= self.ends_at));
-        now >= self.ends_at
-    }
-}
-
-#[derive(Debug)]
-struct SentPush {
-    through: Version,
-    bytes: usize,
-    sent_at: Moment,
-}
-
-/// What to send to one peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PushPermit {
-    Nothing,
-    Push,
-    PushAndRequestReceipt,
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SentPush {
+    pub through: Version,
+    pub bytes: usize,
 }
 
 impl Window {
-    fn admit(&mut self, push: SentPush, capacity: usize, now: Moment) -> PushPermit {
-        if !self.pause.try_push(now) {
-            return PushPermit::Nothing;
-        }
-        if self.pushes.front().is_some_and(|oldest| oldest.sent_at < self.pause.ends_at) {
-            *self = Self { pause: self.pause, ..Self::default() };
-        }
+    fn admit(&mut self, push: SentPush, capacity: usize, now: Moment) -> bool {
         if self.total_bytes >= capacity {
-            self.pause.begin(PEER_PAUSES, now);
-            return PushPermit::Nothing;
+            let recent_pause = self.pause.filter(|(ended_at, _)| now.since(*ended_at) < MAX_PAUSE);
+            let length = recent_pause.map_or(MIN_PAUSE, |(_, length)| MAX_PAUSE.min(2 * length));
+            *self = Self { pause: Some((now + length, length)), ..Self::default() };
+        }
+        if self.pause.is_some_and(|(ends_at, _)| now < ends_at) {
+            return false;
         }
         self.total_bytes += push.bytes;
-        self.bytes_since_receipt_request += push.bytes;
         self.pushes.push_back(push);
-        // Asking after a third of the window leaves time for the receipt, and for a second try.
-        if self.bytes_since_receipt_request < capacity / 3 || now < self.next_receipt_request_at {
-            return PushPermit::Push;
-        }
-        self.bytes_since_receipt_request = 0;
-        self.next_receipt_request_at = now + MIN_RECEIPT_SPACING;
-        PushPermit::PushAndRequestReceipt
+        true
     }
 }
 
@@ -133,8 +81,7 @@ impl DirectPushes {
             base: None,
             is_due: false,
             windows: BTreeMap::new(),
-            late_since: None,
-            uplink_pause: Pause::default(),
+            uplink: UplinkCheck::default(),
         }
     }
 
@@ -164,7 +111,7 @@ impl DirectPushes {
             return None;
         }
         self.is_due = false;
-        self.base.take().filter(|_| self.uplink_pause.try_push(now))
+        self.base.take().filter(|_| self.uplink.poll_allowance(now) > 0)
     }
 
     /// Forgets the windows of all nodes but `peers`.
@@ -172,48 +119,36 @@ impl DirectPushes {
         self.windows.retain(|peer, _| peers.contains(peer));
     }
 
-    /// Decides what `peer`, one of `peer_count`, gets of a push that has `bytes` and ends at the version
-    /// `through`, and charges that to the limits.
+    /// Removes those of `peers` that must not get `push`, and charges it to the limits. Returns whether to ask the
+    /// others for receipts, of which the first must arrive within `timeout`.
     pub(crate) fn admit(
         &mut self,
-        peer: NodeId,
-        peer_count: usize,
-        through: Version,
-        bytes: usize,
+        peers: &mut Vec<NodeId>,
+        push: SentPush,
+        timeout: Duration,
         now: Moment,
-    ) -> PushPermit {
-        let capacity = MAX_WINDOW_BYTES.min(MAX_TOTAL_WINDOW_BYTES / peer_count);
-        let push = SentPush { through, bytes, sent_at: now };
-        let permit = self.windows.entry(peer).or_default().admit(push, capacity, now);
-        let datagram_count = match permit {
-            PushPermit::Nothing => 0,
-            PushPermit::Push => 1,
-            PushPermit::PushAndRequestReceipt => 2,
-        };
-        self.spend(datagram_count, now);
-        permit
+    ) -> bool {
+        let capacity = MAX_WINDOW_BYTES.min(MAX_TOTAL_WINDOW_BYTES / peers.len().max(1));
+        let allowance = self.uplink.poll_allowance(now);
+        // Asking after a third of the window leaves time for the receipts, and for a second try.
+        let receipt_interval = (capacity / 3).min(allowance / peers.len().max(1));
+        peers.truncate(allowance.div_ceil(push.bytes));
+        peers.retain(|&peer| self.windows.entry(peer).or_default().admit(push, capacity, now));
+        let wants_receipts =
+            !peers.is_empty() && self.uplink.on_push(push, receipt_interval, now + timeout, now);
+        let datagram_count =
+            u32::try_from(peers.len() * (1 + usize::from(wants_receipts))).unwrap_or(u32::MAX);
+        self.spent_until =
+            self.spent_until.max(now) + self.time_per_datagram.unwrap_or_default() * datagram_count;
+        wants_receipts
     }
 
-    pub(crate) fn spend(&mut self, datagram_count: usize, now: Moment) {
-        let count = u32::try_from(datagram_count).unwrap_or(u32::MAX);
-        self.spent_until = self.spent_until.max(now) + self.time_per_datagram.unwrap_or_default() * count;
-    }
-
-    /// Records that `peer` has the local node's writes up to `version`. The receipt is late if it leaves a push
-    /// unconfirmed that is older than `max_delay`.
-    pub(crate) fn on_receipt(&mut self, peer: NodeId, version: Version, max_delay: Duration, now: Moment) {
+    /// Records that `peer` has the local node's writes up to `version`.
+    pub(crate) fn on_receipt(&mut self, peer: NodeId, version: Version) {
         let Some(window) = self.windows.get_mut(&peer) else { return };
         while let Some(push) = window.pushes.front().filter(|push| push.through <= version) {
             window.total_bytes -= push.bytes;
             window.pushes.pop_front();
-        }
-        window.is_receipt_late =
-            window.pushes.front().is_some_and(|oldest| now.since(oldest.sent_at) > max_delay);
-        let are_all_late = self.windows.values().all(|window| window.is_receipt_late);
-        self.late_since = self.late_since.or(Some(now)).filter(|_| are_all_late);
-        if self.late_since.take_if(|since| now.since(*since) >= MIN_LATE_TIME).is_some() {
-            self.uplink_pause.begin(UPLINK_PAUSES, now);
-            self.windows.clear();
         }
     }
 }

@@ -126,7 +126,6 @@ impl Gossiper {
         // A request for a receipt may have overtaken the last write, of which an ASK would fetch a second copy.
         if direct_push::is_receipt_request(rumor) {
             offered = vec![DigestEntry { max: Version(sender.max.0.saturating_sub(1)), ..sender_entry }];
-            self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, from, now.moment);
             already_known = vec![self.cluster.digest_entry(sender.id)];
         }
         // Feedback consists only of the digest entries of updates that the peer already had.
@@ -159,6 +158,7 @@ impl Gossiper {
                 .request_budget()
                 .try_spend(now.moment, size::MESSAGE_OVERHEAD + digest_bytes);
         if can_send_feedback {
+            self.rumors.peer_budget(from, now.moment).spend(now.moment, 0);
             let rumor = Rumor { lines: already_known, ..Rumor::default() };
             self.send_datagram(from, 0, Body::Rumor(rumor));
         }
@@ -551,6 +551,7 @@ impl RumorHandler<'_> {
             .queue_mut(class)
             .rumor_budget()
             .spend(now.moment, size::MESSAGE_OVERHEAD + evidence_bytes + digest_bytes + delta_bytes);
+        self.rumors.peer_budget(address, now.moment).spend(now.moment, 0);
         let offer_token = self.address_validator.rumor_token(address, now.moment);
         self.outbox.send_datagram(self.cluster, address, offer_token, Body::Rumor(rumor));
     }

@@ -34,13 +34,11 @@ const MAX_INFORMED_PEERS: usize = 16;
 const MAX_FETCHING_PEERS: usize = 64;
 /// The time for which a peer is only offered updates after it has asked for one that is too large.
 const FETCHING_PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of requests for publications per second to one peer. This is half of what a peer
-/// accepts from one address, because beyond that limit it would drop this node's probes too.
-const MAX_TOPIC_PULLS_PER_PEER: u32 = 128;
-/// The same limit for other updates, which may wait behind publications.
-const MAX_KEY_PULLS_PER_PEER: u32 = 176;
-/// How much further ahead those requests may spend, so that they do not wait if publications have used the budget.
-const KEY_PULL_OVERDRAFT: Duration = Duration::from_millis(100);
+/// The rate of RUMORs and ASKs to one peer beyond which ASKs wait. With a burst, this is nearly the 256 a second that
+/// a peer accepts from one address, beyond which it would drop this node's probes too.
+const MAX_REQUESTS_PER_PEER: u32 = 192;
+/// The part of that burst which ASKs for publications leave to other ASKs.
+const KEY_PULL_RESERVE: Duration = Duration::from_millis(100);
 /// The burst size of the rumor rate limiters: a node may send at once as much as the configured rate allows
 /// in this time.
 const BURST_WINDOW: Duration = Duration::from_millis(250);
@@ -70,8 +68,8 @@ pub(crate) enum RumorClass {
 pub(crate) struct Rumors {
     state_queue: RumorQueue,
     topic_queue: RumorQueue,
-    /// The rate limits for the peers that were recently asked for updates.
-    pull_budgets: BTreeMap<SocketAddr, SendBudget>,
+    /// The rate limits for the peers that have recently been sent RUMORs or ASKs.
+    peer_budgets: BTreeMap<SocketAddr, SendBudget>,
     /// The peers that are waiting for a large transfer, and until when that is assumed.
     fetching_peers: BTreeMap<NodeId, Moment>,
     pub direct_pushes: DirectPushes,
@@ -202,7 +200,7 @@ impl Rumors {
         Self {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
-            pull_budgets: BTreeMap::new(),
+            peer_budgets: BTreeMap::new(),
             fetching_peers: BTreeMap::new(),
             direct_pushes: DirectPushes::new(extended_config.push_datagrams),
         }
@@ -215,20 +213,17 @@ impl Rumors {
         self.topic_queue.rumor_budget.backoff_level = level;
     }
 
-    /// Charges an ASK, a receipt or its request to the limit for `peer`. Returns whether an ASK may be sent.
+    /// Returns the rate limiter for the RUMORs and ASKs to `peer`.
+    pub(crate) fn peer_budget(&mut self, peer: SocketAddr, now: Moment) -> &mut SendBudget {
+        self.peer_budgets.retain(|_, budget| budget.spent_until > now);
+        self.peer_budgets.entry(peer).or_insert_with(|| SendBudget::new(MAX_REQUESTS_PER_PEER, u32::MAX))
+    }
+
+    /// Charges an ASK to the rate limit for `peer`. Returns whether it may be sent.
     pub(crate) fn try_spend_pull(&mut self, class: RumorClass, peer: SocketAddr, now: Moment) -> bool {
-        self.pull_budgets.retain(|_, budget| budget.spent_until > now);
-        let (rate, overdraft) = match class {
-            RumorClass::Topics => (MAX_TOPIC_PULLS_PER_PEER, Duration::ZERO),
-            RumorClass::MembershipAndKeys => (MAX_KEY_PULLS_PER_PEER, KEY_PULL_OVERDRAFT),
-        };
-        let budget = self.pull_budgets.entry(peer).or_insert_with(|| SendBudget::new(rate, u32::MAX));
-        budget.time_per_datagram = Duration::from_secs(1) / rate;
-        let has_budget = budget.earliest_send_at() <= now + overdraft;
-        if has_budget {
-            budget.spend(now, 0);
-        }
-        has_budget
+        let reserve = if class == RumorClass::Topics { KEY_PULL_RESERVE } else { Duration::ZERO };
+        let budget = self.peer_budget(peer, now);
+        budget.earliest_send_at() + reserve <= now && budget.try_spend(now, 0)
     }
 
     /// Records that `peer` has to fetch a large update. It could not apply the deltas that follow that update,

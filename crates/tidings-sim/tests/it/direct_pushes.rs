@@ -148,6 +148,33 @@ fn a_flooding_publisher_stays_within_the_request_limits_of_all_nodes() {
     }
 }
 
+/// Returns a scenario in which some of three nodes publish messages of 500 bytes, and write values of 2 kB.
+fn publishers_with_large_writes(publisher_count: usize, message_spacing: &str) -> String {
+    let steps = (0..publisher_count).map(|node| {
+        format!(
+            "{{ at = '10.00{node}s', do = 'publish', node = {node}, topic = 't', bytes = 500, every = '{message_spacing}' }},
+            {{ at = '10.0{node}7s', do = 'set', node = {node}, key = 'large', bytes = 2000, every = '50ms' }},"
+        )
+    });
+    let steps = steps.collect::<Vec<_>>().concat();
+    format!("name = 'x'\nnodes = 3\nchaos = '14s'\nlatency = ['100us', '300us']\nstep = [{steps}]")
+}
+
+#[test]
+fn offers_and_requests_together_stay_within_the_limit_of_each_peer() {
+    for spacing in ["4ms", "1ms"] {
+        let (_, measurements) = ScenarioFile::parse(&publishers_with_large_writes(3, spacing)).unwrap().run();
+        assert_eq!(measurements.traffic.counts.refused, 0, "with a message every {spacing}");
+    }
+}
+
+#[test]
+fn pushes_continue_between_large_writes() {
+    let (_, measurements) = ScenarioFile::parse(&publishers_with_large_writes(1, "2ms")).unwrap().run();
+    let counts = measurements.traffic.counts;
+    assert!(counts.ack2s > 3_600 && counts.asks < 600, "{counts:?}");
+}
+
 #[test]
 fn early_offers_are_not_batched_again_by_the_nodes_that_relay_them() {
     let text = "name = 'x'\nnodes = 5\nchaos = '13s'\nlatency = ['200us', '1ms']

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::{RumorHandler, payload_capacity};
 use crate::protocol::digest;
-use crate::protocol::rumor::RumorClass;
 use crate::protocol::rumor::direct_pushes::{MAX_DIRECT_PEERS, SentPush};
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::digest_entry::DigestEntry;
@@ -32,11 +31,9 @@ impl RumorHandler<'_> {
         let max_bytes = payload_capacity(datagram_size);
         let (mut batch, _) =
             digest::build_delta_batch(self.cluster, &[base], now.moment, max_bytes, datagram_size);
-        let peer_count = peers.len();
-        peers.retain(|&peer| !self.rumors.is_peer_fetching(peer, now.moment));
-        if peers.len() < peer_count || !batch.large.is_empty() {
+        if !batch.large.is_empty() {
             // A node that has to relay offers would batch them again if they were less than a `hold` apart.
-            let divisor = if self.rumor_targets().len() < peer_count { 1 } else { 2 };
+            let divisor = if self.rumor_targets().len() < peers.len() { 1 } else { 2 };
             self.rumors.send_early(base.id, self.config.hold / divisor, now.moment);
         }
         let is_complete = |delta: &Delta| delta.generation == base.generation && delta.through == delta.max;
@@ -54,7 +51,7 @@ impl RumorHandler<'_> {
             self.outbox.send_datagram(self.cluster, address, 0, Body::Ack2(batch));
         }
         for &address in addresses.iter().filter(|_| wants_receipts) {
-            self.rumors.try_spend_pull(RumorClass::MembershipAndKeys, address, now.moment);
+            self.rumors.peer_budget(address, now.moment).spend(now.moment, 0);
             let offer_token = self.address_validator.rumor_token(address, now.moment);
             self.outbox.send_datagram(
                 self.cluster,

@@ -61,7 +61,8 @@ fn lagging_node_gets_exact_gaps_without_slowing_or_flooding_the_publisher() {
     publish_steadily(&mut sim, nodes[0], 5_000, 8);
     let (received, _) = received_and_missed(&sim, subscriber);
     assert!(received > 5_000, "only {received} messages were delivered while the node lagged");
-    assert!(sim.counts().asks < 8 * 150, "{} requests", sim.counts().asks);
+    assert!(sim.counts().asks < 8 * 200, "{} requests", sim.counts().asks);
+    assert_eq!(sim.core(nodes[0]).drop_counts().get("flood"), None);
     sim.run(20 * SECOND);
     let (received, missed) = received_and_missed(&sim, subscriber);
     assert!(missed > 0);

@@ -18,11 +18,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings_core::{Moment, Rng, Value};
 
+use credit::Credit;
 use demand_estimator::DemandEstimator;
 use initial_share::FastStartState;
 use strict::StrictClaim;
 use token_bucket::TokenBucket;
 
+mod credit;
 mod demand_estimator;
 mod initial_share;
 mod strict;
@@ -122,6 +124,10 @@ pub struct Quota {
     fast_start: Option<FastStartState>,
     demand_estimator: DemandEstimator,
     bucket: TokenBucket,
+    /// `None` if the node may always admit a first request, and go into any debt.
+    credit: Option<Credit>,
+    /// The highest cost of the requests that are waiting, and until when they count as demand.
+    waiting_request: Option<(f64, Moment)>,
     /// For how long the nodes together may save up unused capacity.
     burst: Duration,
     /// Whether this node has held the whole limit from the start, and has had no request.
@@ -262,6 +268,8 @@ impl Quota {
             fast_start: None,
             demand_estimator: DemandEstimator::new(now),
             bucket: TokenBucket::new(now),
+            credit: None,
+            waiting_request: None,
             burst: DEFAULT_BURST,
             is_unused_and_alone: is_alone,
             strict_membership: None,
@@ -296,23 +304,51 @@ impl Quota {
         }
     }
 
+    /// Returns the [burst](Self::set_burst).
+    #[must_use]
+    pub fn burst(&self) -> Duration {
+        self.burst
+    }
+
+    /// Makes the node earn its first request, and any debt, by running for as long as an equal share needs for them.
+    /// Otherwise, processes that make one request each would never be limited. The node has run for `uptime`, in a
+    /// cluster of `cluster_size` nodes.
+    ///
+    /// Call this before the first request. It has no effect on a node that is alone.
+    pub fn set_uptime(&mut self, uptime: Duration, cluster_size: usize, now: Moment) {
+        if !self.is_unused_and_alone {
+            self.bucket.empty();
+            self.credit = Some(Credit::new(uptime, self.limit / count_as_f64(cluster_size.max(1)), now));
+        }
+    }
+
     /// Tries to admit a request that counts as `cost` requests, and records it as demand.
     ///
     /// # Errors
     /// Returns how long to wait before calling [`retry_acquire`](Self::retry_acquire) if there is no capacity
-    /// now. The wait is [`Duration::MAX`] if `cost` exceeds the number of requests that the cluster-wide
+    /// now. The wait is [`Duration::MAX`] if `cost` exceeds both the burst and what the cluster-wide
     /// limit allows in one minute, because such a request is never admitted.
     pub fn try_acquire(&mut self, cost: u32, now: Moment) -> Result<(), Duration> {
         let cost = f64::from(cost);
         if cost <= 0.0 {
             return Ok(());
         }
-        if cost > 60.0 * self.limit.max(1.0) {
+        // The product of a rate and a burst may have been rounded down.
+        if cost > (60.0 * self.limit.max(1.0)).max((self.limit * self.burst.as_secs_f64()).round()) {
             return Err(Duration::MAX);
         }
         self.is_unused_and_alone = false;
         self.demand_estimator.record_request(cost);
-        self.bucket.try_acquire(cost, now)
+        self.take_tokens(cost, now)
+    }
+
+    /// Records that a rejected request will wait until `retry_at`. Its caller may have any number of requests to
+    /// follow, which it cannot show, so the node asks for more than its share for as long as callers wait.
+    pub fn record_wait(&mut self, cost: u32, retry_at: Moment) {
+        let (max_cost, until) = self.waiting_request.unwrap_or((0.0, retry_at));
+        // The margin bridges the work between two requests.
+        self.waiting_request =
+            Some((max_cost.max(f64::from(cost)), until.max(retry_at + MIN_PUBLISH_INTERVAL)));
     }
 
     /// Retries a request that [`try_acquire`](Self::try_acquire) has rejected, without recording it as demand
@@ -321,7 +357,14 @@ impl Quota {
     /// # Errors
     /// Returns how long to wait before the next retry if there is still no capacity.
     pub fn retry_acquire(&mut self, cost: u32, now: Moment) -> Result<(), Duration> {
-        self.bucket.try_acquire(f64::from(cost), now)
+        self.take_tokens(f64::from(cost), now)
+    }
+
+    fn take_tokens(&mut self, cost: f64, now: Moment) -> Result<(), Duration> {
+        match &mut self.credit {
+            Some(credit) => credit.try_acquire(&mut self.bucket, cost, now),
+            None => self.bucket.try_acquire(cost, now),
+        }
     }
 
     /// Returns this node's current share of the limit, in requests per second.
@@ -346,6 +389,7 @@ impl Quota {
             && self.imbalance.is_none()
             && self.strict_claim.is_none()
             && !self.has_unpublished_change
+            && self.waiting_request.is_none()
             && self.demand_estimator.is_idle(now)
     }
 
@@ -375,7 +419,7 @@ impl Quota {
             || self.ledger.strict != self.strict_membership.is_some();
         let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
         let limit = live_peers.map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
-        let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
+        let demand = self.demand(now);
         self.advance_strict_claim(limit, &active_peers, now);
         self.advance_fast_start(limit, &active_peers, now);
         self.deduct_shares_of_new_ledgers(limit, &active_peers);
@@ -405,11 +449,21 @@ impl Quota {
         Some(self.ledger.clone())
     }
 
+    /// Returns this node's demand, in requests per second.
+    fn demand(&mut self, now: Moment) -> f64 {
+        self.waiting_request.take_if(|(_, until)| *until < now);
+        let hidden_demand = self.waiting_request.map_or(0.0, |(cost, _)| 2.0 * self.share() + cost);
+        (self.demand_estimator.estimate_rate(now) + self.bucket.debt(now)).max(hidden_demand)
+    }
+
     /// Sets the token bucket's rate to this node's share of the limit.
     ///
     /// Half of the burst is divided equally, and half by share, so the capacities of all nodes add up to the
     /// burst. `node_count` includes unreachable nodes, or each side of a partition would take the equal half.
     fn configure_bucket(&mut self, limit: f64, node_count: usize, now: Moment) {
+        if let Some(credit) = &mut self.credit {
+            credit.set_equal_share(limit / count_as_f64(node_count), now);
+        }
         let share = self.share();
         let capacity = (limit / count_as_f64(node_count) + share) / 2.0 * self.burst.as_secs_f64();
         self.bucket.set_rate_and_capacity(share, capacity, now);

@@ -134,9 +134,11 @@ impl RateLimit {
         // Before it has joined, a node cannot tell whether it is the only one.
         let status = node.status_without_digest().await?;
         let is_alone = status.joined && status.live + status.unreachable == 1;
+        let uptime = node.inspect_state(|view| view.now.moment.since(Moment::default())).await?;
         let rng_seed = node.next_rng_seed();
         let task_signal = node.rate_limits().ensure_sync_task(node);
-        let quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
+        let mut quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
+        quota.set_uptime(uptime, status.live, task_signal.now());
         let state = Mutex::new(RateLimitState {
             local_quota: Some(quota),
             unreachable_share_ttl: Some(DEFAULT_UNREACHABLE_SHARE_TTL),
@@ -156,12 +158,12 @@ impl RateLimit {
     /// Tries to admit a request that costs `permits`, without waiting.
     ///
     /// A request may cost more than this node's share. Later requests are then rejected until that debt is
-    /// paid off.
+    /// paid off. A node with peers takes no more debt than an equal share has earned since the node started.
     ///
     /// # Errors
     /// If the request cannot be admitted now, returns the delay after which a retry may succeed. That is
-    /// [`Duration::MAX`] if the request costs more than the whole limit admits in a minute, because it can
-    /// never be admitted.
+    /// [`Duration::MAX`] if the request costs more than the [burst](Self::with_burst) holds, and more than the whole
+    /// limit admits in a minute, because it can never be admitted.
     pub fn try_acquire(&self, permits: u32) -> Result<(), Duration> {
         let now = self.0.sync_task_signal.now();
         let mut state = self.0.lock_state();
@@ -178,8 +180,8 @@ impl RateLimit {
     /// Admits a request that costs `permits`, waiting up to `timeout` if necessary. Waiting smooths out
     /// bursts.
     ///
-    /// Prefer this to calling [`try_acquire`](Self::try_acquire) in a loop, where every retry counts as new
-    /// demand and inflates this node's share.
+    /// While a request waits, this node's share grows, up to its fair part of the limit. Prefer this to calling
+    /// [`try_acquire`](Self::try_acquire) in a loop, where every retry counts as new demand.
     ///
     /// # Errors
     /// If the request cannot be admitted within `timeout`, returns the delay after which a retry may succeed.
@@ -192,10 +194,12 @@ impl RateLimit {
         let started_at = Instant::now();
         let mut result = self.try_acquire(permits);
         while let Err(retry_delay) = result {
-            if started_at.elapsed().saturating_add(retry_delay) > timeout
-                || self.0.lock_state().local_quota.is_none()
-            {
+            if retry_delay == Duration::MAX || started_at.elapsed().saturating_add(retry_delay) > timeout {
                 break;
+            }
+            match &mut self.0.lock_state().local_quota {
+                Some(quota) => quota.record_wait(permits, self.0.sync_task_signal.now() + retry_delay),
+                None => break,
             }
             if self.0.runtime.sleep(retry_delay).await.is_err() {
                 return Err(RETRY_DELAY_AFTER_STOP);
@@ -219,19 +223,22 @@ impl RateLimit {
     /// Lets the nodes together save up `burst` worth of the limit while it is unused. All nodes should choose the
     /// same burst.
     ///
-    /// Choose about a second if requests arrive at random. The default of 50 ms suits only high rates and evenly
-    /// spaced requests: where a node's share is below 20 a second, it rejects a third of random requests at half the
-    /// limit.
+    /// A quiet node saves up `rate × burst / (2 × nodes)` permits. Choose a burst at which that exceeds the largest clump
+    /// of requests to one node. The default of 50 ms suits only high rates and evenly spaced requests: where a node's
+    /// share is below 20 a second, it rejects a third of random requests at half the limit.
     ///
     /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
     /// each. A node without seeds or known peers starts with the whole burst, and so gets another one in each restart.
-    /// Any other node starts with nothing saved up.
+    /// Any other node starts with nothing saved up, and gets its one extra request only once it has run for as long as
+    /// an equal share needs to earn it.
     #[must_use]
     pub fn with_burst(self, burst: Duration) -> Self {
         if let Some(quota) = &mut self.0.lock_state().local_quota {
+            if quota.burst() != burst {
+                self.0.sync_task_signal.wake.notify_one();
+            }
             quota.set_burst(burst);
         }
-        self.0.sync_task_signal.wake.notify_one();
         self
     }
 
@@ -289,10 +296,13 @@ impl SharedRateLimit {
     }
 
     fn set_rate(&self, per_second: f64) {
-        if let Some(quota) = &mut self.lock_state().local_quota {
+        // A program may ask for the limit in every request, which must not wake the task each time.
+        if let Some(quota) = &mut self.lock_state().local_quota
+            && quota.limit().total_cmp(&per_second).is_ne()
+        {
             quota.set_limit(per_second);
+            self.sync_task_signal.wake.notify_one();
         }
-        self.sync_task_signal.wake.notify_one();
     }
 
     /// Returns whether a new limit in place of this one would admit no more than this one.
@@ -331,6 +341,7 @@ impl RateLimitRegistry {
     fn insert_or_get(&self, limit: RateLimit, per_second: f64) -> RateLimit {
         let limit = RateLimit(Arc::clone(self.lock().by_name.entry(limit.0.name.clone()).or_insert(limit.0)));
         limit.0.set_rate(per_second);
+        limit.0.sync_task_signal.wake.notify_one();
         limit
     }
 

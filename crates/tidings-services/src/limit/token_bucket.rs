@@ -21,7 +21,7 @@ pub(super) struct TokenBucket {
 }
 
 /// The longest retry delay that a caller is given, because the rate may change in the meantime.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl TokenBucket {
     /// Creates a bucket with one token and a rate of zero.
@@ -39,6 +39,19 @@ impl TokenBucket {
     pub(super) fn fill(&mut self, capacity: f64) {
         self.capacity = capacity.max(1.0);
         self.tokens = self.capacity;
+    }
+
+    pub(super) fn capacity(&self) -> f64 {
+        self.capacity
+    }
+
+    pub(super) fn empty(&mut self) {
+        self.tokens = 0.0;
+    }
+
+    pub(super) fn ensure_one_token(&mut self, now: Moment) {
+        self.refill(now);
+        self.tokens = self.tokens.max(1.0);
     }
 
     /// Takes `cost` tokens, or returns how long to wait before retrying.

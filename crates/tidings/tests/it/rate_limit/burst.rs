@@ -75,6 +75,7 @@ async fn only_a_lone_node_starts_with_the_burst() {
     assert_eq!(count_admitted(&ann).await, 10);
     let bob = Node::builder("bob").network(&network).seeds(["ann"]).start().await.unwrap();
     bob.joined().await.unwrap();
+    sleep(SECOND).await;
     assert_eq!(count_admitted(&bob).await, 1);
 }
 

@@ -6,6 +6,7 @@
 
 mod cassandra;
 mod consul;
+mod counter_pages;
 mod datagram;
 mod encrypted_datagram;
 mod encrypted_stream;
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 
 pub use cassandra::fuzz_cassandra;
 pub use consul::{fuzz_definitions, fuzz_filter};
+pub use counter_pages::fuzz_counters;
 pub use datagram::fuzz_datagram;
 pub use encrypted_datagram::fuzz_sealed;
 pub use encrypted_stream::fuzz_sealed_stream;
@@ -49,7 +51,7 @@ pub struct FuzzTarget {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [FuzzTarget; 11] = [
+pub const TARGETS: [FuzzTarget; 12] = [
     FuzzTarget { name: "datagram", shape: InputShape::Message, run: fuzz_datagram },
     FuzzTarget { name: "stream", shape: InputShape::FramedMessages, run: fuzz_stream },
     FuzzTarget { name: "state", shape: InputShape::Unstructured, run: fuzz_state },
@@ -61,6 +63,7 @@ pub const TARGETS: [FuzzTarget; 11] = [
     FuzzTarget { name: "filter", shape: InputShape::Unstructured, run: fuzz_filter },
     FuzzTarget { name: "http", shape: InputShape::Unstructured, run: fuzz_http },
     FuzzTarget { name: "der", shape: InputShape::Unstructured, run: fuzz_der },
+    FuzzTarget { name: "counters", shape: InputShape::Unstructured, run: fuzz_counters },
 ];
 
 impl FuzzTarget {

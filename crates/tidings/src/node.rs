@@ -42,6 +42,7 @@ use tidings_core::{Event, Gossiper, NodeName, Rng};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::clock::Clock;
 use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
@@ -49,7 +50,7 @@ use crate::instance_load_reports::LoadReports;
 use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
-use crate::rate_limit::RateLimitRegistry;
+use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};
 use crate::shared::link::SharedLink;
 use crate::status_builder::DriverStateView;
 
@@ -156,6 +157,7 @@ struct SharedNode {
     shared_link: Option<AssertUnwindSafe<SharedLink>>,
     load_reports: LoadReports,
     rate_limits: RateLimitRegistry,
+    expiring_counters: OnceLock<ExpiringCounters>,
     /// The snapshot of the cluster that the driver publishes for readers, initialised on first use.
     ///
     /// A panic leaves the cell unchanged, so it is unwind safe and programs may hold a `Node` across
@@ -233,6 +235,7 @@ impl Node {
             shared_link: shared_link.map(AssertUnwindSafe),
             load_reports: LoadReports::default(),
             rate_limits: RateLimitRegistry::default(),
+            expiring_counters: OnceLock::new(),
             live_snapshot: AssertUnwindSafe(OnceLock::new()),
             network,
             rng,
@@ -271,6 +274,16 @@ impl Node {
     /// Returns the registry of the rate limits that this node uses.
     pub(crate) fn rate_limits(&self) -> &RateLimitRegistry {
         &self.shared.rate_limits
+    }
+
+    /// Returns the cell that holds the expiring counters once the program has asked for them.
+    pub(crate) fn started_counters(&self) -> &OnceLock<ExpiringCounters> {
+        &self.shared.expiring_counters
+    }
+
+    /// Returns a clock that runs like the driver's, but has another starting point.
+    pub(crate) fn new_clock(&self) -> Clock {
+        Clock::for_network(self.shared.network.as_ref())
     }
 
     /// Returns the channel on which the driver publishes a snapshot of all known nodes and their keys. The

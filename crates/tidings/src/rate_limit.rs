@@ -1,6 +1,7 @@
 //! Rate limits that the nodes of a cluster enforce together.
 //!
-//! Each node admits requests against its own share of a [`RateLimit`], without a network round trip.
+//! Each node admits requests against its own share of a [`RateLimit`], without a network round trip. A limit for each
+//! client is too small to be divided into shares, and uses [`ExpiringCounters`] instead.
 
 // The arithmetic is `Quota` in `tidings-services`. One background task per node (`sync_task`) gossips the
 // node's demand and adjusts the shares of all its limits.
@@ -19,8 +20,10 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::node_runtime::NodeRuntime;
 
+pub use counters::{Count, ExpiringCounters};
 pub use tidings_services::limit::InvalidLimit;
 
+mod counters;
 mod share_confirmation;
 mod sync_task;
 

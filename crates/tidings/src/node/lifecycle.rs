@@ -12,6 +12,7 @@ use crate::builder::Builder;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node_runtime::StopCause;
+use crate::rate_limit::ExpiringCounters;
 
 /// # Lifecycle
 ///
@@ -62,7 +63,7 @@ impl Node {
     ///
     /// 1. If the node has live service instances, it [drains](Self::drain) them, and waits up to a second
     ///    until all live nodes know. The instances return to service after a restart with the same data
-    ///    directory.
+    ///    directory. Meanwhile, it saves its [expiring counters](Self::expiring_counters).
     /// 2. It withdraws its pending requests, and waits up to 2.5 seconds for its last writes to reach the
     ///    disk.
     /// 3. It announces its departure, and waits until a remaining node confirms it. Without a confirmation,
@@ -92,7 +93,11 @@ impl Node {
 
     async fn drain_and_depart(&self) -> Result<(), Error> {
         // A failed drain must not prevent the node from leaving.
-        let _ = tokio::join!(self.drain_all_instances(), self.hand_over_shared_keys());
+        let _ = tokio::join!(
+            self.drain_all_instances(),
+            self.hand_over_shared_keys(),
+            ExpiringCounters::save_last_changes(self)
+        );
         self.send_command(Command::Leave).await?;
         self.stopped().await;
         Ok(())
@@ -113,6 +118,7 @@ impl Node {
     /// # Cancel safety
     /// The node may still stop if the future is dropped.
     pub async fn stop_for_restart(&self) -> Result<(), Error> {
+        ExpiringCounters::save_last_changes(self).await;
         self.send_command(Command::StopForRestart).await?;
         self.stopped().await;
         Ok(())

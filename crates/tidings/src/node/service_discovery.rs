@@ -17,7 +17,7 @@ use crate::driver::Command;
 use crate::error::Error;
 use crate::live_service::LiveService;
 use crate::maintenance_mask::{MaintenanceMask, unmask};
-use crate::rate_limit::RateLimit;
+use crate::rate_limit::{ExpiringCounters, RateLimit};
 use crate::service_drain::DrainReport;
 use crate::services::{Membership, ServiceName, Services};
 use crate::shared_directory::{WAKE_POLL_INTERVAL, WAKE_SETTLING_TIME};
@@ -346,7 +346,8 @@ impl Node {
     /// [`RateLimit`] for more.
     ///
     /// The cluster exceeds the limit by at most its [burst](RateLimit::with_burst) plus one request per node.
-    /// Choose a burst, because the default rejects many requests that arrive at random.
+    /// Choose a burst, because the default rejects many requests that arrive at random. For a limit for each client, use
+    /// [`expiring_counters`](Self::expiring_counters) instead.
     ///
     /// A new limit works at once, because each node starts with an equal share of the rate. About a third of
     /// a second later, a node also gets the shares of the nodes that do not use the limit.
@@ -381,6 +382,17 @@ impl Node {
     /// changed.
     pub async fn rate_limit(&self, name: &str, per_second: f64) -> Result<RateLimit, Error> {
         RateLimit::get_or_create(self, name, per_second).await
+    }
+
+    /// Returns the cluster's counters that expire, which suit a limit for each client. See [`ExpiringCounters`].
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn expiring_counters(&self) -> Result<ExpiringCounters, Error> {
+        ExpiringCounters::get_or_start(self).await
     }
 
     /// Sets or deletes keys, and gossips the change before it is saved. A failing disk therefore cannot hide

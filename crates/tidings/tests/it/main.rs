@@ -10,6 +10,7 @@ mod disk_failures;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod example_programs;
+mod expiring_counters;
 mod face;
 mod fault_injection;
 mod founding;

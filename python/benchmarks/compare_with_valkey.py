@@ -15,12 +15,18 @@ import time
 from collections.abc import Iterator
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from limits.storage import Storage
 
 ROUNDS = 5
 LATENCY_SAMPLES = 100
 # The seconds between two timed operations.
 PAUSES = {"write": 0.05, "publish": 0.05, "publish often": 0.01, "publish very often": 0.001}
 READS = 20_000
+HITS = 10_000
+CLIENTS = 1_000
 MESSAGES = 20_000
 
 
@@ -32,6 +38,11 @@ class TidingsClient:
         self.get = self.node.get
         self.set = self.node.set
         self.publish = self.node.publish
+
+    def storage(self) -> Storage:
+        from tidings.limits import TidingsStorage
+
+        return TidingsStorage("tidings://benchmark", node=self.node)
 
     def changes(self) -> Iterator[bytes]:
         watch = self.node.watch("key")
@@ -49,6 +60,12 @@ class ValkeyClient:
         self.redis = redis.Redis("127.0.0.1", port)
         self.get = self.redis.get
         self.publish = self.redis.publish
+        self.port = port
+
+    def storage(self) -> Storage:
+        from limits.storage import RedisStorage
+
+        return RedisStorage(f"redis://127.0.0.1:{self.port}")
 
     def set(self, key: str, value: bytes) -> None:
         # The notification carries the value, which saves the watcher a round trip.
@@ -89,6 +106,8 @@ def work(kind: type[TidingsClient | ValkeyClient], directory: str, port: int, pi
             for _ in range(READS):
                 client.get("key")
             figure = (time.monotonic() - started_at) / READS
+        elif task == "hit":
+            figure = time_hits(client.storage())
         elif task in PAUSES:
             for _ in range(LATENCY_SAMPLES):
                 client.set("key", timestamp()) if task == "write" else client.publish("topic", timestamp())
@@ -103,6 +122,18 @@ def work(kind: type[TidingsClient | ValkeyClient], directory: str, port: int, pi
         else:
             figure = receive(client.changes() if task == "receive write" else client.messages(), task, pipe)
         pipe.send(figure)
+
+
+def time_hits(storage: Storage) -> float:
+    """Returns the mean time of a hit on a fixed window."""
+    import limits
+
+    limiter, limit = limits.strategies.FixedWindowRateLimiter(storage), limits.parse("5/minute")
+    limiter.hit(limit, "first")
+    started_at = time.monotonic()
+    for number in range(HITS):
+        limiter.hit(limit, str(number % CLIENTS))
+    return (time.monotonic() - started_at) / HITS
 
 
 def receive(items: Iterator[bytes], task: str, pipe: Connection) -> float:
@@ -150,6 +181,7 @@ def measure(kind: type[TidingsClient | ValkeyClient], directory: str, port: int)
         "Added private memory, MiB": max(ask(pipe, "memory") for pipe in pipes),
         "Messages a second": transfer("flood"),
         "The same memory after that flood, MiB": max(ask(pipe, "memory") for pipe in pipes),
+        "Hit on a client's limit, µs": 1e6 * ask(sender, "hit"),
     }
     for pipe, process in zip(pipes, processes, strict=True):
         pipe.send(None)

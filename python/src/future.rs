@@ -57,13 +57,14 @@ impl Future {
     fn poll(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
         let State { future, wakeup } = &mut *self.lock()?;
         let future = future.as_mut().ok_or_else(|| PyRuntimeError::new_err("the future was cancelled"))?;
-        let wakeup = match wakeup {
-            Some(wakeup) => wakeup,
-            None => match poll_future(future, Waker::noop()) {
-                Poll::Ready(output) => return Ok(Some((output?(py)?,))),
-                Poll::Pending => wakeup.insert(Arc::new(Wakeup::new()?)),
-            },
-        };
+        if wakeup.is_none() {
+            if let Poll::Ready(output) = poll_future(future, Waker::noop()) {
+                return Ok(Some((output?(py)?,)));
+            }
+            // While the process is out of descriptors, the caller polls at intervals.
+            *wakeup = Wakeup::new().ok().map(Arc::new);
+        }
+        let Some(wakeup) = wakeup else { return Ok(None) };
         // Bytes that remain only cause another poll.
         let _ = (&wakeup.reader).read(&mut [0; 64]);
         match poll_future(future, &Waker::from(Arc::clone(wakeup))) {
@@ -72,9 +73,8 @@ impl Future {
         }
     }
 
-    fn fileno(&self) -> PyResult<RawFd> {
-        let descriptor = self.lock()?.wakeup.as_ref().map(|wakeup| wakeup.reader.as_raw_fd());
-        descriptor.ok_or_else(|| PyRuntimeError::new_err("the future is not waiting"))
+    fn fileno(&self) -> PyResult<Option<RawFd>> {
+        Ok(self.lock()?.wakeup.as_ref().map(|wakeup| wakeup.reader.as_raw_fd()))
     }
 
     fn cancel(&self) {

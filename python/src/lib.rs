@@ -4,6 +4,7 @@
 //! has to wait returns a [`Future`](future::Future), which Python drives. Signals, cancellation, gevent and the
 //! interpreter's exit therefore need no code here.
 
+mod counters;
 mod errors;
 mod event;
 mod future;
@@ -18,6 +19,8 @@ use pyo3::prelude::*;
 mod _native {
     use pyo3::prelude::*;
 
+    #[pymodule_export]
+    use crate::counters::Counters;
     #[pymodule_export]
     use crate::errors::{Closed, Error, NotReady, PortInUse};
     #[pymodule_export]

@@ -11,6 +11,7 @@ use tidings::config::TopicOverflow;
 use tidings::shared::{SavedMap, SharedReader};
 use tidings::{Error, MemberState, Value};
 
+use crate::counters;
 use crate::errors::{describe, reword, to_exception};
 use crate::future::Future;
 use crate::process_local::ProcessLocal;
@@ -118,6 +119,10 @@ impl Node {
         self.call(async move |node| {
             Ok(RateLimit(ProcessLocal::new(node.rate_limit(&name, per_second).await?.with_burst(burst))))
         })
+    }
+
+    fn counters(&self, other_data_dirs: Vec<PathBuf>) -> PyResult<Future> {
+        self.call(|node| counters::load(node, other_data_dirs))
     }
 
     fn route(&self, key: Vec<u8>) -> PyResult<Future> {

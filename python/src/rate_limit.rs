@@ -16,9 +16,10 @@ impl RateLimit {
     fn acquire(&self, cost: u32, timeout: f64) -> PyResult<Future> {
         let limit = self.0.get()?.clone();
         let timeout = Duration::try_from_secs_f64(timeout).unwrap_or(Duration::MAX);
-        // Half of the maximum keeps a request that can never be admitted from waiting for ever.
-        let timeout = timeout.min(Duration::MAX / 2);
-        Ok(Future::new(async move { Ok(limit.acquire_timeout(cost, timeout).await.is_ok()) }))
+        Ok(Future::new(async move {
+            let result = limit.acquire_timeout(cost, timeout).await;
+            Ok((result != Err(Duration::MAX)).then_some(result.is_ok()))
+        }))
     }
 }
 

@@ -2,6 +2,7 @@
 
 import ast
 import contextlib
+import http.client
 import os
 import re
 import signal
@@ -109,3 +110,34 @@ def write_manual_programs():
     """Saves each program of the manual under the name in its first line."""
     for program in manual_blocks("python"):
         Path(program.split()[1]).write_text(program)
+
+
+def commands(marker):
+    """Returns the commands in the manual's only block that contains `marker`."""
+    [block] = [block for block in manual_blocks("console") if marker in block]
+    return block.replace("$ ", "")
+
+
+def write_django_project():
+    """Completes the manual's `settings.py` with a view that publishes its path twice, and saves its PID."""
+    with open("settings.py", "a") as settings:
+        settings.write('SECRET_KEY = "test"\nALLOWED_HOSTS = ["*"]\nROOT_URLCONF = "urls"\n')
+    Path("urls.py").write_text("""
+import django.http, django.urls, os, pathlib, shop
+
+def view(request, number):
+    pathlib.Path("pid").write_text(str(os.getpid()))
+    for half in "ab":
+        shop.node.publish("jobs", f"{number}{half}")
+    return django.http.HttpResponse()
+
+urlpatterns = [django.urls.path("<int:number>", view)]
+""")
+
+
+def http_status(port, path, source="127.0.0.1"):
+    """Returns the status of a request from the address `source`, or `None` if the connection fails."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE, source_address=(source, 0))
+    with contextlib.suppress(OSError), contextlib.closing(connection):
+        connection.request("GET", path)
+        return connection.getresponse().status

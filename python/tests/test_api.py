@@ -1,16 +1,18 @@
 """The public API, with all nodes in one process."""
 
 import asyncio
+import functools
 import gc
 import os
 import queue
 import threading
+import weakref
 
 import pytest
 from harness import KEY, PATIENCE, wait_until
 
 import tidings
-from tidings import Message
+from tidings import Count, Gap, Message
 
 
 def test_process_reads_its_own_writes(node):
@@ -77,6 +79,21 @@ def test_close_delivers_pending_messages(new_node):
     assert [stream.get(PATIENCE) for _ in range(300)] == [Message(name, b"%d" % number) for number in range(300)]
 
 
+def test_callback_outlives_what_is_no_exception(node, caplog):
+    values = queue.Queue()
+
+    def callback(message):
+        if message.value == b"exit":
+            raise SystemExit
+        values.put(message.value)
+
+    node.subscribe("news", callback)
+    node.publish("news", "exit")
+    node.publish("news", "later")
+    assert values.get(timeout=PATIENCE) == b"later"
+    assert "SystemExit" in caplog.text
+
+
 def test_callback_outlives_its_stream_object_and_its_exceptions(node, caplog):
     values = queue.Queue()
     node.subscribe("numbers", lambda message: values.put(int(message.value)))
@@ -107,8 +124,10 @@ def test_use_after_close_raises_and_nothing_leaks():
             limit = node.rate_limit("api", 10)
             node.subscribe("news", print)
             assert node.start() is node
+            get_count = functools.partial(node.counters.get, "a")
+            get_count()
         node.close()
-        for call in (node.start, node.members, node.watch, node.warnings, limit.acquire, lambda: node.get("a")):
+        for call in (node.members, node.watch, node.warnings, limit.acquire, lambda: node.get("a"), get_count):
             with pytest.raises(tidings.Closed):
                 call()
 
@@ -125,7 +144,49 @@ def test_rate_limit_is_shared_by_name(node):
     assert node.rate_limit("api", 1000, burst=100) is limit
     wait_until(limit.acquire)
     assert limit.acquire(200, timeout=PATIENCE)
-    assert not limit.acquire(10**6, timeout=None)
+
+
+def test_request_that_can_never_pass(node, caplog):
+    assert node.rate_limit("tokens", 100_000 / 3600, burst=3600).acquire(2000, timeout=None)
+    for timeout in (0, PATIENCE):
+        assert not node.rate_limit("tokens", 100_000 / 3600, burst=3600).acquire(200_000, timeout)
+    assert caplog.text.count("raise burst to 7200 seconds") == 1
+    limit = node.rate_limit("tokens", 100_000 / 3600, burst=3600)
+    with pytest.raises(ValueError, match="never admits"):
+        limit.acquire(200_000, timeout=None)
+    with pytest.raises(ValueError, match="never admits"):
+        asyncio.run(limit.acquire_async(200_000, timeout=None))
+
+
+def test_node_keeps_only_its_last_limits(node):
+    references = [weakref.ref(node.rate_limit(f"client-{number}", 1)) for number in range(300)]
+    assert [reference() is not None for reference in references] == [False] * 44 + [True] * 256
+
+
+def test_closed_node_starts_again_with_its_streams_and_limits(node, monkeypatch, tmp_path):
+    items = queue.Queue()
+    node.subscribe("news", items.put)
+    limit = node.rate_limit("api", 10)
+    for run in range(3):
+        monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / str(run)))
+        with node:
+            assert (node.get("color"), node.counters.increment("hits", 60).value, limit.acquire()) == (None, 1, True)
+            node.set("color", "red")
+            node.publish("news", "hello")
+            expected = [Gap(node.name, None)] * (run > 0) + [Message(node.name, b"hello")]
+            assert [items.get(timeout=PATIENCE) for _ in expected] == expected
+    assert items.empty()
+
+
+def test_counters_are_shared(new_node):
+    first, second = new_node().counters, new_node().counters
+    assert second.get("logins") == Count(0, 0)
+    assert first.increment("logins", 60, amount=4) == Count(4, 60)
+    wait_until(lambda: second.get("logins").value == 4)
+    count = second.increment("logins", 3600)
+    assert count.value == 5 and count.expires_in < 61
+    second.clear("logins")
+    assert second.get("logins").value == 0
 
 
 def test_lone_node_starts_with_its_burst(node):
@@ -223,6 +284,9 @@ def test_bad_settings(arguments, error, words):
         (lambda node: node.subscribe("a", asyncio.sleep), TypeError, "async for"),
         (lambda node: node.rate_limit("a", 0), ValueError, "above 0"),
         (lambda node: node.rate_limit("a", 1).acquire(0.5), TypeError, "cost must be an int"),
+        (lambda node: node.counters.increment("a", 0), ValueError, "between 1 ms and ten years"),
+        (lambda node: node.counters.increment("a", 60, -1), ValueError, "amount must be between"),
+        (lambda node: node.counters.get(7), TypeError, "key must be a str"),
         (lambda node: [node.set(str(key), "x" * 60_000) for key in range(20)], tidings.Error, "fewer and smaller"),
     ],
 )

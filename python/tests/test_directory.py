@@ -5,6 +5,7 @@ import shutil
 import signal
 import socket
 import stat
+from pathlib import Path
 
 import pytest
 from harness import KEY, OTHER_KEY, free_port, wait_until
@@ -94,11 +95,40 @@ def test_directory_of_another_user_is_refused(node, directory, monkeypatch):
 
 def test_directory_in_use_elsewhere_is_refused(new_node, monkeypatch):
     first = new_node().start()
-    monkeypatch.setattr("tidings._directory._network_namespace", lambda: "another")
+    monkeypatch.setattr("tidings._directory._network_identity", lambda hostname: "another-boot net:[1]")
     with pytest.raises(tidings.Error, match="its own data_dir"):
         new_node().start()
     first.close()
     new_node().start()
+
+
+@pytest.mark.parametrize("hardened_first", [False, True])
+def test_process_that_cannot_read_the_boot_id_is_on_the_same_host(new_node, monkeypatch, hardened_first):
+    def start(is_hardened):
+        def read_text(path, read=Path.read_text, **arguments):
+            if is_hardened and path.name == "boot_id":
+                raise FileNotFoundError(path)
+            return read(path, **arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, "read_text", read_text)
+            return new_node().start()
+
+    start(hardened_first).set("color", "red")
+    assert start(not hardened_first).get("color") == b"red"
+    monkeypatch.setattr("socket.gethostname", lambda: "another-host")
+    with pytest.raises(tidings.Error, match="its own data_dir"):
+        start(is_hardened=True)
+
+
+def test_reading_a_store_that_was_never_written_warns(new_node):
+    reader, writer = new_node().start(), new_node().start()
+    assert reader.warnings() == []
+    assert reader.get("color") is None
+    [warning] = reader.warnings()
+    assert "no key has ever been written" in warning
+    writer.set("size", "9")
+    wait_until(lambda: reader.warnings() == [])
 
 
 def test_unusable_directory(new_node, tmp_path):

@@ -78,6 +78,9 @@ def test_hosts_converge_after_a_partition_and_a_restart(start_hosts, cleanup):
     run(f"{AGENT} shared set color red", "a")
     wait_for_keys({"color": b"red"})
     assert [worker.run("node.warnings()") for worker in workers] == [[]] * 4
+    for count, worker in enumerate(workers):
+        wait_until(lambda count=count, worker=worker: worker.run("node.counters.get('logins').value") == count)
+        worker.run("node.counters.increment('logins', 3600).value")
     workers[3].run("stream = node.subscribe('news')")
 
     run("nft add table inet cut", "b")
@@ -104,6 +107,7 @@ def test_hosts_converge_after_a_partition_and_a_restart(start_hosts, cleanup):
     workers = start_hosts()
     start_agent()
     wait_for_keys({"color": b"green", "size": b"10"})
+    wait_until(lambda: [worker.run("node.counters.get('logins').value") for worker in workers] == [4] * 4)
 
 
 def test_mistakes_get_clear_errors(new_worker):

@@ -3,21 +3,36 @@
 import subprocess
 import sys
 import urllib.request
+from pathlib import Path
 
 import pytest
-from harness import KEY, PATIENCE, free_port, kill_group, manual_blocks, start_group, wait_until, write_manual_programs
+from harness import (
+    KEY,
+    PATIENCE,
+    commands,
+    free_port,
+    kill_group,
+    manual_blocks,
+    start_group,
+    wait_until,
+    write_django_project,
+    write_manual_programs,
+)
 
 pytestmark = pytest.mark.usefixtures("programs")
+
+DJANGO_TEST = """
+import django.test, shop
+
+class FlagTest(django.test.SimpleTestCase):
+    def test_flag(self):
+        shop.node.set("flags/new-cart", "on")
+"""
 
 
 @pytest.fixture
 def programs():
     write_manual_programs()
-
-
-def commands(marker):
-    [block] = [block for block in manual_blocks("console") if marker in block]
-    return block.replace("$ ", "")
 
 
 def run(script, **environment):
@@ -50,7 +65,7 @@ def test_readme():
 
 
 def test_flask_and_the_shell(cleanup, node):
-    request = serve(cleanup, "gunicorn")
+    request = serve(cleanup, "shop:app")
     # The workers are members before they get a request.
     wait_until(lambda: len(node.members()) == 5)
     assert request("/cart") == "old cart"
@@ -62,14 +77,30 @@ def test_flask_and_the_shell(cleanup, node):
 
 
 def test_fastapi(cleanup, node):
-    request = serve(cleanup, "uvicorn")
+    request = serve(cleanup, " api:app")
     assert wait_until(lambda: request("/flags/dark")) == '"off"'
     assert request("/flags/dark?value=on", "PUT") == "null"
     wait_until(lambda: node.get("flags/dark") == b"on")
 
 
+@pytest.mark.parametrize("marker", ["login:app", "login_api:app"])
+def test_limit_for_each_client(cleanup, node, marker):
+    request = serve(cleanup, marker)
+    wait_until(lambda: len(node.members()) == 5)
+    assert wait_until(lambda: request("/login"))
+    # All four workers together would admit twenty on their own.
+    assert 4 <= sum(request("/login") is not None for _ in range(40)) < 19
+
+
 def test_pytest_fixture(directory):
-    run("pytest -q test_shop.py")
+    run("pytest -q test_shop.py test_api.py")
+    assert not directory.exists()
+
+
+def test_django_test_runner(directory):
+    write_django_project()
+    Path("test_flags.py").write_text(DJANGO_TEST)
+    run("python -m django test --settings settings test_flags")
     assert not directory.exists()
 
 

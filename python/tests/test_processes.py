@@ -14,7 +14,7 @@ def test_forked_child_starts_its_own_node_with_a_gap():
     output, _ = run_script("""
         node = tidings.Node("shop")
         stream = node.subscribe("news")
-        limit = node.rate_limit("api", 10)
+        limit = node.rate_limit("api", 100)
         node.set("color", "red")
         if os.fork() == 0:
             print(node.get("color"), len(node.members()), type(stream.get()).__name__, limit.acquire())
@@ -24,6 +24,70 @@ def test_forked_child_starts_its_own_node_with_a_gap():
         print(stream.get().value, node.get("color"))
     """)
     assert output == "b'red' 2 Gap True\nb'from the child' b'red'\n"
+
+
+def test_child_of_a_parent_without_a_node_gets_a_gap():
+    output, _ = run_script("""
+        node = tidings.Node("shop")
+        inherited = node.subscribe("news")
+        if os.fork() == 0:
+            own = node.subscribe("news")
+            node.publish("news", "x")
+            print(type(inherited.get()).__name__, type(own.get()).__name__)
+            raise SystemExit
+        assert os.wait()[1] == 0
+    """)
+    assert output == "Gap Message\n"
+
+
+@pytest.mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"])
+def test_readers_outlive_a_shortage_of_descriptors(prelude):
+    output, log = run_script(f"""
+        {prelude}
+        import contextlib, queue, resource
+
+        node = tidings.Node("shop").start()
+        values = queue.Queue()
+        node.subscribe("news", lambda message: values.put(message.value))
+        stream = node.subscribe("news")
+        loop = asyncio.new_event_loop()
+        resource.setrlimit(resource.RLIMIT_NOFILE, (3, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+        for value in "abc":
+            with contextlib.suppress(TimeoutError):
+                stream.get(0.05)
+            with contextlib.suppress(TimeoutError):
+                loop.run_until_complete(stream.get_async(0.05))
+            node.publish("news", value)
+            print(values.get(timeout=30), stream.get(30).value)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+    """)
+    assert output == "b'a' b'a'\nb'b' b'b'\nb'c' b'c'\n"
+    assert "Traceback" not in log
+
+
+def test_waits_end_under_freezegun(node):
+    node.set("color", "red")
+    output, _ = run_script("""
+        import freezegun
+
+        with freezegun.freeze_time("2020-01-01"):
+            node = tidings.Node("shop")
+            print(node.get("color"))
+            try:
+                node.subscribe("news").get(0.1)
+            except TimeoutError:
+                print("timed out")
+    """)
+    assert output == "b'red'\ntimed out\n"
+
+
+def test_counts_of_a_slot_without_a_process_survive(new_node):
+    nodes = [new_node().start() for _ in range(3)]
+    for node in nodes:
+        node.counters.increment("hits", 3600)
+    for node in nodes:
+        node.close()
+    assert new_node().counters.get("hits").value == 3
 
 
 @pytest.mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"])

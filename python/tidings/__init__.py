@@ -7,9 +7,10 @@ Each process runs a gossip node of its own, and finds the others by itself::
     assert node.get("flags/new-cart") == b"on"
 """
 
+from ._counters import Count, Counters
 from ._native import Closed, Error, NotReady
 from ._node import Node
 from ._rate_limit import RateLimit
 from ._streams import Gap, Message, Stream
 
-__all__ = ["Closed", "Error", "Gap", "Message", "Node", "NotReady", "RateLimit", "Stream"]
+__all__ = ["Closed", "Count", "Counters", "Error", "Gap", "Message", "Node", "NotReady", "RateLimit", "Stream"]

@@ -2,6 +2,8 @@
 
 import math
 
+_MAX_AMOUNT = 2**32 - 1
+
 
 def text(name: str, value: object) -> str:
     if not isinstance(value, str):
@@ -22,6 +24,14 @@ def number(name: str, value: object) -> float:
         raise TypeError(f"{name} must be an int or a float, not {type(value).__name__}")
     if not value >= 0:
         raise ValueError(f"{name} must be zero or more, not {value}")
+    return value
+
+
+def amount(name: str, value: object) -> int:
+    if not isinstance(value, int):
+        raise TypeError(f"{name} must be an int, not {type(value).__name__}")
+    if not 0 <= value <= _MAX_AMOUNT:
+        raise ValueError(f"{name} must be between 0 and {_MAX_AMOUNT}, not {value}")
     return value
 
 

@@ -135,11 +135,11 @@ class Directory:
     def claim_for_this_host(self) -> str:
         """Returns the prefix of this host's node names. Needs the start lock."""
         hostname = socket.gethostname()
-        network = _network_namespace() or hostname
+        network = _network_identity(hostname)
         saved = _read(self.path / "host").splitlines()
-        saved_hostname, prefix, saved_network = saved if len(saved) == 3 else ("", "", network)
+        saved_hostname, prefix, saved_network = saved if len(saved) == 3 else (hostname, "", network)
         is_in_use = any(self._is_locked(f"slot-{slot}.lock") for slot in self.slots())
-        if is_in_use and saved_network != network:
+        if is_in_use and not _is_same_network(saved_network, network, saved_hostname == hostname):
             raise Error(
                 f"{self.path} is in use by {saved_hostname}, on another host or in another container: give each its "
                 "own data_dir, and connect them with listen, seeds and key"
@@ -148,6 +148,9 @@ class Directory:
             label = re.sub(r"[^A-Za-z0-9_-]", "", hostname.partition(".")[0])[:40] or "host"
             saved_hostname = hostname
             prefix = f"{label}-{os.urandom(3).hex()}"
+        if is_in_use:
+            # This process may be able to read less about the network than an earlier one.
+            network = max(saved_network, network, key=lambda identity: (" " in identity, len(identity)))
         if saved != [saved_hostname, prefix, network]:
             _replace(self.path / "host", f"{saved_hostname}\n{prefix}\n{network}\n")
         return prefix
@@ -177,12 +180,23 @@ def _try_lock(descriptor: int, mode: int) -> bool:
     return True
 
 
-def _network_namespace() -> str | None:
-    """Identifies the loopback interface that this process uses, on Linux."""
-    try:
-        return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()} {os.readlink('/proc/self/ns/net')}"
-    except OSError:
-        return None
+def _network_identity(hostname: str) -> str:
+    """Identifies this process's loopback interface by the boot ID and the namespace, as far as `/proc` shows them."""
+    boot_id = namespace = ""
+    with suppress(OSError):
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    with suppress(OSError):
+        namespace = os.readlink("/proc/self/ns/net")
+    return f"{boot_id} {namespace}" if boot_id or namespace else hostname
+
+
+def _is_same_network(first: str, second: str, is_same_hostname: bool) -> bool:
+    """Compares what two results of `_network_identity` both have. The hostnames stand in for missing boot IDs."""
+    (boot_id, namespace), (other_boot_id, other_namespace) = (
+        text.split(" ", 1) if " " in text else ("", "") for text in (first, second)
+    )
+    is_same_host = boot_id == other_boot_id if boot_id and other_boot_id else is_same_hostname
+    return is_same_host and (namespace == other_namespace or not (namespace and other_namespace))
 
 
 def _read(path: Path) -> str:

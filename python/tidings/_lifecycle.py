@@ -6,7 +6,6 @@ import atexit
 import os
 import sys
 import threading
-import time
 import weakref
 from contextlib import suppress
 from typing import Protocol
@@ -15,7 +14,7 @@ from . import _native
 from ._native import Closed, Error
 from ._runner import Runner
 from ._settings import Settings
-from ._waiting import wait, wait_async
+from ._waiting import now, wait, wait_async
 
 START_TIMEOUT = 20.0
 # A departure takes at most about ten seconds, unless the disk hangs.
@@ -34,12 +33,13 @@ class Resource(Protocol):
 
 class Lifecycle:
     def __init__(self, settings: Settings) -> None:
-        self._settings = settings
+        self.settings = settings
         self._runner: Runner | None = None
         self._joined: tuple[Runner, _native.Node] | None = None
         self._resources: weakref.WeakSet[Resource] = weakref.WeakSet()
         # The resources that stay in use without a reference from the program.
-        self.pinned: dict[object, Resource] = {}
+        self.pinned: set[Resource] = set()
+        self.has_read_keys = False
         self.is_closed = False
 
     def node(self, timeout: float | None = None) -> _native.Node:
@@ -71,14 +71,21 @@ class Lifecycle:
                 return runner
             _check_not_uwsgi_master()
             _close_with_multiprocessing_child()
-            runner = self._runner = Runner(self._settings, self._on_joined)
+            runner = self._runner = Runner(self.settings, self._on_joined, lambda: self.has_read_keys)
             _launched.add(self)
         runner.launch()
         return runner
 
+    def reopen(self) -> None:
+        """Lets a closed node start again, with its streams and limits."""
+        with _lock:
+            if self.is_closed:
+                self._runner = self._joined = None
+                self.is_closed = False
+
     def check_open(self) -> None:
         if self.is_closed:
-            raise Closed("the node is closed, and cannot start again: close it later, or create another Node")
+            raise Closed("the node is closed: close it later, or call start to open it again")
 
     def add(self, resource: Resource) -> None:
         """Attaches `resource` now if the node is running, and otherwise when it starts."""
@@ -93,13 +100,13 @@ class Lifecycle:
         if runner := self._begin_close():
             with suppress(TimeoutError):
                 wait(runner.finished.wait(), _CLOSE_TIMEOUT)
-            _launched.discard(self)
+            self._finish_close()
 
     async def close_async(self) -> None:
         if runner := self._begin_close():
             with suppress(TimeoutError):
                 await wait_async(runner.finished.wait(), _CLOSE_TIMEOUT)
-            _launched.discard(self)
+            self._finish_close()
 
     def _node_for_first_callback(self, runner: Runner) -> _native.Node | None:
         """Lets a callback use the node while the start is waiting for that callback."""
@@ -109,10 +116,17 @@ class Lifecycle:
     def _begin_close(self) -> Runner | None:
         with _lock:
             self.is_closed = True
-        if self._runner is None or self._runner.pid != os.getpid():
+            runner = self._runner
+        if runner is None or runner.pid != os.getpid():
             return None
-        self._runner.closing.set()
-        return self._runner
+        runner.closing.set()
+        return runner
+
+    def _finish_close(self) -> None:
+        with _lock:
+            # Another thread may have started the node again.
+            if self.is_closed:
+                _launched.discard(self)
 
     def _on_joined(self, runner: Runner, node: _native.Node) -> None:
         with _lock:
@@ -125,7 +139,7 @@ class Lifecycle:
 
 def _start_timeout(runner: Runner, timeout: float | None) -> float:
     # Implicit starts share one deadline, so that requests fail at once while the node stays unready.
-    return runner.created_at + START_TIMEOUT - time.monotonic() if timeout is None else timeout
+    return runner.created_at + START_TIMEOUT - now() if timeout is None else timeout
 
 
 def _check_not_uwsgi_master() -> None:

@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from . import _native
 from ._directory import Directory, FileLock
-from ._native import Closed, NotReady, PortInUse
+from ._native import Closed, Error, NotReady, PortInUse
 from ._settings import PORTS_PER_SEED, Address, Settings, is_loopback, resolve_listen_host
-from ._waiting import wait
+from ._waiting import now, wait
 
 logger = logging.getLogger("tidings")
 
@@ -91,12 +90,29 @@ class Member:
         if self._slot_descriptor is not None:
             os.close(self._slot_descriptor)
 
-    def warnings(self) -> list[str]:
+    def load_counters(self) -> _native.Counters:
+        """Returns the counters with the counts of all slots, some of which may have no process since a reload."""
+        assert self._node
+        try:
+            data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot != self._slot]
+        except OSError as error:
+            raise Error(f"cannot read the saved counters in {self._directory.path} ({error})") from error
+        counters, failures = wait(self._node.counters(data_dirs))
+        for failure in failures:
+            logger.warning("some counts may be missing: %s", failure)
+        return counters
+
+    def warnings(self, has_read_keys: bool = False) -> list[str]:
         if (node := self._node) is None:
             waiting = f"another process in {self._directory.path} is still starting"
             return self._directory.reasons_of_starting_process() or [waiting]
         warnings = [text for text in wait(node.warnings()) if not any(words in text for words in _REPLACED_WARNINGS)]
         warnings += self._contact_warnings(node) + self._damage
+        if has_read_keys and not wait(node.has_keys()):
+            warnings.append(
+                "no key has ever been written, so every read finds nothing: set a key, or if there were keys, check "
+                f"that {self._directory.path} is on a persistent volume"
+            )
         reason = None if self._announcement else wait(node.not_ready_reason())
         return [*warnings, reason] if reason else warnings
 
@@ -157,9 +173,9 @@ class Member:
                 lock.write("\n".join(self.warnings()))
             self._pause()
 
-        search_ends_at = time.monotonic() + SEARCH_SECONDS
+        search_ends_at = now() + SEARCH_SECONDS
         while self._settings.listen and not _is_ready(node):
-            if time.monotonic() >= search_ends_at and self._may_found(node):
+            if now() >= search_ends_at and self._may_found(node):
                 break
             pause()
         if self._damage and not wait(node.has_keys()):

@@ -17,7 +17,8 @@ class PortInUse(Error): ...
 class Future(Generic[_T]):
     def poll(self) -> tuple[_T] | None:
         """Returns the result in a tuple, or `None` if the caller has to wait until `fileno` is readable."""
-    def fileno(self) -> int: ...
+    def fileno(self) -> int | None:
+        """Returns `None` if the process is out of descriptors, so that the caller has to poll again soon."""
     def cancel(self) -> None: ...
 
 class Event:
@@ -29,7 +30,13 @@ class Stream(Generic[_T]):
     def close(self) -> None: ...
 
 class RateLimit:
-    def acquire(self, cost: int, timeout: float) -> Future[bool]: ...
+    def acquire(self, cost: int, timeout: float) -> Future[bool | None]:
+        """Returns `None` if the request can never be admitted."""
+
+class Counters:
+    def increment(self, key: str, amount: int, ttl: float) -> tuple[int, float]: ...
+    def get(self, key: str) -> tuple[int, float]: ...
+    def clear(self, key: str) -> None: ...
 
 class Node:
     @property
@@ -44,6 +51,8 @@ class Node:
     def subscribe(self, topic: str) -> Future[Stream[tuple[str, bytes | int | None]]]:
         """Yields each publisher's name with a value, or with the number of messages that were missed."""
     def rate_limit(self, name: str, per_second: float, burst: float) -> Future[RateLimit]: ...
+    def counters(self, other_data_dirs: list[Path]) -> Future[tuple[Counters, list[str]]]:
+        """Merges the counts that are saved in the directories, and also returns the errors of unreadable ones."""
     def route(self, key: bytes) -> Future[str]: ...
     def members(self) -> Future[list[tuple[str, str, bool]]]:
         """Returns the name and address of each member that has not left, and whether it is live."""

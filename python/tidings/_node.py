@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import itertools
 import os
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar, final, overload
 
-from . import _arguments, _native, _rate_limit, _streams
+from . import _arguments, _native, _streams
+from ._counters import Counters
 from ._lifecycle import START_TIMEOUT, Lifecycle
 from ._native import NotReady
-from ._rate_limit import RateLimit
+from ._rate_limit import RateLimit, RateLimits
 from ._settings import Settings
 from ._streams import Gap, Message, Stream
 from ._waiting import wait, wait_async
@@ -20,6 +23,16 @@ T = TypeVar("T")
 # How long a read waits while the cluster's very first keys are arriving.
 _READ_TIMEOUT = 2.0
 _UNCONFIRMED = "no other process has confirmed the write yet, but it stays in effect and spreads when it can"
+
+# The program's nodes, oldest first.
+_nodes: weakref.WeakValueDictionary[int, Node] = weakref.WeakValueDictionary()
+_node_numbers = itertools.count()
+
+
+def find_open_node(cluster: str) -> Node | None:
+    """Returns the program's oldest node of `cluster` that is not closed."""
+    nodes = (node for node in _nodes.copy().values() if not node._lifecycle.is_closed)
+    return next((node for node in nodes if node._lifecycle.settings.cluster == cluster), None)
 
 
 @final
@@ -49,24 +62,36 @@ class Node:
         key: str | None = None,
     ) -> None:
         self._lifecycle = Lifecycle(Settings(cluster, data_dir, listen, seeds, key))
+        self._rate_limits = RateLimits(self._lifecycle)
+        self._counters = Counters(self._lifecycle)
+        _nodes[next(_node_numbers)] = self
 
     def start(self, timeout: float | None = START_TIMEOUT) -> Node:
         """Starts the node unless it is running, and returns it once its keys are readable.
+
+        A closed node starts again, with its limits and its open streams. Subscriptions then begin with a `Gap`.
 
         Raises:
             NotReady: The node does not have the keys after `timeout` seconds. It keeps trying.
             Error: The node cannot use its directory or its port.
         """
-        self._lifecycle.node(_arguments.timeout(timeout))
+        seconds = _arguments.timeout(timeout)
+        self._lifecycle.reopen()
+        self._lifecycle.node(seconds)
         return self
 
     async def start_async(self, timeout: float | None = START_TIMEOUT) -> Node:
         """Like `start`."""
-        await self._lifecycle.node_async(_arguments.timeout(timeout))
+        seconds = _arguments.timeout(timeout)
+        self._lifecycle.reopen()
+        await self._lifecycle.node_async(seconds)
         return self
 
     def close(self) -> None:
-        """Delivers this node's pending messages, and leaves the cluster. It also runs at exit."""
+        """Delivers this node's pending messages, and leaves the cluster. It also runs at exit.
+
+        Afterwards, every use raises `Closed`, until `start` or `with` opens the node again.
+        """
         self._lifecycle.close()
 
     async def close_async(self) -> None:
@@ -100,7 +125,10 @@ class Node:
     def get(self, key: str, default: T) -> bytes | T: ...
 
     def get(self, key: str, default: object = None) -> object:
-        """Returns the value of `key` from this process's memory, or `default` if the key does not exist."""
+        """Returns the value of `key` from this process's memory, or `default` if the key does not exist.
+
+        The value is always `bytes`, which never equal a `str`. Write `node.get("flag", b"off") == b"on"`.
+        """
         value = self._read(_native.Node.get, _arguments.text("key", key))
         return default if value is None else value
 
@@ -111,7 +139,8 @@ class Node:
     def set(self, key: str, value: str | bytes, timeout: float | None = 5) -> None:
         """Saves `value`, and waits until a second process has saved it too, unless no other is live.
 
-        Of two concurrent writes of one key, one silently loses.
+        Of two concurrent writes of one key, one silently loses. Unlike in Django's cache, `timeout` only limits the
+        wait. Keys never expire.
 
         Raises:
             TimeoutError: The write was not confirmed in time. It still spreads.
@@ -138,6 +167,7 @@ class Node:
         A `callback` gets the items on a daemon thread of its own, and its exceptions are logged. This method, or
         the node's start, waits up to two seconds for the callback's first call.
         """
+        self._lifecycle.has_read_keys = True
         return _streams.watch(self._lifecycle, _arguments.text("prefix", prefix), callback)
 
     def publish(self, topic: str, value: str | bytes) -> None:
@@ -163,8 +193,16 @@ class Node:
 
         While it is unused, the limit saves up `burst` seconds' worth of requests. Asking for the same name again
         returns the same limit, with the new rate and burst.
+
+        Do not name a limit after each client, because the processes would reject many requests within the limit, and
+        each name costs gossip. Use `counters` for that.
         """
-        return _rate_limit.get_or_create(self._lifecycle, name, per_second, burst)
+        return self._rate_limits.get_or_create(name, per_second, burst)
+
+    @property
+    def counters(self) -> Counters:
+        """The cluster's counters that expire, which suit a limit for each client."""
+        return self._counters
 
     @property
     def name(self) -> str:
@@ -190,6 +228,7 @@ class Node:
 
     def _read(self, read: Callable[[_native.Node, str], T], key: str) -> T:
         node = self._lifecycle.node()
+        self._lifecycle.has_read_keys = True
         try:
             return read(node, key)
         except NotReady:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import functools
+import math
+import weakref
+
 from . import _arguments, _native
 from ._lifecycle import Lifecycle
+from ._member import logger
 from ._runner import Runner
 from ._waiting import wait, wait_async
 
-_MAX_COST = 2**32 - 1
+# How many of the last limits stay in use without a reference from the program.
+_KEPT_LIMITS = 256
 
 
 class RateLimit:
@@ -17,19 +23,40 @@ class RateLimit:
         self._lifecycle = lifecycle
         self._name = name
         self._rate_and_burst = (0.0, 0.0)
+        self._has_logged_refusal = False
         self._attached: tuple[_native.Node, tuple[float, float], _native.RateLimit] | None = None
 
     def acquire(self, cost: int = 1, timeout: float | None = 0) -> bool:
-        """Returns whether a request that counts as `cost` requests is admitted within `timeout` seconds."""
-        seconds = _check_arguments(cost, timeout)
+        """Returns whether a request that counts as `cost` requests is admitted within `timeout` seconds.
+
+        A request can cost up to the burst, a minute's worth of the limit or 60, whichever is most.
+
+        Raises:
+            ValueError: The request is never admitted, and `timeout` is `None`.
+        """
+        arguments = (_arguments.amount("cost", cost), _arguments.timeout(timeout))
         node = self._lifecycle.node()
-        return wait(self._attach(self._lifecycle.runner(), node).acquire(cost, seconds))
+        outcome = wait(self._attach(self._lifecycle.runner(), node).acquire(*arguments))
+        return self._refuse(cost, timeout) if outcome is None else outcome
 
     async def acquire_async(self, cost: int = 1, timeout: float | None = 0) -> bool:
         """Like `acquire`. A cancelled call uses up nothing."""
-        seconds = _check_arguments(cost, timeout)
+        arguments = (_arguments.amount("cost", cost), _arguments.timeout(timeout))
         node = await self._lifecycle.node_async()
-        return await wait_async(self._attach(self._lifecycle.runner(), node).acquire(cost, seconds))
+        outcome = await wait_async(self._attach(self._lifecycle.runner(), node).acquire(*arguments))
+        return self._refuse(cost, timeout) if outcome is None else outcome
+
+    def _refuse(self, cost: int, timeout: float | None) -> bool:
+        reason = (
+            f"the rate limit {self._name!r} never admits a request that costs {cost}: split the request, or raise "
+            f"burst to {math.ceil(cost / self._rate_and_burst[0])} seconds"
+        )
+        if timeout is None:
+            raise ValueError(reason)
+        if not self._has_logged_refusal:
+            self._has_logged_refusal = True
+            logger.warning("%s", reason)
+        return False
 
     def _attach(self, runner: Runner, node: _native.Node) -> _native.RateLimit:
         wanted = (node, self._rate_and_burst)
@@ -39,20 +66,24 @@ class RateLimit:
         return attached[2]
 
 
-def get_or_create(lifecycle: Lifecycle, name: str, per_second: float, burst: float) -> RateLimit:
-    _native.validate_rate_limit(_arguments.text("name", name), _arguments.number("per_second", per_second))
-    _arguments.number("burst", burst)
-    # The node keeps the limit, because a program that asks for it in every request would otherwise lose its share.
-    limit = lifecycle.pinned.setdefault(name, RateLimit(lifecycle, name))
-    assert isinstance(limit, RateLimit)
-    limit._rate_and_burst = (per_second, burst)
-    lifecycle.add(limit)
-    return limit
+class RateLimits:
+    """The limits of one node, by name."""
 
+    def __init__(self, lifecycle: Lifecycle) -> None:
+        by_name: weakref.WeakValueDictionary[str, RateLimit] = weakref.WeakValueDictionary()
 
-def _check_arguments(cost: int, timeout: float | None) -> float:
-    if not isinstance(cost, int):
-        raise TypeError(f"cost must be an int, not {type(cost).__name__}")
-    if not 0 <= cost <= _MAX_COST:
-        raise ValueError(f"cost must be between 0 and {_MAX_COST}, not {cost}")
-    return _arguments.timeout(timeout)
+        # A program that asks for a limit in every request would otherwise lose the burst that it has saved up.
+        @functools.lru_cache(_KEPT_LIMITS)
+        def find(name: str) -> RateLimit:
+            return by_name.setdefault(name, RateLimit(lifecycle, name))
+
+        self._lifecycle = lifecycle
+        self._find = find
+
+    def get_or_create(self, name: str, per_second: float, burst: float) -> RateLimit:
+        _native.validate_rate_limit(_arguments.text("name", name), _arguments.number("per_second", per_second))
+        _arguments.number("burst", burst)
+        limit = self._find(name)
+        limit._rate_and_burst = (per_second, burst)
+        self._lifecycle.add(limit)
+        return limit

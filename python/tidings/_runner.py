@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -16,7 +15,7 @@ from . import _native
 from ._member import SEARCH_SECONDS, Member, logger
 from ._native import Closed, Error, Event, NotReady
 from ._settings import Settings
-from ._waiting import wait
+from ._waiting import now, wait
 
 _POLL_SECONDS = 0.02
 _REVIEW_SECONDS = 2.0
@@ -36,11 +35,14 @@ def start_thread(name: str, target: Callable[[], None]) -> None:
 
 
 class Runner:
-    def __init__(self, settings: Settings, on_joined: Callable[[Runner, _native.Node], None]) -> None:
+    def __init__(
+        self, settings: Settings, on_joined: Callable[[Runner, _native.Node], None], has_read_keys: Callable[[], bool]
+    ) -> None:
         self.pid = os.getpid()
-        self.created_at = time.monotonic()
+        self.created_at = now()
         # The node, from when it has joined and its streams and limits exist, until it begins to close.
         self.node: _native.Node | None = None
+        self.counters: _native.Counters | None = None
         self.has_joined = False
         self.failure: Exception | None = None
         # Set once the start has succeeded or failed.
@@ -50,6 +52,7 @@ class Runner:
         self.callback_threads: set[threading.Thread] = set()
         self._settings = settings
         self._on_joined = on_joined
+        self._has_read_keys = has_read_keys
         self._member: Member | None = None
         self._review_at = self.created_at + SEARCH_SECONDS
         self._review_counts: dict[str, int] = {}
@@ -64,8 +67,14 @@ class Runner:
         # The node may be starting over, or closing.
         with suppress(Closed):
             if member := self._member:
-                return member.warnings()
+                return member.warnings(self._has_read_keys())
         return []
+
+    def load_counters(self) -> _native.Counters:
+        if (member := self._member) is None:
+            raise Closed("the node is closed")
+        self.counters = member.load_counters()
+        return self.counters
 
     def raise_unless_running(self) -> _native.Node:
         if node := self.node:
@@ -111,18 +120,15 @@ class Runner:
 
     def _sleep(self, seconds: float) -> None:
         """Reviews the node if that is due, and then sleeps. Raises `Closed` if the node is closing."""
-        if self._member and time.monotonic() >= self._review_at:
-            self._review_at = time.monotonic() + _REVIEW_SECONDS
+        if self._member and now() >= self._review_at:
+            self._review_at = now() + _REVIEW_SECONDS
             # The directory may have been deleted, or the process may be out of descriptors for the moment.
             with suppress(OSError):
                 self._member.stay_connected()
-                self._log_new(self._member.warnings())
+                self._log_new(self._member.warnings(self._has_read_keys()))
         try:
             wait(self.closing.wait(), seconds)
         except TimeoutError:
-            return
-        except OSError:
-            time.sleep(seconds)
             return
         raise Closed
 
@@ -137,14 +143,14 @@ class Runner:
 
     def _finish(self, failure: Exception) -> None:
         self.failure = failure if self.has_joined else None
-        self.node = None
+        self.node = self.counters = None
         try:
             if member := self._member:
                 self._member = None
                 member.leave()
-            deadline = time.monotonic() + _CALLBACK_GRACE_SECONDS
+            deadline = now() + _CALLBACK_GRACE_SECONDS
             for thread in self.callback_threads.copy():
-                thread.join(max(0, deadline - time.monotonic()))
+                thread.join(max(0, deadline - now()))
         finally:
             # A failed start is reported only now, so that the next attempt finds its slot free.
             self.failure = failure

@@ -57,7 +57,7 @@ class Stream(Generic[T]):
         lifecycle: Lifecycle,
         open_native: Callable[[_native.Node], _native.Future[_native.Stream[Any]]],
         decode: Callable[[Any], T],
-        items_after_fork: Callable[[str], list[T]],
+        items_after_pause: Callable[[str], list[T]],
         callback: Callable[[T], object] | None,
         starts_with_item: bool,
     ) -> None:
@@ -66,14 +66,15 @@ class Stream(Generic[T]):
         self._lifecycle = lifecycle
         self._open_native = open_native
         self._decode = decode
-        self._items_after_fork = items_after_fork
+        self._items_after_pause = items_after_pause
         self._callback = callback
         self._starts_with_item = starts_with_item
         self._readers: dict[Runner, _Reader[T]] = {}
         self._is_closed = False
+        self._pid = os.getpid()
         lifecycle.add(self)
         if callback is not None:
-            lifecycle.pinned[self] = self
+            lifecycle.pinned.add(self)
 
     def get(self, timeout: float | None = None) -> T:
         """Returns the next item. Raises `TimeoutError` after `timeout` seconds, and `Closed` once closed."""
@@ -95,7 +96,7 @@ class Stream(Generic[T]):
     def close(self) -> None:
         """Ends the stream, also for calls that are waiting."""
         self._is_closed = True
-        self._lifecycle.pinned.pop(self, None)
+        self._lifecycle.pinned.discard(self)
         for runner, reader in self._readers.copy().items():
             if runner.pid == os.getpid():
                 reader.native.close()
@@ -125,10 +126,13 @@ class Stream(Generic[T]):
     def _attach(self, runner: Runner, node: _native.Node) -> _Reader[T]:
         if reader := self._readers.get(runner):
             return reader
-        first_items = self._items_after_fork(node.name) if self._readers.keys() - {runner} else []
+        earlier_runners = self._readers.keys() - {runner}
+        first_items = self._items_after_pause(node.name) if earlier_runners or runner.pid != self._pid else []
         new_reader = _Reader(wait(self._open_native(node)), first_items)
         # Another thread may have attached or closed the stream in the meantime.
         reader = self._readers.setdefault(runner, new_reader)
+        for earlier_runner in earlier_runners:
+            self._readers.pop(earlier_runner, None)
         if self._is_closed:
             self.close()
         elif reader is new_reader and self._callback is not None:
@@ -150,7 +154,8 @@ class Stream(Generic[T]):
                 item = self._read(reader, math.inf)
                 try:
                     callback(item)
-                except Exception as error:
+                # gevent's timeouts and asyncio's cancellations are no `Exception`s.
+                except BaseException as error:
                     if not (isinstance(error, Closed) and self._lifecycle.is_closed):
                         logger.exception("the callback %r failed", callback)
                 called.set()
@@ -170,10 +175,10 @@ def subscribe(
         node, content = item
         return Message(node, content) if isinstance(content, bytes) else Gap(node, content)
 
-    def items_after_fork(name: str) -> list[Message | Gap]:
-        # A child has missed whatever was published between the fork and the start of its own node.
+    def items_after_pause(name: str) -> list[Message | Gap]:
+        # The program has missed whatever was published since its process was forked, or since its node was closed.
         return [Gap(name, None)]
 
     return Stream(
-        lifecycle, lambda node: node.subscribe(topic), decode, items_after_fork, callback, starts_with_item=False
+        lifecycle, lambda node: node.subscribe(topic), decode, items_after_pause, callback, starts_with_item=False
     )

@@ -13,16 +13,26 @@ T = TypeVar("T")
 
 # Longer waits are split, because `poll` takes a C integer of milliseconds.
 _MAX_SLEEP_SECONDS = 3600.0
+# How often a future is polled while the process has no descriptor through which the future could wake it.
+_POLL_SECONDS = 0.02
+
+
+def now() -> float:
+    """Like `time.monotonic`, which freezegun stops."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def wait(future: Future[T], timeout: float = math.inf, message: str = "timed out") -> T:
     """Returns the result of `future`, or raises `TimeoutError` with `message`."""
-    deadline = time.monotonic() + timeout
+    deadline = now() + timeout
     try:
         while (result := future.poll()) is None:
+            if (descriptor := future.fileno()) is None:
+                time.sleep(min(_time_left(deadline, message), _POLL_SECONDS))
+                continue
             # gevent replaces `select.poll`, possibly after this module was imported.
             poller = select.poll()
-            poller.register(future.fileno(), select.POLLIN)
+            poller.register(descriptor, select.POLLIN)
             poller.poll(1000 * _time_left(deadline, message))
         return result[0]
     finally:
@@ -35,11 +45,13 @@ async def wait_async(future: Future[T], timeout: float = math.inf, message: str 
     import asyncio
 
     loop = asyncio.get_running_loop()
-    deadline = time.monotonic() + timeout
+    deadline = now() + timeout
     try:
         while (result := future.poll()) is None:
+            if (descriptor := future.fileno()) is None:
+                await asyncio.sleep(min(_time_left(deadline, message), _POLL_SECONDS))
+                continue
             woken = asyncio.Event()
-            descriptor = future.fileno()
             timer = loop.call_later(_time_left(deadline, message), woken.set)
             loop.add_reader(descriptor, woken.set)
             try:
@@ -53,7 +65,7 @@ async def wait_async(future: Future[T], timeout: float = math.inf, message: str 
 
 
 def _time_left(deadline: float, message: str) -> float:
-    seconds = deadline - time.monotonic()
+    seconds = deadline - now()
     if seconds <= 0:
         raise TimeoutError(message)
     return min(seconds, _MAX_SLEEP_SECONDS)

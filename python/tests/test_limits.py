@@ -1,0 +1,149 @@
+"""The storage for `limits`, alone and under the manual's Flask-Limiter and slowapi applications."""
+
+import os
+import signal
+import time
+from pathlib import Path
+
+import freezegun
+import limits
+import pytest
+from harness import free_port, http_status, kill_group, start_group, wait_until, write_manual_programs
+from limits.storage import storage_from_string
+
+import tidings.limits
+
+SERVERS = {
+    "gunicorn": "gunicorn --workers {workers} --bind 127.0.0.1:{port} login:app",
+    "uvicorn": "uvicorn --workers {workers} --port {port} --no-access-log login_api:app",
+}
+# These workers start their nodes at boot, as the manual advises.
+HOOK = "def post_worker_init(worker): __import__('shop').node.start()"
+
+
+@pytest.fixture
+def storage(node):
+    return storage_from_string("tidings://shop", node=node)
+
+
+def test_fixed_window(storage):
+    limiter, limit = limits.strategies.FixedWindowRateLimiter(storage), limits.parse("2/minute")
+    assert [limiter.hit(limit, "a") for _ in range(3)] == [True, True, False]
+    assert limiter.hit(limit, "b")
+    reset_time, remaining = limiter.get_window_stats(limit, "b")
+    assert remaining == 1 and 0 < reset_time - time.time() <= 60
+    limiter.clear(limit, "a")
+    assert limiter.hit(limit, "a", cost=2)
+
+
+def test_sliding_window(storage):
+    limiter, limit = limits.strategies.SlidingWindowCounterRateLimiter(storage), limits.parse("4/hour")
+    with freezegun.freeze_time("2020-01-01 00:59") as clock:
+        assert [limiter.hit(limit, "a") for _ in range(6)] == [True] * 4 + [False] * 2
+        clock.move_to("2020-01-01 01:30")
+        assert limiter.get_window_stats(limit, "a").remaining == 2
+        assert [limiter.hit(limit, "a") for _ in range(3)] == [True, True, False]
+        limiter.clear(limit, "a")
+        assert limiter.hit(limit, "a", cost=4)
+
+
+def test_storages_without_a_node_share_one(cleanup, new_node):
+    first, second = storage_from_string("tidings://blog"), storage_from_string("tidings://blog/")
+    assert [first.incr("a", 60), second.incr("a", 60)] == [1, 2]
+    cleanup.callback(first._node.close)
+    assert len(new_node("blog").members()) == 2
+
+
+def test_storage_uses_the_node_of_the_program(new_node):
+    storage = storage_from_string("tidings://forum")
+    with new_node("forum"):
+        pass
+    node = new_node("forum", data_dir="elsewhere")
+    storage.incr("a", 60)
+    assert node.counters.get("a").value == 1
+
+
+def test_check_follows_the_node(storage, node):
+    wait_until(storage.check)
+    node.close()
+    assert not storage.check()
+    with pytest.raises(limits.errors.StorageError):
+        storage_from_string("tidings://shop", node=node, wrap_exceptions=True).get("a")
+
+
+@pytest.mark.parametrize(
+    ("uri", "options", "error", "words"),
+    [
+        ("tidings://", {}, ValueError, "as in 'shop'"),
+        ("tidings://localhost:6379", {}, ValueError, "as in 'shop'"),
+        ("tidings://shop", {"data_dir": "."}, TypeError, "pass that as node"),
+        ("tidings://blog", {"node": tidings.Node("shop")}, ValueError, "use tidings://shop"),
+    ],
+)
+def test_bad_settings(uri, options, error, words):
+    with pytest.raises(error, match=words):
+        storage_from_string(uri, **options)
+
+
+class Server:
+    def __init__(self, cleanup, name, workers):
+        write_manual_programs()
+        Path("gunicorn.conf.py").write_text(HOOK)
+        self.port = free_port()
+        self.process = start_group(SERVERS[name].format(workers=workers, port=self.port).split())
+        cleanup.callback(kill_group, self.process)
+
+    def workers(self, directory):
+        """Returns the IDs of the processes that have announced a node."""
+        inodes = {str(path.stat().st_ino) for path in directory.glob("slot-*.address")}
+        locks = (line.split() for line in Path("/proc/locks").read_text().splitlines())
+        return {int(lock[4]) for lock in locks if lock[3] == "WRITE" and lock[5].rpartition(":")[2] in inodes}
+
+    def count_admitted(self, client, request_count):
+        statuses = []
+        for _ in range(request_count):
+            statuses.append(wait_until(lambda: http_status(self.port, "/login", f"127.1.0.{client}")))
+            time.sleep(0.02)
+        assert set(statuses) <= {200, 429}
+        return statuses.count(200)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker_count", [4, 8])
+@pytest.mark.parametrize("name", SERVERS)
+def test_workers_share_a_limit_through_disruptions(cleanup, directory, name, worker_count):
+    def wait_for_workers(count, without=frozenset()):
+        return wait_until(lambda: len(pids := server.workers(directory)) == count and not pids & without and pids)
+
+    def kill_a_worker():
+        os.kill(pid := min(pids), signal.SIGKILL)
+        return wait_for_workers(worker_count, {pid})
+
+    def reload():
+        server.process.send_signal(signal.SIGHUP)
+        return wait_for_workers(worker_count, pids)
+
+    def scale_down():
+        for count in reversed(range(2, worker_count)):
+            server.process.send_signal(signal.SIGTTOU)
+            remaining = wait_for_workers(count)
+        return remaining
+
+    def kill_all():
+        nonlocal server
+        kill_group(server.process)
+        wait_until(lambda: not server.workers(directory))
+        server = Server(cleanup, name, 2)
+        return wait_for_workers(2)
+
+    server = Server(cleanup, name, worker_count)
+    pids = wait_for_workers(worker_count)
+    admitted = [server.count_admitted(client, 20) for client in range(1, 11)]
+    print(f"{name} with {worker_count} workers admitted {admitted}")
+    assert set(admitted) <= {5, 6}
+    assert [server.count_admitted(client, 5) for client in range(11, 31)] == [5] * 20
+    for client, disrupt in enumerate([kill_a_worker, reload, scale_down, kill_all], start=100):
+        assert server.count_admitted(client, 4) == 4
+        time.sleep(2)
+        pids = disrupt()
+        assert server.count_admitted(client, 8) in (1, 2), disrupt.__name__

@@ -1,0 +1,108 @@
+"""A storage for the library `limits`, which Flask-Limiter and slowapi use.
+
+Importing this module registers the scheme `tidings`::
+
+    import tidings.limits
+
+    limiter = Limiter(get_remote_address, storage_uri="tidings://shop")
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+
+from limits.storage import SlidingWindowCounterSupport, Storage
+from limits.storage.base import TimestampedSlidingWindow
+
+from ._native import Error
+from ._node import Node, find_open_node
+from ._settings import Settings
+
+__all__ = ["TidingsStorage"]
+
+
+class TidingsStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWindow):
+    """Keeps fixed windows and sliding-window counters in `Node.counters`. Moving windows are not supported.
+
+    Args:
+        uri: `tidings://` and the name of the cluster.
+        wrap_exceptions: Whether to raise `limits.errors.StorageError` in place of `tidings.Error`.
+        node: The node to use. By default, it is the program's `Node` of that cluster, or else a new one.
+    """
+
+    STORAGE_SCHEME = ["tidings"]  # noqa: RUF012 (the base class declares it as an instance variable)
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False, node: Node | None = None, **options: object) -> None:
+        if options:
+            raise TypeError(
+                f"the storage has no option {min(options)!r}: remove it, or make a tidings.Node and pass that as node"
+            )
+        cluster = uri.partition("://")[2].strip().rstrip("/")
+        if node is None:
+            Settings(cluster, None, None, (), None)  # checks the name
+        elif not isinstance(node, Node):
+            raise TypeError(f"node must be a tidings.Node, not {type(node).__name__}")
+        elif (node_cluster := node._lifecycle.settings.cluster) != cluster:
+            raise ValueError(f"the node belongs to another cluster than {uri}: use tidings://{node_cluster}")
+        super().__init__(uri, wrap_exceptions)
+        self._cluster = cluster
+        self._chosen_node = node
+
+    @property
+    def _node(self) -> Node:
+        # The program may create its node after the storage.
+        if self._chosen_node is None:
+            # Threads that each create a node here agree on the oldest, and the others never start.
+            default = Node(self._cluster)
+            self._chosen_node = find_open_node(self._cluster) or default
+        return self._chosen_node
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        return Error
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return self._node.counters.increment(key, expiry, amount).value
+
+    def get(self, key: str) -> int:
+        return self._node.counters.get(key).value
+
+    def get_expiry(self, key: str) -> float:
+        return self._node.counters.get(key).expires_in + time.time()
+
+    def clear(self, key: str) -> None:
+        self._node.counters.clear(key)
+
+    def check(self) -> bool:
+        """Returns whether the node runs. One that does not is started in the background."""
+        with suppress(Error):
+            return self._node._lifecycle.runner().node is not None
+        return False
+
+    def reset(self) -> int | None:
+        raise NotImplementedError(
+            "the counters of a cluster cannot be reset: in tests, restart the node in a new directory"
+        )
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        previous_key, current_key, seconds_left = self._periods(key, expiry)
+        available = limit - math.floor(self.get(previous_key) * seconds_left / expiry)
+        # Another thread may increment the counter between the two calls.
+        return self.get(current_key) + amount <= available and self.incr(current_key, 2 * expiry, amount) <= available
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        previous_key, current_key, seconds_left = self._periods(key, expiry)
+        previous = self.get(previous_key)
+        return previous, seconds_left if previous else 0.0, self.get(current_key), seconds_left + expiry
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        previous_key, current_key, _ = self._periods(key, expiry)
+        self.clear(previous_key)
+        self.clear(current_key)
+
+    def _periods(self, key: str, length: int) -> tuple[str, str, float]:
+        """Returns the counters of the previous and the current period of the wall clock, and the seconds left."""
+        now = time.time()
+        return (*self.sliding_window_keys(key, length, now), length - now % length)

@@ -43,13 +43,13 @@ fn values(counters: &[ExpiringCounters], key: &str) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 async fn nodes_share_a_count_and_its_window() {
     let (_nodes, counters) = start_cluster(&Network::new(), 8).await;
-    for (value, counters) in (1..).zip(&counters) {
+    for (value, counters) in (1..).zip(&counters[..7]) {
         assert_eq!(counters.increment("client", 1, MINUTE).unwrap().value, value);
         sleep(20 * MILLISECOND).await;
     }
     sleep(30 * SECOND).await;
     let count = counters[7].increment("client", 2, MINUTE).unwrap();
-    assert_eq!((count.value, count.expires_in.as_secs()), (10, 29));
+    assert_eq!((count.value, count.expires_in.as_secs()), (9, 29));
     sleep(30 * SECOND).await;
     assert_eq!(values(&counters, "client"), [0; 8]);
     let count = counters[7].increment("client", 1, MINUTE).unwrap();

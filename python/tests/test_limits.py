@@ -1,5 +1,6 @@
 """The storage for `limits`, alone and under the manual's Flask-Limiter and slowapi applications."""
 
+import gc
 import os
 import signal
 import time
@@ -61,6 +62,18 @@ def test_storage_uses_the_node_of_the_program(new_node):
     node = new_node("forum", data_dir="elsewhere")
     storage.incr("a", 60)
     assert node.counters.get("a").value == 1
+
+
+def test_storage_keeps_a_dropped_node_and_follows_its_successor(new_node):
+    storage = storage_from_string("tidings://wiki")
+    tidings.Node("wiki", data_dir="first")
+    gc.collect()
+    assert storage.incr("a", 60) == 1 and Path("first/wiki").exists()
+    storage._node.close()
+    with pytest.raises(tidings.Closed):
+        storage.get("a")
+    with new_node("wiki", data_dir="second"):
+        assert storage.incr("a", 60) == 1
 
 
 def test_check_follows_the_node(storage, node):

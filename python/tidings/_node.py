@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import itertools
 import os
-import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar, final, overload
@@ -24,15 +22,8 @@ T = TypeVar("T")
 _READ_TIMEOUT = 2.0
 _UNCONFIRMED = "no other process has confirmed the write yet, but it stays in effect and spreads when it can"
 
-# The program's nodes, oldest first.
-_nodes: weakref.WeakValueDictionary[int, Node] = weakref.WeakValueDictionary()
-_node_numbers = itertools.count()
-
-
-def find_open_node(cluster: str) -> Node | None:
-    """Returns the program's oldest node of `cluster` that is not closed."""
-    nodes = (node for node in _nodes.copy().values() if not node._lifecycle.is_closed)
-    return next((node for node in nodes if node._lifecycle.settings.cluster == cluster), None)
+# The node that the storage for `limits` uses for each cluster. It is the program's first, until that has been closed.
+main_nodes: dict[str, Node] = {}
 
 
 @final
@@ -64,7 +55,7 @@ class Node:
         self._lifecycle = Lifecycle(Settings(cluster, data_dir, listen, seeds, key))
         self._rate_limits = RateLimits(self._lifecycle)
         self._counters = Counters(self._lifecycle)
-        _nodes[next(_node_numbers)] = self
+        self._offer_as_main_node()
 
     def start(self, timeout: float | None = START_TIMEOUT) -> Node:
         """Starts the node unless it is running, and returns it once its keys are readable.
@@ -77,6 +68,7 @@ class Node:
         """
         seconds = _arguments.timeout(timeout)
         self._lifecycle.reopen()
+        self._offer_as_main_node()
         self._lifecycle.node(seconds)
         return self
 
@@ -84,6 +76,7 @@ class Node:
         """Like `start`."""
         seconds = _arguments.timeout(timeout)
         self._lifecycle.reopen()
+        self._offer_as_main_node()
         await self._lifecycle.node_async(seconds)
         return self
 
@@ -225,6 +218,11 @@ class Node:
         except NotReady as error:
             return [str(error)]
         return self._lifecycle.runner().warnings()
+
+    def _offer_as_main_node(self) -> None:
+        cluster = self._lifecycle.settings.cluster
+        if main_nodes.setdefault(cluster, self)._lifecycle.is_closed:
+            main_nodes[cluster] = self
 
     def _read(self, read: Callable[[_native.Node, str], T], key: str) -> T:
         node = self._lifecycle.node()

@@ -17,7 +17,7 @@ from limits.storage import SlidingWindowCounterSupport, Storage
 from limits.storage.base import TimestampedSlidingWindow
 
 from ._native import Error
-from ._node import Node, find_open_node
+from ._node import Node, main_nodes
 from ._settings import Settings
 
 __all__ = ["TidingsStorage"]
@@ -48,16 +48,12 @@ class TidingsStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
             raise ValueError(f"the node belongs to another cluster than {uri}: use tidings://{node_cluster}")
         super().__init__(uri, wrap_exceptions)
         self._cluster = cluster
-        self._chosen_node = node
+        self._given_node = node
 
     @property
     def _node(self) -> Node:
-        # The program may create its node after the storage.
-        if self._chosen_node is None:
-            # Threads that each create a node here agree on the oldest, and the others never start.
-            default = Node(self._cluster)
-            self._chosen_node = find_open_node(self._cluster) or default
-        return self._chosen_node
+        # The program may create its node after the storage, and tests may replace it.
+        return self._given_node or main_nodes.get(self._cluster) or Node(self._cluster)
 
     @property
     def base_exceptions(self) -> type[Exception]:

@@ -310,7 +310,7 @@ impl Quota {
         self.burst
     }
 
-    /// Makes the node earn its first request, and any debt, by running for as long as an equal share needs for them.
+    /// Makes the node earn its first request, and any debt, by running for as long as its share needs for them.
     /// Otherwise, processes that make one request each would never be limited. The node has run for `uptime`, in a
     /// cluster of `cluster_size` nodes.
     ///
@@ -461,10 +461,10 @@ impl Quota {
     /// Half of the burst is divided equally, and half by share, so the capacities of all nodes add up to the
     /// burst. `node_count` includes unreachable nodes, or each side of a partition would take the equal half.
     fn configure_bucket(&mut self, limit: f64, node_count: usize, now: Moment) {
-        if let Some(credit) = &mut self.credit {
-            credit.set_equal_share(limit / count_as_f64(node_count), now);
-        }
         let share = self.share();
+        if let Some(credit) = &mut self.credit {
+            credit.set_rate(share.max(limit / count_as_f64(node_count)), now);
+        }
         let capacity = (limit / count_as_f64(node_count) + share) / 2.0 * self.burst.as_secs_f64();
         self.bucket.set_rate_and_capacity(share, capacity, now);
     }

@@ -161,7 +161,7 @@ impl RateLimit {
     /// Tries to admit a request that costs `permits`, without waiting.
     ///
     /// A request may cost more than this node's share. Later requests are then rejected until that debt is
-    /// paid off. A node with peers takes no more debt than an equal share has earned since the node started.
+    /// paid off. A node with peers goes into debt only once it has run for long enough to earn the request.
     ///
     /// # Errors
     /// If the request cannot be admitted now, returns the delay after which a retry may succeed. That is
@@ -233,7 +233,7 @@ impl RateLimit {
     /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
     /// each. A node without seeds or known peers starts with the whole burst, and so gets another one in each restart.
     /// Any other node starts with nothing saved up, and gets its one extra request only once it has run for as long as
-    /// an equal share needs to earn it.
+    /// its share, or an equal one, needs to earn it, or for four minutes.
     #[must_use]
     pub fn with_burst(self, burst: Duration) -> Self {
         if let Some(quota) = &mut self.0.lock_state().local_quota {

@@ -1,7 +1,7 @@
 //! Limits what a young node may admit beyond its tokens.
 //!
 //! A node may admit a first request before it has a share, and may go into debt for a costly one. A process that ends
-//! soon afterwards repays neither, so it first has to run for as long as an equal share needs to earn them.
+//! soon afterwards repays neither, so it first has to run for long enough to earn them.
 
 use std::time::Duration;
 
@@ -11,25 +11,33 @@ use super::token_bucket::{MAX_RETRY_DELAY, TokenBucket};
 
 /// The age that a node is assumed to have at its start, because starting a process takes about that long.
 const INITIAL_AGE: Duration = Duration::from_millis(100);
+/// The age from which a node counts as long-running, and has its first token however low the limit is.
+const LONG_RUNNING_AGE: Duration = Duration::from_secs(240);
 
-/// The tokens that an equal share of the limit has earned since the node started.
+/// The tokens that a node has earned since it started, at its share of the limit, or at least at an equal share.
 #[derive(Debug, Clone)]
 pub(super) struct Credit {
     earned: f64,
-    equal_share: f64,
+    rate: f64,
     updated_at: Moment,
-    is_first_token_pending: bool,
+    /// When the node gets its first token at the latest, or `None` if it has had that or admitted a request.
+    first_token_at: Option<Moment>,
 }
 
 impl Credit {
-    pub(super) fn new(uptime: Duration, equal_share: f64, now: Moment) -> Self {
-        let earned = uptime.saturating_add(INITIAL_AGE).as_secs_f64() * equal_share;
-        Self { earned, equal_share, updated_at: now, is_first_token_pending: true }
+    pub(super) fn new(uptime: Duration, rate: f64, now: Moment) -> Self {
+        let earned = uptime.saturating_add(INITIAL_AGE).as_secs_f64() * rate;
+        Self {
+            earned,
+            rate,
+            updated_at: now,
+            first_token_at: Some(now + LONG_RUNNING_AGE.saturating_sub(uptime)),
+        }
     }
 
-    pub(super) fn set_equal_share(&mut self, equal_share: f64, now: Moment) {
+    pub(super) fn set_rate(&mut self, rate: f64, now: Moment) {
         self.earned = self.earned_by(now);
-        self.equal_share = equal_share;
+        self.rate = rate;
         self.updated_at = self.updated_at.max(now);
     }
 
@@ -41,21 +49,19 @@ impl Credit {
         now: Moment,
     ) -> Result<(), Duration> {
         let earned = self.earned_by(now);
-        if earned >= 1.0 && std::mem::take(&mut self.is_first_token_pending) {
+        if self.first_token_at.take_if(|at| earned >= 1.0 || *at <= now).is_some() {
             bucket.ensure_one_token(now);
         }
-        let unearned_debt = cost - bucket.capacity() - earned;
-        if unearned_debt > 0.0 {
-            let delay =
-                Duration::try_from_secs_f64(unearned_debt / self.equal_share).unwrap_or(MAX_RETRY_DELAY);
+        if cost > bucket.capacity().max(earned) {
+            let delay = Duration::try_from_secs_f64((cost - earned) / self.rate).unwrap_or(MAX_RETRY_DELAY);
             return Err(delay.clamp(Duration::from_micros(1), MAX_RETRY_DELAY));
         }
         bucket.try_acquire(cost, now)?;
-        self.is_first_token_pending = false;
+        self.first_token_at = None;
         Ok(())
     }
 
     fn earned_by(&self, now: Moment) -> f64 {
-        self.earned + self.equal_share * now.since(self.updated_at).as_secs_f64()
+        self.earned + self.rate * now.since(self.updated_at).as_secs_f64()
     }
 }

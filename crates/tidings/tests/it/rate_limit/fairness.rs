@@ -115,6 +115,17 @@ async fn short_lived_nodes_leave_no_debt_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_costly_job_gets_the_shares_of_idle_nodes() {
+    let network = Network::new();
+    let mut nodes = Vec::new();
+    for index in 0..9 {
+        sleep(SECOND).await;
+        nodes.push(start(&network, index, 1_000.0).await);
+    }
+    assert_eq!(nodes[8].1.acquire_timeout(8_000, 12 * SECOND).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn jobs_that_work_before_their_request_share_the_limit() {
     let admitted = run_jobs(0.5, 4, 2 * SECOND, 1).await;
     assert!((30..=64).contains(&admitted), "{admitted}");
@@ -124,10 +135,10 @@ async fn jobs_that_work_before_their_request_share_the_limit() {
 async fn a_long_running_node_has_its_first_token() {
     let network = Network::new();
     let mut workers = Vec::new();
-    for index in 0..8 {
+    for index in 0..16 {
         workers.push(start(&network, index, TWO_A_MINUTE).await);
     }
-    let late_user = start_node(&network, 8).await;
+    let late_user = start_node(&network, 16).await;
     sleep(5 * MINUTE).await;
     let mut limits: Vec<_> = workers.iter().map(|(_, limit)| limit.clone()).collect();
     limits.push(late_user.rate_limit("api", TWO_A_MINUTE).await.unwrap());

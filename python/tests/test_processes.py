@@ -90,6 +90,18 @@ def test_counts_of_a_slot_without_a_process_survive(new_node):
     assert new_node().counters.get("hits").value == 3
 
 
+def test_idle_host_gives_other_hosts_the_counts_of_its_vacant_slots(new_node):
+    nodes = [new_node().start() for _ in range(3)]
+    for node in nodes:
+        node.counters.increment("hits", 3600)
+    for node in nodes:
+        node.close()
+    port = free_port()
+    new_node(listen=f"127.0.0.1:{port}", key=KEY).start()
+    other_host = new_node(data_dir="other", listen=f"127.0.0.2:{port}", seeds=[f"127.0.0.1:{port}"], key=KEY)
+    wait_until(lambda: other_host.counters.get("hits").value == 3)
+
+
 @pytest.mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"])
 def test_children_of_a_busy_parent_exit_cleanly(prelude):
     output, log = run_script(f"""

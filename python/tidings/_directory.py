@@ -5,6 +5,7 @@ It has these files:
 - `start.lock` is held while a process decides whom to join. It contains that process's reasons for waiting.
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `key` is the generated encryption key.
+- `counters` exists once a process has used the counters.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
 - `slot-N/shared-*/damaged` marks keys that were found damaged, whose remains must not pass for the whole store.
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node.
@@ -100,6 +101,9 @@ class Directory:
 
     def damage_mark(self, slot: int) -> Path | None:
         return next(self.data_dir(slot).glob("shared-*/damaged"), None)
+
+    def counters_mark(self) -> Path:
+        return self.path / "counters"
 
     def last_address(self, slot: int) -> str:
         return _read(self.path / f"slot-{slot}.address")

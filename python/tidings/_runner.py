@@ -109,6 +109,10 @@ class Runner:
         self.has_joined = True
         self._on_joined(self, node)
         self.settled.set()
+        # Other hosts get the counts of vacant slots only from here, even if this host has no requests.
+        if self._member.has_saved_counters():
+            with suppress(Error):
+                self.load_counters()
         self._review_at = 0
         try:
             while True:

@@ -4,6 +4,7 @@
 //! rules are in docs/protocol/counters.md.
 
 use std::fmt;
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,6 +33,8 @@ mod tests;
 const PREFIX: &str = "_counters/";
 const RECENT_PREFIX: &str = "_counters/recent/";
 const SAVED_PREFIX: &str = "_counters/saved/";
+const RELAYED_PREFIX: &str = "_counters/relayed/";
+const MAX_RELAYED_PAGES: usize = 256;
 /// How long an orderly stop may spend on saving the last changes.
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -88,6 +91,7 @@ struct State {
     clock: Clock,
     parts: Parts,
     outbox: Outbox,
+    unused_relay_numbers: Range<usize>,
 }
 
 impl ExpiringCounters {
@@ -150,7 +154,8 @@ impl ExpiringCounters {
         self.update(key, Lifetime::MAX_TTL, |_| 0).map(drop)
     }
 
-    /// Merges the counts that another node has saved in `data_dir`, which stays as it is, and may be in use.
+    /// Merges the counts that another node has saved in `data_dir`, which stays as it is, and may be in use. Publishes
+    /// those that `node` did not know, because their owner may never return.
     #[doc(hidden)]
     pub async fn merge_saved(&self, node: &Node, data_dir: PathBuf) -> Result<(), Error> {
         let name = node.name().clone();
@@ -161,12 +166,18 @@ impl ExpiringCounters {
         let read_result = self.0.runtime.run(async { tokio::task::spawn_blocking(read).await }).await?;
         let Some(saved) = read_result.map_err(|_| Error::Stopped)?? else { return Ok(()) };
         let age = self.0.lock().clock.now().wall.since(saved.wall);
+        let mut pages_to_relay = Vec::new();
         for (key, entry) in saved.entries {
             if let Some(value) = entry.value.filter(|_| key.as_str().starts_with(SAVED_PREFIX)) {
                 let ttl = entry.expires.since(Moment::default()).checked_sub(age);
-                self.0.merge(&value, ttl.filter(|ttl| *ttl <= Lifetime::MAX_TTL));
+                if self.0.merge(&value, ttl.filter(|ttl| *ttl <= Lifetime::MAX_TTL))
+                    && let Some(number) = self.0.lock().unused_relay_numbers.next()
+                {
+                    pages_to_relay.push((format!("{RELAYED_PREFIX}{number:03}"), value, ttl));
+                }
             }
         }
+        self.0.runtime.spawn(tasks::relay_pages(node.downgrade(), pages_to_relay));
         Ok(())
     }
 
@@ -216,14 +227,12 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Merges `value` if it is a page of another origin.
-    fn merge(&self, value: &Value, ttl: Option<Duration>) {
-        let Some((page, ttl)) = Page::decode(value.as_bytes()).zip(ttl) else { return };
+    /// Merges `value` if it is a page of another origin, and returns whether it had any news.
+    fn merge(&self, value: &Value, ttl: Option<Duration>) -> bool {
+        let Some((page, ttl)) = Page::decode(value.as_bytes()).zip(ttl) else { return false };
         let mut state = self.lock();
         let now = state.clock.now().moment;
-        if page.origin != state.parts.own_origin() {
-            state.parts.merge(&page, ttl, now);
-        }
+        page.origin != state.parts.own_origin() && state.parts.merge(&page, ttl, now)
     }
 
     fn build_page(&self, hashes: &[u64]) -> Option<(Page, Duration)> {
@@ -261,7 +270,7 @@ impl State {
                 outbox.move_to_page(row.hash, *number);
             }
         }
-        Self { clock, parts, outbox }
+        Self { clock, parts, outbox, unused_relay_numbers: 0..MAX_RELAYED_PAGES }
     }
 
     /// Removes the expired parts, and returns whether the node has too many counters.

@@ -137,7 +137,7 @@ async fn restarts_keep_the_counts_and_count_nothing_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn counts_merge_from_another_directory_once() {
+async fn counts_from_another_directory_reach_all_nodes_once() {
     let network = Network::new();
     let dir = tempfile::tempdir().unwrap();
     let (node, counters) = start_with_disk(&network, dir.path()).await;
@@ -145,13 +145,18 @@ async fn counts_merge_from_another_directory_once() {
     counters.increment("short", 4, MINUTE).unwrap();
     node.leave().await.unwrap();
     sleep(2 * MINUTE).await;
-    let (node, counters) = start(builder(&network, 1)).await;
-    for _ in 0..2 {
-        counters.merge_saved(&node, dir.path().to_owned()).await.unwrap();
+    let (nodes, counters) = start_cluster(&network, 3).await;
+    for index in [0, 0, 1] {
+        counters[index].merge_saved(&nodes[index], dir.path().to_owned()).await.unwrap();
+        sleep(SECOND).await;
     }
-    let count = counters.get("long").unwrap();
-    assert_eq!((count.value, count.expires_in.as_secs() / 60), (4, 57));
-    assert_eq!(counters.get("short").unwrap().value, 0);
+    for counters in &counters {
+        let count = counters.get("long").unwrap();
+        assert_eq!((count.value, count.expires_in.as_secs() / 60), (4, 57));
+    }
+    assert_eq!(values(&counters, "short"), [0; 3]);
+    let snapshot = nodes[2].snapshot_with_prefix("_counters/").await.unwrap();
+    assert_eq!(snapshot.nodes.iter().map(|node| node.entries.len()).sum::<usize>(), 1);
 }
 
 #[tokio::test(start_paused = true)]

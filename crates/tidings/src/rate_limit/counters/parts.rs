@@ -78,14 +78,16 @@ impl Parts {
         Change { before: part.count, after, total }
     }
 
-    /// Applies those rows of `page` that are newer than the known ones.
-    pub(super) fn merge(&mut self, page: &Page, ttl: Duration, now: Moment) {
+    /// Applies those rows of `page` that are newer than the known ones, and returns whether there were any.
+    pub(super) fn merge(&mut self, page: &Page, ttl: Duration, now: Moment) -> bool {
+        let mut has_news = false;
         for row in &page.rows {
             let is_wanted = match self.by_hash_and_origin.get(&(row.hash, page.origin)) {
                 Some(known) => known.sequence < page.sequence,
                 None => self.by_hash_and_origin.len() < MAX_PARTS,
             };
             if is_wanted {
+                has_news = true;
                 let ends_at = now + ttl.saturating_sub(Duration::from_millis(row.millis_before_expiry));
                 self.insert(
                     row.hash,
@@ -96,6 +98,7 @@ impl Parts {
             }
         }
         self.has_dropped |= self.by_hash_and_origin.len() >= MAX_PARTS;
+        has_news
     }
 
     /// Returns a page with this node's live parts among `hashes` and its time to live, or `None` if there is none.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tidings_core::{Event, EventKind, Lifetime};
+use tidings_core::{Event, EventKind, Lifetime, Value};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::page::{MAX_ROWS, Page};
+use super::page::MAX_ROWS;
 use super::parts::KEPT_PARTS;
 use super::{ExpiringCounters, RECENT_PREFIX, SAVED_PREFIX, Shared};
 use crate::error::Error;
@@ -60,7 +60,13 @@ async fn announce_changes(shared: &Shared, node: &WeakNode) -> Result<(), Error>
         } else if let Some((page, ttl)) = shared.build_page(&hashes) {
             let lifetime = Lifetime { ttl: Some(ttl), is_ephemeral: true };
             // The saved pages make up for a failed write.
-            let _ = write_page(&upgrade(node)?, format!("{RECENT_PREFIX}{number:02}"), &page, lifetime).await;
+            let _ = write_page(
+                &upgrade(node)?,
+                format!("{RECENT_PREFIX}{number:02}"),
+                page.encode().into(),
+                lifetime,
+            )
+            .await;
             number = (number + 1) % RECENT_PAGES;
             spent_until = spent_until.max(Instant::now()) + RECENT_PAGE_SPACING;
             if let Some(next_write_at) = spent_until.checked_sub(RECENT_PAGE_SPACING * (RECENT_PAGES - 1)) {
@@ -95,10 +101,20 @@ pub(super) async fn save_page(shared: &Shared, node: &Node) -> Result<bool, Erro
         (outbox.take_saved(), outbox.unsaved_len() == 0)
     };
     if let Some((page, ttl)) = shared.build_page(&hashes) {
-        let result = write_page(node, format!("{SAVED_PREFIX}{number:04}"), &page, Lifetime::ttl(ttl)).await;
+        let result =
+            write_page(node, format!("{SAVED_PREFIX}{number:04}"), page.encode().into(), Lifetime::ttl(ttl))
+                .await;
         result.inspect_err(|_| shared.lock().outbox.save_again(&hashes))?;
     }
     Ok(is_last)
+}
+
+/// Publishes other origins' pages, each with its key and its time to live.
+pub(super) async fn relay_pages(node: WeakNode, pages: Vec<(String, Value, Option<Duration>)>) {
+    for (key, page, ttl) in pages {
+        let Some(node) = node.upgrade() else { return };
+        let _ = write_page(&node, key, page, Lifetime { ttl, is_ephemeral: true }).await;
+    }
 }
 
 async fn sweep(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
@@ -114,8 +130,8 @@ async fn sweep(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
     }
 }
 
-async fn write_page(node: &Node, key: String, page: &Page, lifetime: Lifetime) -> Result<(), Error> {
-    let result = node.set_with_lifetime([(&key, page.encode())], lifetime).await;
+async fn write_page(node: &Node, key: String, page: Value, lifetime: Lifetime) -> Result<(), Error> {
+    let result = node.set_with_lifetime([(&key, page)], lifetime).await;
     // The node's status reports the causes, such as a full disk.
     result.map(drop).inspect_err(|error| tracing::debug!(%key, %error, "cannot write a page of counters"))
 }

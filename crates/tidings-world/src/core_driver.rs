@@ -265,6 +265,7 @@ impl Simulation {
         self.drain_shared_output(node_index);
         let Some(core) = self.nodes[node_index.0].core_mut() else { return };
         if let Some(save) = core.poll_save(MAX_INCREMENTAL_SAVE_BYTES) {
+            self.trace.record_in_hash_only(now, node_index, format_args!("{save:?}"));
             let node = &mut self.nodes[node_index.0];
             node.pending_save = Some(save);
             let event = SimEvent::SaveCompleted { boot_count: node.boot_count };

@@ -126,6 +126,7 @@ impl Simulation {
             checker.on_shared_change(self.now, node_index, core);
         }
         if let Some(records) = core.poll_shared_save() {
+            self.trace.record_in_hash_only(self.now, node_index, format_args!("{records:?}"));
             let event = SimEvent::SharedSaveCompleted { boot_count: node.boot_count, records };
             self.schedule_event(self.now + SimNode::SAVE_DURATION, node_index, event);
         }

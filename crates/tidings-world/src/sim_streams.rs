@@ -147,6 +147,9 @@ impl Simulation {
         let message = &envelope.message;
         let node = &self.nodes[node_index.0];
         let bytes = node.codec.encode_envelope(envelope);
+        // The first twelve bytes hold the message's kind and checksum.
+        let header = &bytes[..12];
+        self.trace.record_in_hash_only(self.now, node_index, format_args!("{stream:?} {header:?}"));
         self.traffic_counts.record_stream_frame(envelope);
         if let Some(checker) = &mut self.checker {
             checker.on_stream_frame_sent(self.now, node_index, node, message, bytes.len());

@@ -163,7 +163,7 @@ impl Simulation {
         self.trace.text_log.as_deref().unwrap_or_default()
     }
 
-    /// Returns a hash of the run so far, which covers each datagram's checksum, each event and each crash.
+    /// Returns a hash of the run so far, which covers each datagram, stream frame, save, event and crash.
     /// Equal hashes indicate identical runs.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {

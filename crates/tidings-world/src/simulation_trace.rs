@@ -48,11 +48,20 @@ impl SimulationTrace {
         node_index: NodeIndex,
         line: fmt::Arguments<'_>,
     ) {
+        self.record_in_hash_only(now, node_index, line);
+        self.append_text(now, node_index, line);
+    }
+
+    /// Hashes the formatted `details` of an event that the text log leaves out, such as a save.
+    pub(crate) fn record_in_hash_only(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        details: fmt::Arguments<'_>,
+    ) {
         self.mix_into_hash(now.as_micros().cast_unsigned());
         self.mix_into_hash(node_index.0 as u64);
-        let mut writer = HashWriter(self);
-        writer.write_fmt(line).expect("hashing cannot fail");
-        self.append_text(now, node_index, line);
+        HashWriter(self).write_fmt(details).expect("hashing cannot fail");
     }
 
     fn append_text(&mut self, now: Moment, node_index: NodeIndex, line: fmt::Arguments<'_>) {

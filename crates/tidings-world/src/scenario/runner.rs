@@ -36,7 +36,7 @@ pub struct Outcome {
     pub idle: Vec<usize>,
     /// The total simulated time of the run.
     pub simulated: Duration,
-    /// A hash of the run's datagrams, events and crashes, for comparing runs. See [`Simulation::trace_hash`].
+    /// A hash of everything that the nodes did, for comparing runs. See [`Simulation::trace_hash`].
     pub trace_hash: u64,
 }
 

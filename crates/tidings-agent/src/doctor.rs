@@ -8,8 +8,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use tidings::diagnostics::{AddressDiagnosis, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis};
+use tidings_api::bodies::{LoopbackNotice, StatusBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::{LoopbackNotice, StatusBody};
 use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_api::timestamps::saturating_millis;
 use tidings_api::user_input::{parse_path, trim_and_unquote};

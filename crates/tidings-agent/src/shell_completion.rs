@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Arg, Args as _, Command, FromArgMatches as _};
 use clap_complete::Shell;
 use serde::Deserialize;
-use tidings_api::json_bodies::NodeStateBody;
+use tidings_api::bodies::NodeStateBody;
 use tidings_cli::client::{AgentClient, ClientArgs, RequestError, percent_encode};
 
 use crate::help;

@@ -6,25 +6,15 @@
 
 #![allow(missing_docs, reason = "doc comments on fields become part of `/openapi.json`")]
 
-pub mod agent_control;
 pub mod bearer_tokens;
+pub mod bodies;
 pub mod certificates;
-pub mod cluster_views;
 pub mod error;
 pub mod etag;
-pub mod event;
-pub mod health_check;
 pub mod instance_address;
-pub mod instance_drain;
-pub mod json_bodies;
 pub mod likely_mistakes;
 pub mod listen_address;
-pub mod node_maintenance;
-pub mod shared_keys;
 pub mod text_format;
-pub mod timeline;
 pub mod timeouts;
 pub mod timestamps;
-pub mod topics;
 pub mod user_input;
-pub mod write_trace;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tidings_api::bodies::ProblemBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::etag::ETag;
-use tidings_api::json_bodies::ProblemBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
 use ureq::http::Response;

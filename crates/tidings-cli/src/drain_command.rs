@@ -8,8 +8,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use tidings_api::bodies::instance_drain::DrainResultBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::instance_drain::DrainResultBody;
 use tidings_api::text_format::{format_count, format_truncated_list};
 use tidings_api::timestamps::saturating_millis;
 

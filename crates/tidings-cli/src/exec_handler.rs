@@ -6,8 +6,8 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use tidings_api::bodies::StatusBody;
 use tidings_api::error::CliError;
-use tidings_api::json_bodies::StatusBody;
 use tidings_api::likely_mistakes::print_warning;
 
 use crate::client::{AgentClient, RequestError};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidings_api::agent_control::{JoinAttemptBody, JoinBody, JoinRequestBody};
+use tidings_api::bodies::agent_control::{JoinAttemptBody, JoinBody, JoinRequestBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::escape_for_terminal;
 

@@ -11,12 +11,12 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use tidings::Value;
 use tidings::requests::ABSENT_REVISION;
-use tidings_api::error::{CliError, ExitKind};
-use tidings_api::etag::ETag;
-use tidings_api::json_bodies::{
+use tidings_api::bodies::{
     KeyEntryBody, LeaveResponseBody, MemberStateBody, NodeStateBody, SeedBody, StatusBody, TrafficBody,
     ValueBody, WriteReceiptBody, unhealthy_reasons,
 };
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::etag::ETag;
 use tidings_api::likely_mistakes::{describe_ignored_service_key, parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
@@ -509,7 +509,7 @@ mod tests {
 
     use expect_test::expect;
 
-    use tidings_api::json_bodies::BlockedStreamBody;
+    use tidings_api::bodies::BlockedStreamBody;
 
     use super::*;
 

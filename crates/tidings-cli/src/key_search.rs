@@ -4,10 +4,10 @@
 
 use serde_json::Value;
 use tidings::NodeName;
+use tidings_api::bodies::shared_keys::SharedListBody;
+use tidings_api::bodies::{MemberBody, MemberStateBody, NodeStateBody, StatusBody};
 use tidings_api::error::CliError;
-use tidings_api::json_bodies::{MemberBody, MemberStateBody, NodeStateBody, StatusBody};
 use tidings_api::likely_mistakes::{describe_shared_namesake, describe_wildcard_prefix, print_warning};
-use tidings_api::shared_keys::SharedListBody;
 use tidings_api::text_format::{format_truncated_list, is_short_hostname_of, shell_quote};
 
 use crate::client::{AgentClient, RequestError, expand_short_name, percent_encode};

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use tidings::config::random_key;
+use tidings_api::bodies::{KeyringBody, MemberStateBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::{KeyringBody, MemberStateBody};
 use tidings_api::text_format::format_count;
 use tidings_api::user_input::{decode_text_file, read_file};
 

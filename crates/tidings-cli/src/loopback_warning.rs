@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_api::json_bodies::LoopbackNotice;
+use tidings_api::bodies::LoopbackNotice;
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::output;

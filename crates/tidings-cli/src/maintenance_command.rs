@@ -2,8 +2,8 @@
 
 use clap::Args;
 use tidings::Node;
+use tidings_api::bodies::node_maintenance::NodeMaintenanceBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::node_maintenance::NodeMaintenanceBody;
 
 use crate::client::{ClientArgs, percent_encode};
 use crate::key_and_status_commands::new_client;

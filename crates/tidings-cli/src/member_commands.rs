@@ -6,8 +6,8 @@ use std::fmt;
 use std::time::Duration;
 
 use serde_json::value::RawValue;
+use tidings_api::bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::error::CliError;
-use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
 use tidings_api::timestamps::elapsed_since;
@@ -223,7 +223,7 @@ pub(crate) const SUSPECTED_LABEL: &str = "suspected";
 mod tests {
     use expect_test::expect;
 
-    use tidings_api::json_bodies::ForgottenMemberBody;
+    use tidings_api::bodies::ForgottenMemberBody;
 
     use super::*;
     use crate::member_filter::DisplayedState;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use tidings_api::json_bodies::{KnownOrForgottenMember, MemberStateBody};
+use tidings_api::bodies::{KnownOrForgottenMember, MemberStateBody};
 use tidings_api::text_format::format_truncated_list;
 
 /// The number of zones that a warning names before it truncates the list.

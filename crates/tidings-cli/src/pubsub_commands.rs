@@ -12,12 +12,14 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use tidings::Value;
+use tidings_api::bodies::topics::{
+    DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody,
+};
+use tidings_api::bodies::{ProblemBody, ValueBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::{ProblemBody, ValueBody};
 use tidings_api::likely_mistakes::{parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timestamps::elapsed_since;
-use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::key_and_status_commands::{

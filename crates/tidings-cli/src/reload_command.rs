@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_api::agent_control::ReloadBody;
+use tidings_api::bodies::agent_control::ReloadBody;
 use tidings_api::error::CliError;
 use tidings_api::text_format::escape_for_terminal;
 

@@ -3,9 +3,9 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use tidings_api::agent_control::RestartBody;
+use tidings_api::bodies::StatusBody;
+use tidings_api::bodies::agent_control::RestartBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::StatusBody;
 
 use crate::client::{AgentClient, ClientArgs, RequestError};
 use crate::key_and_status_commands::new_client;

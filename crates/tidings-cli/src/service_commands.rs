@@ -11,10 +11,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use tidings::services::{BalancingStrategy, Label, NODE_MAINTENANCE_REASON, ServiceName};
+use tidings_api::bodies::health_check::{HealthCheckResultBody, InstanceWithHealthCheck};
+use tidings_api::bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::health_check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::instance_address::parse_required_port;
-use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{
     closest_match, escape_for_terminal, format_count, format_duration, format_truncated_list, shell_quote,
@@ -24,12 +24,11 @@ use tidings_api::user_input::parse_tag;
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::drain_command::{self, DrainArgs};
-use crate::exec_handler;
 use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
-use crate::key_search;
 use crate::output::{self, Column, OutputFormat};
 use crate::service_health::{has_departed, health_label, reason_suffix};
 use crate::watch_command::{self, BLOCKING_QUERY_WAIT};
+use crate::{exec_handler, key_search};
 
 /// The subcommands of `tidings service`, which manage the service instances of the agent's node.
 #[derive(Debug, Subcommand)]

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_api::health_check::reword_check_message;
-use tidings_api::json_bodies::InstanceBody;
+use tidings_api::bodies::InstanceBody;
+use tidings_api::bodies::health_check::reword_check_message;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_truncated_list};
 
 use crate::client::{AgentClient, RequestError};

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tidings_api::bodies::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::print_warning;
-use tidings_api::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
 use tidings_api::text_format::{escape_for_terminal, shell_quote};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, percent_encode};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings_api::json_bodies::{AccuserBody, NodeStateBody};
+use tidings_api::bodies::{AccuserBody, NodeStateBody};
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::output::{self, Column};
@@ -48,7 +48,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use tidings_api::json_bodies::SuspicionBody;
+    use tidings_api::bodies::SuspicionBody;
 
     fn node_with_suspicion_level(name: &str, silence: f64, accusers: &[(&str, u32)]) -> NodeStateBody {
         let accusers =

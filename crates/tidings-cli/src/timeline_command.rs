@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Args;
+use tidings_api::bodies::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
-use tidings_api::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{ClientArgs, percent_encode};
@@ -111,7 +111,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
+    use tidings_api::bodies::timeline::{CountBucketBody, CountSeriesBody};
 
     #[test]
     fn timeline_table_describes_each_change() {

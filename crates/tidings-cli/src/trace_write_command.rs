@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use tidings::diagnostics::ArrivalPath;
+use tidings_api::bodies::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 use tidings_api::error::CliError;
 use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{escape_for_terminal, format_count};
-use tidings_api::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 
 use crate::client::{ClientArgs, percent_encode};
 use crate::key_and_status_commands::{

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
+use tidings_api::bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
 use tidings_api::likely_mistakes::{parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_truncated_list};
 

@@ -10,12 +10,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use clap::Args;
+use tidings_api::bodies::MemberBody;
+use tidings_api::bodies::event::EventBody;
+use tidings_api::bodies::topics::{CUT_OFF_EVENT, IN_CONTACT_EVENT};
 use tidings_api::error::CliError;
-use tidings_api::event::EventBody;
-use tidings_api::json_bodies::MemberBody;
 use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::escape_for_terminal;
-use tidings_api::topics::{CUT_OFF_EVENT, IN_CONTACT_EVENT};
 
 use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};
 use crate::key_and_status_commands::{format_value_preview, new_client};

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
-use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
+use tidings_api::bodies::cluster_views::{ClusterViewsBody, NodeViewBody};
+use tidings_api::bodies::timeline::NodeChangeBody;
+use tidings_api::bodies::{MemberBody, MemberStateBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::{MemberBody, MemberStateBody};
 use tidings_api::text_format::{closest_match, escape_for_terminal, format_count, format_truncated_list};
-use tidings_api::timeline::NodeChangeBody;
 
 use crate::client::{AgentClient, ClientArgs, expand_short_name, percent_encode};
 use crate::key_and_status_commands::new_client;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use tidings::{Builder, Node};
+use tidings_api::bodies::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::ReadyBody;
 use tidings_api::listen_address::ApiAddress;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tidings::services::{Instance, Registration};
 use tidings::topics::WallClock;
 use tidings::{Event, EventKind, Key, Node, NodeName, Value};
-use tidings_api::timeline::{NodeChangeBody, TimelineBody};
+use tidings_api::bodies::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::timestamps::{format_timestamp, timestamp_now};
 use tokio::sync::{mpsc, watch};
 

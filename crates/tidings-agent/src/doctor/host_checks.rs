@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings::diagnostics::Diagnosis;
+use tidings_api::bodies::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::StatusBody;
 use tidings_cli::client::{AgentClient, ClientArgs};
 use tidings_cli::key_and_status_commands::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};

@@ -11,7 +11,7 @@ use tidings::diagnostics::{
     AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis,
 };
 use tidings::net::address_argument;
-use tidings_api::json_bodies::StatusBody;
+use tidings_api::bodies::StatusBody;
 use tidings_daemon::config::AgentConfig;
 
 use crate::doctor::DoctorFindings;

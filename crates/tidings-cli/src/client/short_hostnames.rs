@@ -2,7 +2,7 @@
 //!
 //! For example, `db` stands for `db.eu.example.org` if no other node's name starts with `db.`.
 
-use tidings_api::json_bodies::MemberBody;
+use tidings_api::bodies::MemberBody;
 use tidings_api::text_format::is_short_hostname_of;
 
 use crate::client::{AgentClient, RequestError};

@@ -4,7 +4,7 @@
 //! on its lists would drop every other node. The same holds after the restart of an agent that has neither seeds
 //! nor a data directory. It cannot remember its peers, so the command remembers them in its place.
 
-use tidings_api::json_bodies::StatusBody;
+use tidings_api::bodies::StatusBody;
 
 /// How many gossip rounds to wait for a rejoined agent to converge. A busy cluster may never converge.
 const MAX_CATCH_UP_ROUNDS: u64 = 10;

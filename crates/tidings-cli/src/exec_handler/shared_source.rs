@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::thread::sleep;
 use std::time::Duration;
 
+use tidings_api::bodies::shared_keys::{SharedListBody, UNWRITTEN_INDEX};
 use tidings_api::likely_mistakes::print_warning;
-use tidings_api::shared_keys::{SharedListBody, UNWRITTEN_INDEX};
 
 use super::{FetchError, Snapshot, WatchSource};
 use crate::client::AgentClient;

@@ -6,8 +6,8 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::thread::{self, sleep};
 
 use serde_json::Value;
-use tidings_api::event::EventBody;
-use tidings_api::json_bodies::{MemberStateBody, NodeStateBody};
+use tidings_api::bodies::event::EventBody;
+use tidings_api::bodies::{MemberStateBody, NodeStateBody};
 
 use super::{FetchError, ListedMember, Snapshot, WatchSource};
 use crate::client::{AgentClient, percent_encode};

@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 use tidings::Value;
 use tidings::shared::SharedError;
+use tidings_api::bodies::StatusBody;
+use tidings_api::bodies::shared_keys::{SharedImportResultBody, SharedListBody, SharedWriteBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::json_bodies::StatusBody;
 use tidings_api::likely_mistakes::print_warning;
-use tidings_api::shared_keys::{SharedImportResultBody, SharedListBody, SharedWriteBody};
 use tidings_api::text_format::format_count;
 
 use super::{SharedWriteArgs, earlier_agent_error, explain_error, finish_write, import_file, write_path};

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 use tidings::shared::{SharedRecord, read_saved_records};
-use tidings_api::json_bodies::ValueBody;
-use tidings_api::shared_keys::{ImportedKeyBody, SharedImportBody, SharedKeyBody};
+use tidings_api::bodies::ValueBody;
+use tidings_api::bodies::shared_keys::{ImportedKeyBody, SharedImportBody, SharedKeyBody};
 use tidings_api::user_input::{decode_text_file, read_file, read_limited};
 
 /// An item of `consul kv export`. Exactly these fields are required, because the plain values in a similar list

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
+use tidings_api::bodies::cluster_views::{ClusterViewsBody, NodeViewBody};
+use tidings_api::bodies::health_check::InstanceWithHealthCheck;
+use tidings_api::bodies::{InstanceBody, StatusBody};
 use tidings_api::error::CliError;
-use tidings_api::health_check::InstanceWithHealthCheck;
-use tidings_api::json_bodies::{InstanceBody, StatusBody};
 use tidings_api::text_format::{escape_for_terminal, format_truncated_list};
 
 use super::ConditionResult;

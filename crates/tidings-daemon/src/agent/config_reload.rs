@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidings::Node;
 use tidings::diagnostics::Encryption;
-use tidings_api::agent_control::ReloadBody;
+use tidings_api::bodies::agent_control::ReloadBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_consul::DefinitionDirectory;
 use tokio::sync::oneshot;

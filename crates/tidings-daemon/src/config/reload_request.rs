@@ -1,6 +1,6 @@
 //! The messages with which an HTTP handler asks the agent's main loop to reload the configuration, or to restart.
 
-use tidings_api::agent_control::ReloadBody;
+use tidings_api::bodies::agent_control::ReloadBody;
 use tidings_api::error::CliError;
 use tokio::sync::oneshot;
 

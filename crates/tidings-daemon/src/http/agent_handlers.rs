@@ -12,8 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::shared::default_cluster_warning;
 use tidings::{Member, MemberState};
-use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
-use tidings_api::shared_keys::SharedStatusBody;
+use tidings_api::bodies::shared_keys::SharedStatusBody;
+use tidings_api::bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 use tokio::time::timeout;
 
 use crate::http::app_state::AppState;
@@ -136,7 +136,7 @@ pub(super) async fn leave_cluster(
     let _ = timeout(FINAL_SAVE_TIMEOUT, state.registry.stop()).await;
     Ok(Json(LeaveResponseBody {
         name: state.node.name().to_string(),
-        state: json_bodies::MemberStateBody::Departed,
+        state: bodies::MemberStateBody::Departed,
     }))
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidings::Node;
-use tidings_api::json_bodies::LoopbackNotice;
+use tidings_api::bodies::LoopbackNotice;
 use tidings_api::listen_address::ApiAddress;
 use tidings_api::timestamps;
 use tokio::sync::{Semaphore, mpsc, watch};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidings::{Generation, MemberState, NodeName};
-use tidings_api::cluster_views::ClusterViewsBody;
+use tidings_api::bodies::cluster_views::ClusterViewsBody;
 use tokio::sync::Mutex;
 
 /// Each node's view of the cluster, as most recently collected, or `None` before the first request. The lock

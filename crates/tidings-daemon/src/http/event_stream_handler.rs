@@ -13,7 +13,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use tidings::{Event, EventKind, WallClock};
-use tidings_api::event::EventBody;
+use tidings_api::bodies::event::EventBody;
 use tidings_api::timestamps::unix_time_ms;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::NodeName;
 use tidings::services::DrainReport;
-use tidings_api::instance_drain::DrainResultBody;
+use tidings_api::bodies::instance_drain::DrainResultBody;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::timestamps::saturating_millis;
 

@@ -8,7 +8,7 @@ use axum::extract::State;
 use serde_json::Value;
 use tidings::membership::{JoinAttempt, JoinOutcome};
 use tidings::{Error, Node};
-use tidings_api::agent_control::{JoinAttemptBody, JoinBody, JoinRequestBody};
+use tidings_api::bodies::agent_control::{JoinAttemptBody, JoinBody, JoinRequestBody};
 use tidings_api::likely_mistakes::describe_lookalike;
 use tidings_api::user_input::{parse_list, trim_and_unquote};
 

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use tidings::services::{Instance, LookupError, LookupState, ServiceName};
-use tidings_api::json_bodies::KeyAssigneeBody;
+use tidings_api::bodies::KeyAssigneeBody;
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::decode_path_suffix;

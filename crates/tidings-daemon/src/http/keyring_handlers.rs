@@ -10,7 +10,7 @@ use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Member;
-use tidings_api::json_bodies::{self, KeyringBody};
+use tidings_api::bodies::{self, KeyringBody};
 
 use crate::http::access_control::ConnectionKind;
 use crate::http::app_state::AppState;
@@ -93,7 +93,7 @@ async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> 
         let description = node_descriptions.remove(&name).unwrap_or_default();
         KeyringBody {
             node: name.to_string(),
-            state: json_bodies::MemberStateBody::from(member_state),
+            state: bodies::MemberStateBody::from(member_state),
             saved: !description.keys_unsaved,
             // A failure to save an earlier keyring change says nothing about the latest one.
             save_failed: description.keys_save_failed && Some(description.keys_since) == own_keys_since,

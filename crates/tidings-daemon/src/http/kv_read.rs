@@ -11,8 +11,8 @@ use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::{KeyRecord, Node, Revision};
+use tidings_api::bodies::KeyEntryBody;
 use tidings_api::etag::ETag;
-use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tokio::time::{Instant, timeout_at};
 

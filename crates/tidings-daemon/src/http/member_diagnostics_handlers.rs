@@ -10,9 +10,9 @@ use axum::extract::State;
 use axum::http::Uri;
 use tidings::NodeName;
 use tidings::diagnostics::{ClusterViews, NodeView};
-use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
-use tidings_api::json_bodies;
-use tidings_api::timeline::NodeChangeBody;
+use tidings_api::bodies;
+use tidings_api::bodies::cluster_views::{ClusterViewsBody, NodeViewBody};
+use tidings_api::bodies::timeline::NodeChangeBody;
 use tidings_api::timestamps::{elapsed_since, timestamp_now};
 
 use crate::http::app_state::AppState;
@@ -76,7 +76,7 @@ fn to_node_view_body(view: &NodeView) -> NodeViewBody {
         not_live: view
             .not_live
             .iter()
-            .map(|(node, member_state)| (node.to_string(), json_bodies::MemberStateBody::from(*member_state)))
+            .map(|(node, member_state)| (node.to_string(), bodies::MemberStateBody::from(*member_state)))
             .collect::<BTreeMap<_, _>>(),
     }
 }

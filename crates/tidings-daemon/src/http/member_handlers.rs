@@ -9,7 +9,7 @@ use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::membership::RemoveError;
-use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
+use tidings_api::bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::timestamps::{format_timestamp, timestamp_ago};
 
 use crate::http::app_state::AppState;

@@ -193,7 +193,7 @@ fn add_membership_metrics(
         status.lag.as_secs_f64(),
     );
     let reason_count =
-        tidings_api::json_bodies::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
+        tidings_api::bodies::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
     writer.add_gauge(
         "tidings_reasons",
         "Number of problems that `tidings status` reports for this node.",

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings_api::json_bodies::MemberStateBody;
+use tidings_api::bodies::MemberStateBody;
 
 use crate::http::problem_details::{Problem, ProblemKind};
 

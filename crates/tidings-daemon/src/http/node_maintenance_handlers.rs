@@ -9,7 +9,7 @@ use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::{Error, Node};
-use tidings_api::node_maintenance::NodeMaintenanceBody;
+use tidings_api::bodies::node_maintenance::NodeMaintenanceBody;
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::parse_query;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidings::topics::WallClock;
 use tidings::{Member, MemberState};
-use tidings_api::json_bodies::OneWayNodeBody;
+use tidings_api::bodies::OneWayNodeBody;
 use tidings_api::timestamps::{format_timestamp, unix_time_ms};
 
 use crate::http::app_state::AppState;

@@ -12,7 +12,7 @@ use schemars::generate::SchemaSettings;
 use schemars::transform::transform_subschemas;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
-use tidings_api::json_bodies::ProblemBody;
+use tidings_api::bodies::ProblemBody;
 
 use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem_details::ProblemKind;

@@ -15,7 +15,7 @@ use tidings::requests::RequestError;
 use tidings::shared::SharedError;
 use tidings::topics::PublishError;
 use tidings::{Error, WriteError};
-use tidings_api::json_bodies::ProblemBody;
+use tidings_api::bodies::ProblemBody;
 
 use crate::services::catalog::NotReadyError;
 

@@ -16,8 +16,8 @@ use serde::Deserialize;
 use tidings::diagnostics::{Trace, TraceArrival};
 use tidings::requests::{ABSENT_REVISION, Request};
 use tidings::{Key, KeyRecord, Lifetime, NodeName, Revision, Value, WriteError};
+use tidings_api::bodies::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
-use tidings_api::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 use tidings_services::spread_model::SpreadModel;
 
 use crate::http::app_state::AppState;

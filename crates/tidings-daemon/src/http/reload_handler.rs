@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use tidings_api::agent_control::ReloadBody;
+use tidings_api::bodies::agent_control::ReloadBody;
 use tidings_api::error::CliError;
 use tokio::sync::oneshot;
 

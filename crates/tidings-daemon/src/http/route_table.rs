@@ -6,22 +6,22 @@
 use std::sync::Arc;
 
 use axum::Router;
-use tidings_api::agent_control::{JoinBody, JoinRequestBody, ReloadBody, RestartBody};
-use tidings_api::cluster_views::ClusterViewsBody;
-use tidings_api::event::EventBody;
-use tidings_api::health_check::InstanceWithHealthCheck;
-use tidings_api::instance_drain::DrainResultBody;
-use tidings_api::json_bodies::{
+use tidings_api::bodies::agent_control::{JoinBody, JoinRequestBody, ReloadBody, RestartBody};
+use tidings_api::bodies::cluster_views::ClusterViewsBody;
+use tidings_api::bodies::event::EventBody;
+use tidings_api::bodies::health_check::InstanceWithHealthCheck;
+use tidings_api::bodies::instance_drain::DrainResultBody;
+use tidings_api::bodies::node_maintenance::NodeMaintenanceBody;
+use tidings_api::bodies::shared_keys::{
+    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody,
+};
+use tidings_api::bodies::timeline::{NodeChangeBody, TimelineBody};
+use tidings_api::bodies::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
+use tidings_api::bodies::write_trace::TraceBody;
+use tidings_api::bodies::{
     InstanceBody, InstanceName, KeyAssigneeBody, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
-use tidings_api::node_maintenance::NodeMaintenanceBody;
-use tidings_api::shared_keys::{
-    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody,
-};
-use tidings_api::timeline::{NodeChangeBody, TimelineBody};
-use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
-use tidings_api::write_trace::TraceBody;
 
 use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
 use crate::http::app_state::AppState;

@@ -20,9 +20,9 @@ use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
     ServiceName, ZonePreference,
 };
-use tidings_api::health_check::InstanceWithHealthCheck;
+use tidings_api::bodies::health_check::InstanceWithHealthCheck;
+use tidings_api::bodies::{InstanceBody, InstanceName};
 use tidings_api::instance_address::InstanceDefinitionError;
-use tidings_api::json_bodies::{InstanceBody, InstanceName};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::user_input::parse_tag;

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Value;
 use tidings::shared::{SharedRecord, SharedScope, SharedWrite};
-use tidings_api::shared_keys::{
+use tidings_api::bodies::shared_keys::{
     SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
 };
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings_api::timeline::TimelineBody;
+use tidings_api::bodies::timeline::TimelineBody;
 
 use crate::http::app_state::AppState;
 use crate::http::extractors::parse_query;

@@ -15,10 +15,10 @@ use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::topics::{Delivery, Subscription};
-use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_BLOCKING_WAIT};
-use tidings_api::topics::{
+use tidings_api::bodies::topics::{
     CUT_OFF_EVENT, DeliveryBody, IN_CONTACT_EVENT, PublishReceiptBody, QueryResultBody, TopicBody,
 };
+use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_BLOCKING_WAIT};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 

@@ -21,7 +21,7 @@ use std::{fmt, io};
 
 use axum::http::{HeaderValue, Uri, header};
 use rustix::io::Errno;
-use tidings_api::health_check::reword_check_message;
+use tidings_api::bodies::health_check::reword_check_message;
 use tidings_api::instance_address::{InstanceDefinitionError, parse_port};
 use tokio::time::{Instant, sleep_until};
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use tidings::services::{Health, Registration};
-use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::bodies::health_check::HealthCheckResultBody;
 use tokio::time::Instant;
 
 use crate::services::health_check::{CheckError, CheckErrorKind, truncate_to_bytes};

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tidings::diagnostics::DiskHealth;
 use tidings::services::{DrainReport, Health, Label};
 use tidings::{Error, Node};
-use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::bodies::health_check::HealthCheckResultBody;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 

@@ -11,13 +11,12 @@ use std::time::Duration;
 use tidings::services::{Instance, Label};
 use tidings::topics::Delivery;
 use tidings::{Error, MemberState, Node, Value};
-use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::bodies::health_check::HealthCheckResultBody;
 use tidings_api::text_format::redact_url_credentials;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::services::health_check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
-use crate::services::health_check::{STATE_ANSWERED, STATE_NO_CHECK};
+use crate::services::health_check::{MAX_OUTPUT_BYTES, STATE_ANSWERED, STATE_NO_CHECK, truncate_to_bytes};
 use crate::services::registry::ServiceRegistry;
 
 /// The pub/sub topic on which agents ask each other for health check results. A query holds the name of a

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidings::topics::WallClock;
-use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
+use tidings_api::bodies::timeline::{CountBucketBody, CountSeriesBody};
 use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms};
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use tidings::services::{Health, Registration};
 use tidings::topics::WallClock;
 use tidings::{Generation, Key, NodeName};
-use tidings_api::timeline::{EvidenceBody, NodeChangeBody, TimelineChangeBody};
+use tidings_api::bodies::timeline::{EvidenceBody, NodeChangeBody, TimelineChangeBody};
 use tidings_api::timestamps::{format_timestamp, parse_timestamp};
 
 /// The maximum number of changes that are stored for one node or instance.

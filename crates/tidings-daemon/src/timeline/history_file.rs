@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tidings::Node;
-use tidings_api::timeline::NodeChangeBody;
+use tidings_api::bodies::timeline::NodeChangeBody;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

@@ -2,8 +2,8 @@
 //! reported. `tidings why` shows this evidence.
 
 use tidings::{EventKind, Node, NodeName};
-use tidings_api::json_bodies::{AccuserBody, round_phi};
-use tidings_api::timeline::{CrashEvidenceBody, EvidenceBody};
+use tidings_api::bodies::timeline::{CrashEvidenceBody, EvidenceBody};
+use tidings_api::bodies::{AccuserBody, round_phi};
 use tidings_api::timestamps::saturating_millis;
 
 use crate::timeline::change_history::NodeOrInstanceState;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidings::NodeName;
-use tidings_api::timeline::{EvidenceBody, describe_unreachable_cause};
+use tidings_api::bodies::timeline::{EvidenceBody, describe_unreachable_cause};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::timeline::NodeOrInstanceState;

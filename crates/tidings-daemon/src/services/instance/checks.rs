@@ -2,7 +2,7 @@
 //! drains, doubt, host names and removal exist only once.
 
 use tidings::services::{Health, Registration};
-use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::bodies::health_check::HealthCheckResultBody;
 use tokio::time::Instant;
 
 use super::consul::ConsulChecks;

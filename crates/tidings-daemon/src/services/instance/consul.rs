@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidings::services::Registration;
 use tidings::topics::WallClock;
-use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::bodies::health_check::HealthCheckResultBody;
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timestamps::{format_timestamp, saturating_millis};
 use tidings_consul::{Check, Instance, Status};
@@ -17,8 +17,9 @@ use tokio::time::Instant;
 
 use super::effects::{Effects, Transition};
 use super::probe_runs::{ProbeRuns, is_restart_doubt};
-use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
-use super::task::{saturating_deadline, take_if_finished};
+use super::task::{
+    Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work, saturating_deadline, take_if_finished,
+};
 use crate::services::health_check::{CheckError, RECHECK_SPEEDUP, STATE_ANSWERED, STATE_NO_CHECK};
 use crate::services::restart_record::{CarriedHealth, PassingCheck};
 use output_throttle::OutputThrottle;

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use tidings::services::{Health, Registration};
-use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::bodies::health_check::HealthCheckResultBody;
 use tidings_api::timestamps::saturating_millis;
 use tokio::time::Instant;
 
 use super::effects::{Effects, Transition};
 use super::health_state::HealthState;
 use super::probe_runs::ProbeRuns;
-use super::task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work};
-use super::task::{saturating_deadline, take_if_finished};
+use super::task::{
+    Now, Probe, ProbeOutcome, Target, Task, TaskId, Timer, Work, saturating_deadline, take_if_finished,
+};
 use crate::services::health_check::{CheckError, CheckSchedule, STATE_ANSWERED};
 use crate::services::restart_record::{CarriedHealth, PassingCheck};
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};

@@ -1,7 +1,7 @@
 //! Builds the warnings about a local service instance that `tidings status` shows.
 
 use tidings::services::Health;
-use tidings_api::health_check::reword_check_message;
+use tidings_api::bodies::health_check::reword_check_message;
 use tidings_consul::{Instance, Status};
 
 use super::InstanceState;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::json_bodies::MemberStateBody;
+use crate::bodies::MemberStateBody;
 
 /// Each live node's view of the cluster (the updates it lacks and the members it considers down), as
 /// collected by one node.

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::membership::{CrashEvidence, UnreachableCause};
 
-use crate::json_bodies::AccuserBody;
+use crate::bodies::AccuserBody;
 use crate::text_format::{escape_for_terminal, format_truncated_list};
 
 /// The recent changes of nodes and service instances, with a time series of the number of writes and the

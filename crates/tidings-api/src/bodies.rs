@@ -3,6 +3,17 @@
 //! The daemon builds them from the library's types, and the command-line client parses them. Doc comments on
 //! types that derive `JsonSchema` appear in `/openapi.json`, so they are written for API users.
 
+pub mod agent_control;
+pub mod cluster_views;
+pub mod event;
+pub mod health_check;
+pub mod instance_drain;
+pub mod node_maintenance;
+pub mod shared_keys;
+pub mod timeline;
+pub mod topics;
+pub mod write_trace;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,9 +29,9 @@ use tidings::services::Instance;
 use tidings::{KeyRecord, Member, MemberState, NodeState, Value, VersionedValue};
 
 use crate::listen_address::ApiAddress;
-use crate::shared_keys::SharedStatusBody;
 use crate::text_format::{format_count, format_truncated_list};
 use crate::timestamps::{saturating_millis, timestamp_ago};
+use shared_keys::SharedStatusBody;
 
 /// A member of the cluster, as seen by this agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidings::topics::WallClock;
 use tidings::{Event, EventKind};
 
-use crate::json_bodies::ValueBody;
+use crate::bodies::ValueBody;
 use crate::timestamps::format_timestamp;
 
 /// An event in the stream: either a change, or an item of the initial snapshot. `type` determines which of
@@ -71,7 +71,7 @@ impl EventBody {
                 ..base_event("forgotten")
             },
             EventKind::Unreachable { phi, cause } => Self {
-                phi: Some(crate::json_bodies::round_phi(*phi)),
+                phi: Some(crate::bodies::round_phi(*phi)),
                 cause: Some(cause.to_string()),
                 ..base_event("unreachable")
             },

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tidings::NodeName;
 use tidings::topics::{Answer, Answers, Delivery, PublisherSummary, Topic};
 
-use crate::json_bodies::ValueBody;
+use crate::bodies::ValueBody;
 use crate::timestamps::{format_timestamp, saturating_millis};
 
 /// A topic, with the nodes that have published on it.

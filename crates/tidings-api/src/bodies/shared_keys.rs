@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use tidings::shared::{SharedError, SharedRecord, SharedStatus};
 use tidings::{NodeName, Value};
 
-use crate::json_bodies::ValueBody;
+use crate::bodies::ValueBody;
 use crate::timestamps::format_timestamp;
 
 /// The `index` of a prefix under which an agent has never seen a key. A deletion leaves a higher one, so a reader

@@ -4,6 +4,22 @@
 //! Each description says what the experiment measures, where its expected values come from, and how to
 //! interpret the results. `runner.rs` maps each experiment to the module that runs it.
 
+pub(crate) mod balancing;
+pub(crate) mod broadcast;
+pub(crate) mod detect;
+pub(crate) mod detection;
+pub(crate) mod digest;
+pub(crate) mod flow;
+pub(crate) mod heal;
+pub(crate) mod join;
+pub(crate) mod messages;
+pub(crate) mod mongering;
+pub(crate) mod rumors;
+pub(crate) mod scale;
+pub(crate) mod sick_links;
+pub(crate) mod spread;
+pub(crate) mod staleness;
+
 use std::fmt;
 use std::str::FromStr;
 

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::experiment::Experiment;
-use crate::figure::Figure;
+use crate::report::figure::Figure;
 
 /// The results of one experiment: a table of measurements, and charts.
 #[derive(Debug, Clone)]

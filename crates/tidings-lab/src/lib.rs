@@ -20,59 +20,19 @@ mod compat;
 mod experiment;
 mod findings;
 
-mod epidemic_theory;
-mod spread_at_scale;
-mod write_spread;
-
-mod rumor_model;
-mod rumor_strategies;
-
-mod broadcast_challenge;
-mod publish_workload;
-mod topic_delivery;
-
-mod flow_control;
-mod replica_staleness;
-mod scuttlebutt;
-mod write_overload;
-
-mod digest_differences;
-mod rateless_iblt;
-
-mod failure_detection;
-mod failure_detection_incidents;
-mod failure_detector_models;
-mod faulty_links;
-mod phi_accrual;
-mod swim_cluster;
-mod swim_comparison;
-mod swim_probe_model;
-
-mod join_time;
-mod partition_recovery;
-
-mod load_balancing;
-
-mod async_epidemic;
-mod sim_cluster_setup;
-mod sync_epidemic;
-
-mod rng;
+mod models;
+mod report;
 mod runner;
 mod statistics;
+mod workloads;
 
-mod figure;
-mod html_report;
-mod markdown_layout;
-mod markdown_report;
-
+pub use experiment::spread::SpreadSettings;
 pub use experiment::{Experiment, ExperimentDescription, UnknownExperimentError};
-pub use figure::{Axis, Figure, Series, SeriesStyle};
 pub use findings::{Findings, Param, Row};
-pub use html_report::render_html_report;
-pub use markdown_report::{render_markdown_page, render_page_figures};
+pub use report::figure::{Axis, Figure, Series, SeriesStyle};
+pub use report::html::render_html_report;
+pub use report::markdown::{render_markdown_page, render_page_figures};
 pub use runner::{Lab, Progress};
-pub use write_spread::SpreadSettings;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -7,14 +7,12 @@ use std::num::NonZero;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::experiment::Experiment;
-use crate::findings::Findings;
-use crate::rng::LabRng;
-use crate::{
-    broadcast_challenge, digest_differences, failure_detection, failure_detector_models, faulty_links,
-    flow_control, join_time, load_balancing, partition_recovery, replica_staleness, rumor_model,
-    rumor_strategies, spread_at_scale, topic_delivery, write_spread,
+use crate::experiment::{
+    Experiment, balancing, broadcast, detect, detection, digest, flow, heal, join, messages, mongering,
+    rumors, scale, sick_links, spread, staleness,
 };
+use crate::findings::Findings;
+use crate::models::rng::LabRng;
 
 /// The settings for running experiments. Call [`Lab::run`] to run one.
 #[derive(Clone, Copy)]
@@ -62,28 +60,28 @@ impl Lab<'_> {
     #[must_use]
     pub fn run(&self, experiment: Experiment) -> Findings {
         match experiment {
-            Experiment::Spread => self.run_spread(&write_spread::SpreadSettings::default()),
-            Experiment::Scale => spread_at_scale::run(self),
-            Experiment::Rumors => rumor_model::run(self),
-            Experiment::Mongering => rumor_strategies::run(self),
-            Experiment::Messages => topic_delivery::run(self),
-            Experiment::Broadcast => broadcast_challenge::run(self),
-            Experiment::Staleness => replica_staleness::run(self),
-            Experiment::Flow => flow_control::run(self),
-            Experiment::Digest => digest_differences::run(self),
-            Experiment::Detect => failure_detector_models::run(self),
-            Experiment::Detection => failure_detection::run(self),
-            Experiment::Heal => partition_recovery::run(self),
-            Experiment::SickLinks => faulty_links::run(self),
-            Experiment::Join => join_time::run(self),
-            Experiment::Balancing => load_balancing::run(self),
+            Experiment::Spread => self.run_spread(&spread::SpreadSettings::default()),
+            Experiment::Scale => scale::run(self),
+            Experiment::Rumors => rumors::run(self),
+            Experiment::Mongering => mongering::run(self),
+            Experiment::Messages => messages::run(self),
+            Experiment::Broadcast => broadcast::run(self),
+            Experiment::Staleness => staleness::run(self),
+            Experiment::Flow => flow::run(self),
+            Experiment::Digest => digest::run(self),
+            Experiment::Detect => detect::run(self),
+            Experiment::Detection => detection::run(self),
+            Experiment::Heal => heal::run(self),
+            Experiment::SickLinks => sick_links::run(self),
+            Experiment::Join => join::run(self),
+            Experiment::Balancing => balancing::run(self),
         }
     }
 
     /// Runs [`Experiment::Spread`] with custom settings.
     #[must_use]
-    pub fn run_spread(&self, settings: &write_spread::SpreadSettings) -> Findings {
-        write_spread::run(self, settings)
+    pub fn run_spread(&self, settings: &spread::SpreadSettings) -> Findings {
+        spread::run(self, settings)
     }
 
     /// Calls `run_once` repeatedly, and returns the results in run order. The number of runs is [`Lab::runs`]

@@ -56,7 +56,7 @@ test("a ring stays closed beside a node that had the write, until that node rest
 });
 
 test("failures are worded as on the command line", () => {
-  const source = readFileSync(new URL("../../../../tidings-api/src/health_check.rs", import.meta.url), "utf8");
+  const source = readFileSync(new URL("../../../../tidings-api/src/bodies/health_check.rs", import.meta.url), "utf8");
   const pairs = [...source.split("#[cfg(test)]")[0].matchAll(/^ {4}\("(.*)", "(.*)"\),$/gm)].map((match) => match.slice(1));
   assert.deepEqual(CHECK_MESSAGE_REWRITES, pairs);
   const [instance] = buildKnowledge({ a: "live" }, { services: ["web a"] }).services;

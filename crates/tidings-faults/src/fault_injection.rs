@@ -1,33 +1,32 @@
 //! Injects the planned faults into the test cluster, and records in the run's history when each fault is
 //! active.
 
-use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::Path;
-use std::{slice, thread};
+use std::{fs, slice, thread};
 
 use anyhow::Result;
 use fastrand::Rng;
 use rustix::process::Signal;
 
-use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::ballast::{
+use crate::clients::agent_api::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::clients::ballast::{
     BURST_MESSAGE_BYTES, BURST_MESSAGE_COUNT, FILLER_KEY_COUNT, FILLER_VALUE_BYTES, incompressible_text,
 };
-use crate::child_processes::{AgentProcess, data_dir};
+use crate::clients::workload::send_until_acknowledged;
+use crate::clients::{service_polling, service_registration};
+use crate::cluster::child_processes::{AgentProcess, data_dir};
+use crate::cluster::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
+use crate::cluster::service_layout::Service;
+use crate::cluster::stalls::Stalls;
 use crate::fault_plan::{Fault, PlannedFault};
-use crate::network_namespaces::{Machine, with_packets_dropped, with_tcp_rejected};
-use crate::run_history::ClusterCondition::{
+use crate::results::run_history::ClusterCondition::{
     Ballast, BallastWrite, CutOff, Degraded, IncomingBlocked, Isolated, LossPercent, LostRegistrations,
     MessageBurst, OutgoingBlocked, PacketLoss, Paused, Replaced, ReportedLoss, SlowLink, SlowPath, Throttled,
 };
-use crate::run_history::{HOSTS, Node};
-use crate::service_layout::Service;
-use crate::stalls::Stalls;
+use crate::results::run_history::{HOSTS, Node};
 use crate::test_run::{TestRun, sleep_secs};
-use crate::workload::send_until_acknowledged;
-use crate::{service_polling, service_registration};
 
 mod service_faults;
 

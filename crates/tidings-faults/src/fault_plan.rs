@@ -9,9 +9,9 @@ use std::fmt;
 
 use fastrand::Rng;
 
-use crate::run_history::{HOSTS, Node};
-use crate::service_layout::{Instance, Service};
-use crate::time_set::ElapsedSecs;
+use crate::cluster::service_layout::{Instance, Service};
+use crate::results::run_history::{HOSTS, Node};
+use crate::results::time_set::ElapsedSecs;
 use combinations::Combination;
 
 mod combinations;

@@ -11,10 +11,10 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use crate::finding_class::FindingClass;
-use crate::run_history::ClusterCondition::Stall;
-use crate::run_history::{History, LookupInterface, Node};
-use crate::time_set::{ElapsedSecs, Span};
+use crate::results::finding_class::FindingClass;
+use crate::results::run_history::ClusterCondition::Stall;
+use crate::results::run_history::{History, LookupInterface, Node};
+use crate::results::time_set::{ElapsedSecs, Span};
 use bounds::{REPAIR_SECS, SETTLING_SECS};
 use cluster_model::ClusterModel;
 use findings::{Explanation, FindingTracker, Question};

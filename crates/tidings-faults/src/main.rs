@@ -20,42 +20,21 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
 use crate::fault_plan::FaultPlan;
-use crate::finding_class::{FindingClass, describe_outcome};
 use crate::guarantee_checker::{CheckResults, check_history};
-use crate::report::TestRunReport;
-use crate::run_history::History;
+use crate::results::finding_class::{FindingClass, describe_outcome};
+use crate::results::report::TestRunReport;
+use crate::results::run_history::History;
 use crate::test_run::TestRun;
 use crate::trials::{detection, measurement, restarts, storm, transfers};
 
-mod agent;
-mod agent_client;
-mod ballast;
-mod batch;
-mod child_processes;
-mod event_mirror;
+mod clients;
+mod cluster;
 mod fault_injection;
 mod fault_plan;
-mod finding_class;
 mod guarantee_checker;
-mod history_file;
-mod isolation;
-mod late_shares;
-mod name_resolver;
-mod network_namespaces;
-mod poll_pace;
-mod report;
-mod run_history;
-mod service_definitions;
-mod service_layout;
-mod service_lookup;
-mod service_polling;
-mod service_registration;
-mod shared_ledger;
-mod stalls;
+mod results;
 mod test_run;
-mod time_set;
 mod trials;
-mod workload;
 
 /// The exit code of a run that could neither confirm nor refute the guarantees. A run with a wrong or stuck
 /// result exits with 1.
@@ -113,7 +92,7 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Compare finished runs with the recorded shares of late results, and exit with 1 if one has risen significantly
-    Batch(batch::BatchArgs),
+    Batch(results::batch::BatchArgs),
     /// Time fixed situations with bad links, and exit with 1 if one misses its goal
     Measure(measurement::MeasureArgs),
     /// Restart agents while clients keep reading, and exit with 1 if a client notices
@@ -129,7 +108,7 @@ enum Command {
 fn main() -> ExitCode {
     let args = Args::parse();
     let result = if let Some(Command::Batch(args)) = &args.command {
-        batch::run(args)
+        results::batch::run(args)
     } else if let Some(Command::Measure(args)) = &args.command {
         measurement::run(args)
     } else if let Some(Command::Restarts(args)) = &args.command {
@@ -141,9 +120,9 @@ fn main() -> ExitCode {
     } else if let Some(Command::Transfers(args)) = &args.command {
         transfers::run(args)
     } else if let Some(port) = args.serve {
-        child_processes::run_service(port, args.slow).map(|()| ExitCode::SUCCESS)
+        cluster::child_processes::run_service(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {
-        history_file::load(path)
+        results::history_file::load(path)
             .map(|history| judge_history(&history, &check_history(&history), &path.display().to_string()))
     } else if args.isolated {
         run_test(&args)
@@ -157,9 +136,9 @@ fn main() -> ExitCode {
 }
 
 fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
-    isolation::check_prerequisites(args.binary.iter().chain(&args.previous))?;
+    cluster::isolation::check_prerequisites(args.binary.iter().chain(&args.previous))?;
     let run_part = |flags: &[&str]| {
-        let status = isolation::reexec(flags, Stdio::inherit())?.status;
+        let status = cluster::isolation::reexec(flags, Stdio::inherit())?.status;
         anyhow::Ok(
             status.code().and_then(|exit_code| u8::try_from(exit_code).ok()).unwrap_or(EXIT_INCONCLUSIVE),
         )
@@ -175,7 +154,7 @@ fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
 }
 
 fn run_test(args: &Args) -> Result<ExitCode> {
-    isolation::init_child()?;
+    cluster::isolation::init_child()?;
     let seed = args.seed;
     let mut output_dir = args.out.join(format!("seed-{seed}"));
     output_dir.extend(args.only_changes.then_some("changes").or(args.only_shared.then_some("shared")));
@@ -206,9 +185,9 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
     let (history, results) = run.execute(seed, args.previous.as_deref())?;
 
-    fs::write(output_dir.join("timeline.txt"), report::format_timeline(&history))?;
+    fs::write(output_dir.join("timeline.txt"), results::report::format_timeline(&history))?;
     let exit_code = judge_history(&history, &results, &format!("seed {seed}"));
-    history_file::save(history, &output_dir.join("history.jsonl"))?;
+    results::history_file::save(history, &output_dir.join("history.jsonl"))?;
     println!("The logs are in {}", output_dir.display());
     let are_shared_keys_clean =
         run.shared_ledger.report(&format!("seed {seed}, shared keys under these faults"));

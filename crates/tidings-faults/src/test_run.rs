@@ -14,21 +14,22 @@ use anyhow::Result;
 use fastrand::Rng;
 use rustix::process::Signal;
 
-use crate::agent_client::HTTP_ADDRESS;
-use crate::child_processes::{AgentProcess, ServiceProcess, generate_key_file};
+use crate::clients::agent_api::HTTP_ADDRESS;
+use crate::clients::poll_pace::PollPace;
+use crate::clients::shared_ledger::{SharedLedger, has_shared_keys};
+use crate::clients::workload::{self, send_until_acknowledged};
+use crate::clients::{event_mirror, service_polling, service_registration};
+use crate::cluster::child_processes::{AgentProcess, ServiceProcess, generate_key_file};
+use crate::cluster::network_namespaces::{self, Machine};
+use crate::cluster::service_layout::{CheckKind, Instance, Service};
+use crate::cluster::{name_resolver, service_definitions};
 use crate::fault_injection::inject_fault;
 use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault};
 use crate::guarantee_checker::bounds::{SCHEDULING_SECS, SETTLING_SECS, WATCH_SETUP_SECS};
 use crate::guarantee_checker::{CheckResults, check_history};
-use crate::network_namespaces::{self, Machine};
-use crate::poll_pace::PollPace;
-use crate::run_history::ClusterCondition::{Overtime, Registered, ShortRetention, Stall};
-use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port};
-use crate::service_layout::{CheckKind, Instance, Service};
-use crate::shared_ledger::{SharedLedger, has_shared_keys};
-use crate::time_set::Span;
-use crate::workload::{self, send_until_acknowledged};
-use crate::{event_mirror, name_resolver, service_definitions, service_polling, service_registration};
+use crate::results::run_history::ClusterCondition::{Overtime, Registered, ShortRetention, Stall};
+use crate::results::run_history::{HOSTS, History, HistoryRecorder, Node, Port};
+use crate::results::time_set::Span;
 
 /// The CPU pressure (the percentage of time in which tasks wait for a processor) above which the test machine
 /// counts as stalled. Overloaded agents deliberately send fewer failure detector probes, so they cannot be

@@ -6,8 +6,8 @@ use std::process::{ExitCode, Stdio};
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::finding_class::FindingClass;
-use crate::isolation;
+use crate::cluster::isolation;
+use crate::results::finding_class::FindingClass;
 
 mod agent;
 pub(crate) mod changes;

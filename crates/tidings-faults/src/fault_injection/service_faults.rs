@@ -5,14 +5,17 @@ use std::sync::atomic::Ordering;
 use anyhow::Result;
 use fastrand::Rng;
 
-use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::network_namespaces::Machine;
-use crate::run_history::ClusterCondition::{self, Editing, MaybeOut, NamesBroken, Out, PreviousRelease};
-use crate::run_history::{Node, Outage, Port, RequestOutcome};
-use crate::service_layout::{HostNames, Service};
+use crate::clients::agent_api::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::clients::service_registration;
+use crate::clients::workload::send_until_acknowledged;
+use crate::cluster::network_namespaces::Machine;
+use crate::cluster::service_definitions;
+use crate::cluster::service_layout::{HostNames, Service};
+use crate::results::run_history::ClusterCondition::{
+    self, Editing, MaybeOut, NamesBroken, Out, PreviousRelease,
+};
+use crate::results::run_history::{Node, Outage, Port, RequestOutcome};
 use crate::test_run::{HostedService, TestRun, sleep_secs};
-use crate::workload::send_until_acknowledged;
-use crate::{service_definitions, service_registration};
 
 const EDITS_PER_FAULT: u32 = 3;
 /// The longest time for which a service stays stopped after its maintenance, in seconds. This is well below

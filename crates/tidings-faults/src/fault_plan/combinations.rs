@@ -4,9 +4,9 @@
 use fastrand::Rng;
 
 use super::{Fault, LOW_SIZE_LIMIT_HOST, PlannedFault};
-use crate::run_history::{HOSTS, Node};
-use crate::service_layout::Service;
-use crate::time_set::ElapsedSecs;
+use crate::cluster::service_layout::Service;
+use crate::results::run_history::{HOSTS, Node};
+use crate::results::time_set::ElapsedSecs;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Combination {

@@ -2,8 +2,8 @@
 //!
 //! The figures come from `docs/guarantees.md` and the pages that it links to, never from the agent's code.
 
-use crate::run_history::Outage;
-use crate::service_layout::{CHECK_INTERVAL_SECS, CHECK_TIMEOUT_SECS, Instance, SLOW_RESPONSE_SECS};
+use crate::cluster::service_layout::{CHECK_INTERVAL_SECS, CHECK_TIMEOUT_SECS, Instance, SLOW_RESPONSE_SECS};
+use crate::results::run_history::Outage;
 
 /// The agents run with the default gossip interval.
 const GOSSIP_INTERVAL_SECS: f64 = 1.0;

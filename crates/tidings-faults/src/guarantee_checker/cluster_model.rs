@@ -15,12 +15,12 @@ use super::gossip_path::GossipPath;
 use super::instance_truth::InstanceTruth;
 use super::link_capacity::LinkCapacity;
 use super::observer_knowledge::{InheritedKnowledge, Store};
-use crate::run_history::ClusterCondition::{
+use crate::results::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
     PlannedRestart, PreviousRelease, Process, Running, Seedless, Stall, Throttled,
 };
-use crate::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
-use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
+use crate::results::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
+use crate::results::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
 
 /// One process of an agent.
 #[derive(Debug, Clone, Copy)]

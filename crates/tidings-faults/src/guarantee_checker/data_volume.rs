@@ -1,10 +1,12 @@
 //! How many bytes a host wrote, and how large its state was, at each time of a run.
 
-use crate::ballast::{BURST_MESSAGE_BYTES, BURST_MESSAGE_COUNT, FILLER_KEY_COUNT, FILLER_VALUE_BYTES};
+use crate::clients::ballast::{
+    BURST_MESSAGE_BYTES, BURST_MESSAGE_COUNT, FILLER_KEY_COUNT, FILLER_VALUE_BYTES,
+};
 use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_RETENTION_SECS};
-use crate::run_history::ClusterCondition::{Ballast, BallastWrite, MessageBurst, ShortRetention};
-use crate::run_history::{History, Node, RequestOutcome};
-use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span};
+use crate::results::run_history::ClusterCondition::{Ballast, BallastWrite, MessageBurst, ShortRetention};
+use crate::results::run_history::{History, Node, RequestOutcome};
+use crate::results::time_set::{DISTANT_FUTURE, ElapsedSecs, Span};
 
 /// The size of a host's registrations, small values and small messages.
 const BASE_STATE_BYTES: f64 = 20_000.0;

@@ -1,7 +1,7 @@
 //! When news must have arrived, and when news that is still missing counts as stuck.
 
-use crate::finding_class::stuck_after_secs;
-use crate::time_set::{DISTANT_FUTURE, DISTANT_PAST, ElapsedSecs, TimeSet};
+use crate::results::finding_class::stuck_after_secs;
+use crate::results::time_set::{DISTANT_FUTURE, DISTANT_PAST, ElapsedSecs, TimeSet};
 
 /// The times from which one missing result is late, and stuck.
 #[derive(Debug, Clone, Copy)]

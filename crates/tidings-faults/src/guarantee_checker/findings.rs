@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::bounds::SETTLING_SECS;
 use super::deadlines::DueTimes;
 use super::{AnswerSource, Rule, Violation};
-use crate::finding_class::FindingClass;
-use crate::run_history::ClusterCondition::Overtime;
-use crate::run_history::{History, Key, Node, Port};
-use crate::service_layout::Service;
-use crate::time_set::ElapsedSecs;
+use crate::cluster::service_layout::Service;
+use crate::results::finding_class::FindingClass;
+use crate::results::run_history::ClusterCondition::Overtime;
+use crate::results::run_history::{History, Key, Node, Port};
+use crate::results::time_set::ElapsedSecs;
 
 /// Something that clients ask one process repeatedly, through one interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,13 +8,13 @@ use super::bounds::{
 use super::cluster_model::ClusterModel;
 use super::deadlines::Deadlines;
 use super::link_capacity::Bottleneck;
+use crate::clients::workload::STATUS_POLL_SECS;
 use crate::fault_plan::SHORT_FORGET_AFTER_SECS;
-use crate::run_history::ClusterCondition::{
+use crate::results::run_history::ClusterCondition::{
     Ballast, CutOff, IncomingBlocked, LowLimits, OutgoingBlocked, Rejecting, ShortRetention, Throttled,
 };
-use crate::run_history::Node;
-use crate::time_set::{Span, TimeSet};
-use crate::workload::STATUS_POLL_SECS;
+use crate::results::run_history::Node;
+use crate::results::time_set::{Span, TimeSet};
 
 /// The timelines of one observer's relation to one owner.
 #[derive(Default)]

@@ -6,14 +6,14 @@ use super::bounds::{
     recovery_secs,
 };
 use super::cluster_model::{ClusterModel, NodeTimeline};
-use crate::run_history::ClusterCondition::{
+use crate::clients::service_registration::RESTORE_INTERVAL_SECS;
+use crate::cluster::service_definitions::TTL_EDIT_SECS;
+use crate::cluster::service_layout::{CHECK_INTERVAL_SECS, CheckKind, HostNames, Instance};
+use crate::results::run_history::ClusterCondition::{
     Editing, LostRegistrations, MaybeOut, MaybeRenewed, NamesBroken, Out, Registered, Renewed,
 };
-use crate::run_history::{Outage, Port};
-use crate::service_definitions::TTL_EDIT_SECS;
-use crate::service_layout::{CHECK_INTERVAL_SECS, CheckKind, HostNames, Instance};
-use crate::service_registration::RESTORE_INTERVAL_SECS;
-use crate::time_set::{Span, TimeSet};
+use crate::results::run_history::{Outage, Port};
+use crate::results::time_set::{Span, TimeSet};
 
 /// The times at which one rule forbids an instance to be passing.
 pub(super) struct KnownOutage {

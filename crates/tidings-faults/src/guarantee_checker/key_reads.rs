@@ -6,9 +6,9 @@ use super::findings::{Explanation, QuestionSubject};
 use super::observer_knowledge::Knowledge;
 use super::staleness::{LatestAnswers, RecentAnswers};
 use super::{AnswerSource, CheckResults, Rule, Violation};
-use crate::run_history::ClusterCondition::ReportedLoss;
-use crate::run_history::{HOSTS, Key, Node, Read, RequestOutcome, Value, Write};
-use crate::time_set::{DISTANT_PAST, ElapsedSecs};
+use crate::results::run_history::ClusterCondition::ReportedLoss;
+use crate::results::run_history::{HOSTS, Key, Node, Read, RequestOutcome, Value, Write};
+use crate::results::time_set::{DISTANT_PAST, ElapsedSecs};
 
 pub(super) fn check_key_reads(model: &ClusterModel<'_>, results: &mut CheckResults) {
     let mut latest = LatestAnswers::default();

@@ -1,9 +1,9 @@
 //! The bytes per second that a transfer can count on. A link without a fault counts as infinitely fast.
 
 use super::bounds::{DEGRADED_BYTES_PER_SEC, USABLE_BANDWIDTH_SHARE, lossy_bytes_per_sec};
-use crate::run_history::ClusterCondition::{Degraded, LossPercent, SlowLink, SlowPath};
-use crate::run_history::{History, Node};
-use crate::time_set::{ElapsedSecs, TimeSet};
+use crate::results::run_history::ClusterCondition::{Degraded, LossPercent, SlowLink, SlowPath};
+use crate::results::run_history::{History, Node};
+use crate::results::time_set::{ElapsedSecs, TimeSet};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Bottleneck {

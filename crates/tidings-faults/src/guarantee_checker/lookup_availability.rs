@@ -11,9 +11,9 @@ use super::deadlines::{Deadlines, DueTimes};
 use super::findings::{Explanation, QuestionSubject};
 use super::link_capacity::Bottleneck;
 use super::{AnswerSource, CheckResults, Rule, Violation};
-use crate::run_history::ClusterCondition::IncomingBlocked;
-use crate::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
-use crate::time_set::{ElapsedSecs, Span, TimeSet};
+use crate::results::run_history::ClusterCondition::IncomingBlocked;
+use crate::results::run_history::{HOSTS, ListedHealth, Lookup, LookupInterface, Node, Port, Route};
+use crate::results::time_set::{ElapsedSecs, Span, TimeSet};
 
 /// Checks one lookup. `expected` has the registered instances that match it.
 pub(super) fn check_lookup(

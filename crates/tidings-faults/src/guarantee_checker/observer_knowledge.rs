@@ -11,8 +11,8 @@ use super::cluster_model::{ClusterModel, Incarnation};
 use super::deadlines::Deadlines;
 use super::gossip_path::GossipPath;
 use super::staleness::MissedChange;
-use crate::run_history::Node;
-use crate::time_set::{DISTANT_PAST, ElapsedSecs, Span};
+use crate::results::run_history::Node;
+use crate::results::time_set::{DISTANT_PAST, ElapsedSecs, Span};
 
 /// The time after which starting agents that reach only each other may form a cluster of their own.
 const MIN_COLD_START_SECS: f64 = 5.0;

@@ -6,8 +6,8 @@
 use super::Rule::{AgentKeepsRunning, BoundedResources};
 use super::findings::Explanation;
 use super::{CheckResults, Violation};
-use crate::run_history::ClusterCondition::PreviousRelease;
-use crate::run_history::{History, Node, ResourceSample, UNEXPECTED_EXIT};
+use crate::results::run_history::ClusterCondition::PreviousRelease;
+use crate::results::run_history::{History, Node, ResourceSample, UNEXPECTED_EXIT};
 
 /// The limit on an agent's private memory, in KiB. The manual allows 32 MiB for responses and 16 MiB for
 /// recent changes. The rest is for the cluster state and allocator overhead.

@@ -11,10 +11,10 @@ use super::observer_knowledge::Knowledge;
 use super::sleep::Sleep;
 use super::staleness::{LatestAnswers, MissedChange, RecentAnswers};
 use super::{AnswerSource, CheckResults, Rule, Violation, lookup_availability};
-use crate::run_history::ClusterCondition::{MaybeRenewed, Registered, Replaced};
-use crate::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
-use crate::service_layout::CheckKind;
-use crate::time_set::{ElapsedSecs, Span, TimeSet};
+use crate::cluster::service_layout::CheckKind;
+use crate::results::run_history::ClusterCondition::{MaybeRenewed, Registered, Replaced};
+use crate::results::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
+use crate::results::time_set::{ElapsedSecs, Span, TimeSet};
 
 pub(super) fn check_lookups(model: &ClusterModel<'_>, results: &mut CheckResults) {
     let was_registered = |port: &Port| !model.history.spans_for(Registered(*port)).is_empty();

@@ -3,8 +3,8 @@
 
 use super::bounds::{SCHEDULING_SECS, SILENCE_SECS};
 use super::cluster_model::ClusterModel;
-use crate::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
-use crate::time_set::Span;
+use crate::results::run_history::{ListedHealth, Lookup, LookupInterface, Node, Port};
+use crate::results::time_set::Span;
 
 /// The last sleep of an agent before it computed an answer about another node's instance.
 pub(super) struct Sleep<'a> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::deadlines::Deadlines;
 use super::findings::{Explanation, Question};
-use crate::time_set::{ElapsedSecs, Span};
+use crate::results::time_set::{ElapsedSecs, Span};
 
 /// An answer, with the span from the first to the last time in a row that it was given.
 #[derive(Clone, Copy)]

@@ -2,17 +2,17 @@
 
 use super::Rule::*;
 use super::*;
-use crate::run_history::ClusterCondition::{self, *};
-use crate::run_history::{HOSTS, ListedHealth, Lookup, Outage, Port};
-use crate::service_layout::{CheckKind, Instance, Service};
-use crate::time_set::{DISTANT_FUTURE, TimeSet};
+use crate::cluster::service_layout::{CheckKind, Instance, Service};
+use crate::results::run_history::ClusterCondition::{self, *};
+use crate::results::run_history::{HOSTS, ListedHealth, Lookup, Outage, Port};
+use crate::results::time_set::{DISTANT_FUTURE, TimeSet};
 
 mod availability;
 mod bad_links;
 mod classes;
+mod delivery;
 mod failed_instances;
 mod healthy_instances;
-mod keys_and_messages;
 mod sleep;
 mod whole_runs;
 

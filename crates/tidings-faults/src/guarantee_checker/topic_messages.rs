@@ -7,9 +7,9 @@ use super::cluster_model::ClusterModel;
 use super::findings::Explanation;
 use super::{CheckResults, Violation};
 use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_RETENTION_SECS};
-use crate::run_history::ClusterCondition::{PreviousRelease, ShortRetention};
-use crate::run_history::{Delivery, HOSTS, Node, Publication, RequestOutcome};
-use crate::time_set::{ElapsedSecs, Span};
+use crate::results::run_history::ClusterCondition::{PreviousRelease, ShortRetention};
+use crate::results::run_history::{Delivery, HOSTS, Node, Publication, RequestOutcome};
+use crate::results::time_set::{ElapsedSecs, Span};
 
 pub(super) fn check_subscriptions(model: &ClusterModel<'_>, results: &mut CheckResults) {
     let history = model.history;

@@ -9,9 +9,9 @@ use super::cluster_model::ClusterModel;
 use super::data_volume::Transfer;
 use super::link_capacity::Bottleneck;
 use crate::fault_plan::SHORT_GRACE_SECS;
-use crate::run_history::ClusterCondition::{MessageBurst, ShortRetention};
-use crate::run_history::{HOSTS, Node};
-use crate::time_set::{ElapsedSecs, Span, TimeSet};
+use crate::results::run_history::ClusterCondition::{MessageBurst, ShortRetention};
+use crate::results::run_history::{HOSTS, Node};
+use crate::results::time_set::{ElapsedSecs, Span, TimeSet};
 
 /// The resolution with which a queue is simulated, in seconds.
 const STEP_SECS: f64 = 0.1;

@@ -7,11 +7,11 @@ use anyhow::{Result, ensure};
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::agent::Agent;
-use crate::agent_client::HTTP_ADDRESS;
-use crate::ballast::incompressible_text;
-use crate::network_namespaces::{Machine, with_packets_dropped};
-use crate::run_history::RequestOutcome;
+use crate::clients::agent_api::HTTP_ADDRESS;
+use crate::clients::ballast::incompressible_text;
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::{Machine, with_packets_dropped};
+use crate::results::run_history::RequestOutcome;
 use crate::test_run::sleep_secs;
 
 /// How long a trial waits for the event that it times, in seconds. This is enough for the largest state to

@@ -17,12 +17,12 @@ use serde_json::Value;
 
 use self::restart::{Restart, Subject};
 use super::agent::{secs_until, wait_for, while_cut_off};
-use crate::agent::Agent;
-use crate::finding_class::{FindingClass, describe_outcome};
-use crate::late_shares::LateShares;
-use crate::name_resolver::{host_name, replace_system_resolver};
-use crate::network_namespaces::{Machine, create_namespaces};
-use crate::run_history::HOSTS;
+use crate::cluster::agent::Agent;
+use crate::cluster::name_resolver::{host_name, replace_system_resolver};
+use crate::cluster::network_namespaces::{Machine, create_namespaces};
+use crate::results::finding_class::{FindingClass, describe_outcome};
+use crate::results::late_shares::LateShares;
+use crate::results::run_history::HOSTS;
 
 /// The file in this part's output directory that says which of its rules had late results.
 pub(crate) const LATE_SHARES_FILE: &str = "late-shares.json";

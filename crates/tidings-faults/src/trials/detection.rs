@@ -10,8 +10,8 @@ use clap::ValueEnum;
 use rustix::process::Signal;
 
 use super::{name_of, run_each};
-use crate::network_namespaces::run_shell;
-use crate::stalls::Stalls;
+use crate::cluster::network_namespaces::run_shell;
+use crate::cluster::stalls::Stalls;
 use cluster::Cluster;
 
 mod cluster;

@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::ValueEnum as _;
 
 use super::parallel;
-use crate::isolation;
+use crate::cluster::isolation;
 use cluster::Cluster;
 use situation::Situation;
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exit_code;
 use super::summary::{Sample, Summary};
-use crate::isolation;
+use crate::cluster::isolation;
 use crate::test_run::sleep_secs;
 
 /// The least time between the starts of two trials, in seconds. Setting up a cluster is what needs the CPU.

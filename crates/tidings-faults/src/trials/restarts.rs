@@ -13,9 +13,9 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use super::{name_of, run_each};
-use crate::agent::Agent;
-use crate::agent_client::{CONSUL_ADDRESS, DNS_ADDRESS};
-use crate::network_namespaces::{self, Machine};
+use crate::clients::agent_api::{CONSUL_ADDRESS, DNS_ADDRESS};
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::{self, Machine};
 
 mod delay_proxy;
 mod large_owner;

@@ -12,10 +12,10 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::agent::wait_for;
-use crate::agent::{Agent, signal_all};
-use crate::finding_class::FindingClass;
-use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
-use crate::shared_ledger::{SharedLedger, has_shared_keys};
+use crate::clients::shared_ledger::{SharedLedger, has_shared_keys};
+use crate::cluster::agent::{Agent, signal_all};
+use crate::cluster::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
+use crate::results::finding_class::FindingClass;
 use crate::test_run::sleep_secs;
 
 const AGENT_COUNT: u8 = 5;

@@ -13,11 +13,11 @@ use fastrand::Rng;
 use serde_json::Value;
 
 use super::run_each;
-use crate::agent::Agent;
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::ballast::incompressible_text;
-use crate::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
-use crate::run_history::RequestOutcome;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::ballast::incompressible_text;
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::{Machine, create_namespaces, with_packets_dropped};
+use crate::results::run_history::RequestOutcome;
 use crate::test_run::run_in_parallel;
 
 const WRITER: Machine = Machine(0);

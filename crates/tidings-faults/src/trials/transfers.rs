@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::summary::Sample;
 use super::{name_of, parallel};
-use crate::isolation;
+use crate::cluster::isolation;
 use cluster::Cluster;
 use slow_owners::Trigger;
 

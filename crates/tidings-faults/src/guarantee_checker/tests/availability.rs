@@ -1,8 +1,8 @@
 //! When an agent must answer, and what it must answer while it is cut off.
 
 use super::*;
-use crate::run_history::LookupInterface::{ConsulHealth, ConsulPassing, Dns, HttpLive};
-use crate::run_history::Route;
+use crate::results::run_history::LookupInterface::{ConsulHealth, ConsulPassing, Dns, HttpLive};
+use crate::results::run_history::Route;
 
 #[test]
 fn a_starting_agent_becomes_ready_in_time() {

@@ -1,10 +1,10 @@
 //! What a bad link excuses: the time that bulk data needs on the best available link, and nothing else.
 
-use super::keys_and_messages::{accepts_deliveries, judge_read};
+use super::delivery::{accepts_deliveries, judge_read};
 use super::*;
-use crate::run_history::Delivery::{Gap, Message};
-use crate::run_history::LookupInterface::{Events, HttpLive};
-use crate::run_history::RequestOutcome::Acknowledged;
+use crate::results::run_history::Delivery::{Gap, Message};
+use crate::results::run_history::LookupInterface::{Events, HttpLive};
+use crate::results::run_history::RequestOutcome::Acknowledged;
 
 /// The rate at which the checker allows 20 s for one host's filler keys.
 const KBIT_PER_SEC: u32 = 1_920;

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use super::*;
-use crate::finding_class::FindingClass::{Late, Stuck, Wrong};
-use crate::late_shares::LateShares;
-use crate::report::TestRunReport;
-use crate::run_history::Delivery::{Gap, Message};
-use crate::run_history::LookupInterface::{ConsulPassing, HttpCatalog, HttpLive};
-use crate::run_history::RequestOutcome::Acknowledged;
-use crate::run_history::{Key, Publication, Read, Route, Value, Write};
+use crate::results::finding_class::FindingClass::{Late, Stuck, Wrong};
+use crate::results::late_shares::LateShares;
+use crate::results::report::TestRunReport;
+use crate::results::run_history::Delivery::{Gap, Message};
+use crate::results::run_history::LookupInterface::{ConsulPassing, HttpCatalog, HttpLive};
+use crate::results::run_history::RequestOutcome::Acknowledged;
+use crate::results::run_history::{Key, Publication, Read, Route, Value, Write};
 
 /// The time at which the change under test happens. The answers' times are relative to it.
 const CHANGE_AT: ElapsedSecs = 50.0;

@@ -1,8 +1,8 @@
 //! Guarantee 1: the deadline for each kind of failure.
 
 use super::*;
-use crate::run_history::LookupInterface::{Events, HttpLive};
-use crate::service_layout::{DefinitionSource, HostNames};
+use crate::cluster::service_layout::{DefinitionSource, HostNames};
+use crate::results::run_history::LookupInterface::{Events, HttpLive};
 
 #[test]
 fn the_crash_watch_has_one_second_where_it_applies() {

@@ -1,8 +1,8 @@
 //! Guarantees 2 to 5: a healthy instance stays listed and live, also while something changes.
 
 use super::*;
-use crate::run_history::LookupInterface::{ConsulAgent, ConsulHealth, Events};
-use crate::service_layout::{DefinitionSource, HostNames};
+use crate::cluster::service_layout::{DefinitionSource, HostNames};
+use crate::results::run_history::LookupInterface::{ConsulAgent, ConsulHealth, Events};
 
 #[test]
 fn harmless_changes_never_take_an_instance_out() {

@@ -1,7 +1,7 @@
 //! Guarantee 1: what an agent may answer after it has slept.
 
 use super::*;
-use crate::run_history::LookupInterface::{Events, HttpCatalog};
+use crate::results::run_history::LookupInterface::{Events, HttpCatalog};
 
 const BROKEN: Verdict = Breaks(FailureDuringSleepNotLive);
 

@@ -1,7 +1,7 @@
 //! Resource use, exits, and the conditions for calling a run clean.
 
 use super::*;
-use crate::run_history::{ResourceSample, TimelineEvent};
+use crate::results::run_history::{ResourceSample, TimelineEvent};
 
 #[test]
 fn memory_must_stay_bounded_and_level_off() {

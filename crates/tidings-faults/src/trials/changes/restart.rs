@@ -12,11 +12,11 @@ use fastrand::Rng;
 use rustix::process::Signal;
 
 use super::{Cluster, SLOW_KBIT_PER_SEC, instance, is_live};
-use crate::agent::Agent;
-use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::finding_class::stuck_after_secs;
-use crate::name_resolver::{self, Failure};
-use crate::network_namespaces::{Machine, run_shell};
+use crate::clients::agent_api::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::cluster::agent::Agent;
+use crate::cluster::name_resolver::{self, Failure};
+use crate::cluster::network_namespaces::{Machine, run_shell};
+use crate::results::finding_class::stuck_after_secs;
 use crate::test_run::sleep_secs;
 use crate::trials::agent::{wait_for, while_cut_off};
 

@@ -12,8 +12,8 @@ use rustix::process::Signal;
 use serde::Deserialize;
 
 use super::{Detection, TIME_LIMIT, WARM_UP};
-use crate::agent::{Agent, signal_all};
-use crate::agent_client::AgentClient;
+use crate::clients::agent_api::AgentClient;
+use crate::cluster::agent::{Agent, signal_all};
 
 pub(super) struct Cluster {
     pub(super) agents: Vec<Agent>,

@@ -6,8 +6,8 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 
 use super::{MeasureArgs, Trial};
-use crate::agent::Agent;
-use crate::network_namespaces::{self, Machine};
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::{self, Machine};
 use crate::test_run::sleep_secs;
 use crate::trials::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 

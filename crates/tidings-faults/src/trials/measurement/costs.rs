@@ -7,7 +7,7 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
-use crate::agent::Agent;
+use crate::cluster::agent::Agent;
 use crate::test_run::sleep_secs;
 use crate::trials::summary::{Goal, Sample};
 

@@ -9,11 +9,11 @@ use fastrand::Rng;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, OBSERVER_MACHINE};
-use crate::agent::Agent;
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::ballast::incompressible_text;
-use crate::network_namespaces::with_packets_dropped;
-use crate::run_history::RequestOutcome;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::ballast::incompressible_text;
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::with_packets_dropped;
+use crate::results::run_history::RequestOutcome;
 use crate::test_run::sleep_secs;
 use crate::trials::agent::{MEASUREMENT_TIMEOUT_SECS, secs_until, wait_for};
 use crate::trials::summary::{Goal, Sample};

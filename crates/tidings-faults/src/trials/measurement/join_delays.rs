@@ -4,8 +4,8 @@ use anyhow::{Result, bail};
 use rustix::process::Signal;
 
 use super::cluster::{Cluster, OBSERVER_MACHINE, SeedState, join_secs};
-use crate::agent::{Agent, signal_all};
-use crate::network_namespaces::with_packets_dropped;
+use crate::cluster::agent::{Agent, signal_all};
+use crate::cluster::network_namespaces::with_packets_dropped;
 use crate::test_run::sleep_secs;
 use crate::trials::agent::secs_until;
 use crate::trials::summary::{Goal, Sample};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::network_namespaces::{GOSSIP_PORT, Machine};
+use crate::cluster::network_namespaces::{GOSSIP_PORT, Machine};
 
 const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
 

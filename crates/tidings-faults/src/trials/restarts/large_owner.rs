@@ -11,16 +11,15 @@ use fastrand::Rng;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::delay_proxy;
 use super::readers::{Reader, Tally};
-use super::{RestartArgs, prepare_agent};
-use crate::agent::Agent;
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::ballast::incompressible_text;
+use super::{RestartArgs, delay_proxy, prepare_agent};
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::ballast::incompressible_text;
+use crate::clients::service_lookup::lookup_instances;
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::Machine;
 use crate::guarantee_checker::bounds::SILENCE_SECS;
-use crate::network_namespaces::Machine;
-use crate::run_history::{ListedHealth, LookupInterface, RequestOutcome};
-use crate::service_lookup::lookup_instances;
+use crate::results::run_history::{ListedHealth, LookupInterface, RequestOutcome};
 use crate::test_run::sleep_secs;
 
 const KEY_COUNT: usize = 2_000;

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::Result;
 use serde_json::Value;
 
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::network_namespaces::Machine;
-use crate::run_history::{ListedHealth, LookupInterface};
-use crate::service_lookup::lookup_instances;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::service_lookup::lookup_instances;
+use crate::cluster::network_namespaces::Machine;
+use crate::results::run_history::{ListedHealth, LookupInterface};
 
 /// The pause between two reads of one client, which leaves the agents some processor time.
 const READ_SPACING: Duration = Duration::from_millis(2);

@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::readers::{Reader, Tally};
 use super::{RestartArgs, prepare_agent};
-use crate::agent::{Agent, tidings_command};
-use crate::child_processes::serve_http_ok;
-use crate::network_namespaces::Machine;
+use crate::cluster::agent::{Agent, tidings_command};
+use crate::cluster::child_processes::serve_http_ok;
+use crate::cluster::network_namespaces::Machine;
 use crate::test_run::{run_in_parallel, sleep_secs};
 
 pub(super) const AGENT_COUNT: u8 = 5;

@@ -8,11 +8,11 @@ use anyhow::{Context as _, Result};
 use fastrand::Rng;
 
 use super::{TransferArgs, Trial};
-use crate::agent::Agent;
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::ballast::incompressible_text;
-use crate::network_namespaces::{Machine, create_namespaces};
-use crate::run_history::RequestOutcome;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::ballast::incompressible_text;
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::{Machine, create_namespaces};
+use crate::results::run_history::RequestOutcome;
 use crate::test_run::{run_in_parallel, sleep_secs};
 use crate::trials::agent::{secs_until, wait_for, while_cut_off};
 use crate::trials::summary::{Goal, Sample};

@@ -8,8 +8,8 @@ use rustix::process::Signal;
 use super::cluster::{
     Cluster, JOINER_MACHINE, traffic_since, while_repeating, write_backlog, write_marker, write_value,
 };
-use crate::agent::Agent;
-use crate::network_namespaces::refuse_all_tcp;
+use crate::cluster::agent::Agent;
+use crate::cluster::network_namespaces::refuse_all_tcp;
 use crate::test_run::sleep_secs;
 use crate::trials::agent::{secs_until, while_cut_off};
 use crate::trials::summary::{Goal, Sample};

@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::cluster::{Cluster, JOINER_MACHINE, traffic_since, write_backlog, write_marker};
-use crate::agent::Agent;
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::cluster::agent::Agent;
 use crate::test_run::sleep_secs;
 use crate::trials::agent::wait_for;
 use crate::trials::summary::{Goal, Sample};

@@ -9,13 +9,13 @@ use std::thread;
 
 use serde::Deserialize;
 
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::run_history::{Key, ListedHealth, Lookup, LookupInterface, Node, Port, Read, Value};
-use crate::service_layout::Service;
-use crate::service_lookup::NativeInstance;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::service_lookup::NativeInstance;
+use crate::clients::workload::{parse_key, parse_value};
+use crate::cluster::service_layout::Service;
+use crate::results::run_history::{Key, ListedHealth, Lookup, LookupInterface, Node, Port, Read, Value};
+use crate::results::time_set::Span;
 use crate::test_run::{TestRun, sleep_secs};
-use crate::time_set::Span;
-use crate::workload::{parse_key, parse_value};
 
 const SAMPLE_INTERVAL_SECS: f64 = 2.0;
 

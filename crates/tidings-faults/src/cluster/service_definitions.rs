@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::name_resolver::{LOOPBACK_NAME, host_name};
-use crate::run_history::Node;
-use crate::service_layout::{
+use crate::cluster::name_resolver::{LOOPBACK_NAME, host_name};
+use crate::cluster::service_layout::{
     CHECK_INTERVAL_SECS, CHECK_TIMEOUT_SECS, CheckKind, DefinitionSource, HostNames,
 };
+use crate::results::run_history::Node;
 use crate::test_run::{HostedService, TestRun};
 
 /// By how many seconds every other edit of a TTL check lengthens its TTL.

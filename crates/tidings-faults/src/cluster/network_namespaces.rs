@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::run_history::Node;
+use crate::results::run_history::Node;
 
 pub(crate) const GOSSIP_PORT: u16 = 8434;
 

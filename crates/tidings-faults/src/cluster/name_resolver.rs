@@ -12,8 +12,8 @@ use domain::base::iana::{Rcode, Rtype};
 use domain::base::{Message, MessageBuilder};
 use domain::rdata::A;
 
-use crate::network_namespaces::{self, Machine};
-use crate::run_history::Node;
+use crate::cluster::network_namespaces::{self, Machine};
+use crate::results::run_history::Node;
 
 /// A name for the loopback address, which no instance has as its own address.
 pub(crate) const LOOPBACK_NAME: &str = "loopback.test";

@@ -4,10 +4,10 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::finding_class::FindingClass::{Late, Stuck, Wrong};
 use crate::guarantee_checker::{self, AnswerCount, AnswerSource, CheckResults, Finding, Rule};
-use crate::run_history::{History, TimelineEvent};
-use crate::time_set::ElapsedSecs;
+use crate::results::finding_class::FindingClass::{Late, Stuck, Wrong};
+use crate::results::run_history::{History, TimelineEvent};
+use crate::results::time_set::ElapsedSecs;
 
 /// The maximum number of wrong or stuck incidents per rule for which the report prints a
 /// timeline.

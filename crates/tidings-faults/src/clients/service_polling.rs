@@ -5,12 +5,12 @@ use std::thread;
 use fastrand::Rng;
 use serde::Deserialize;
 
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::network_namespaces::Machine;
-use crate::run_history::ClusterCondition::Process;
-use crate::run_history::{Lookup, LookupInterface, Node, Route};
-use crate::service_layout::Service;
-use crate::service_lookup::lookup_instances;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::service_lookup::lookup_instances;
+use crate::cluster::network_namespaces::Machine;
+use crate::cluster::service_layout::Service;
+use crate::results::run_history::ClusterCondition::Process;
+use crate::results::run_history::{Lookup, LookupInterface, Node, Route};
 use crate::test_run::{TestRun, sleep_secs};
 
 /// The usual time between two requests to each interface of a host, in seconds.

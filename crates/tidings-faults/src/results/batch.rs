@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 
 use crate::guarantee_checker::{check_history, why_inconclusive};
-use crate::history_file;
-use crate::late_shares::LateShares;
+use crate::results::history_file;
+use crate::results::late_shares::LateShares;
 use crate::trials::changes::LATE_SHARES_FILE;
 
 #[derive(Args)]

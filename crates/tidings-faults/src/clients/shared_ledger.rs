@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::finding_class::FindingClass::{self, Stuck, Wrong};
-use crate::network_namespaces::Machine;
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::cluster::network_namespaces::Machine;
+use crate::results::finding_class::FindingClass::{self, Stuck, Wrong};
 use crate::test_run::sleep_secs;
 
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);

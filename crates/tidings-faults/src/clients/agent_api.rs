@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::run_history::RequestOutcome;
+use crate::results::run_history::RequestOutcome;
 
 pub(crate) const HTTP_ADDRESS: &str = "127.0.0.1:8435";
 pub(crate) const CONSUL_ADDRESS: &str = "127.0.0.1:8500";

@@ -8,12 +8,12 @@ use std::time::SystemTime;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::run_history::{
+use crate::cluster::service_layout::Instance;
+use crate::results::run_history::{
     ClusterCondition, Delivery, History, Key, Lookup, Node, Port, Publication, Read, ResourceSample, Route,
     TimelineEvent, Write,
 };
-use crate::service_layout::Instance;
-use crate::time_set::{ElapsedSecs, Span};
+use crate::results::time_set::{ElapsedSecs, Span};
 
 /// One line of the file.
 #[derive(Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::agent_client::AgentClient;
-use crate::network_namespaces::Machine;
+use crate::clients::agent_api::AgentClient;
+use crate::cluster::network_namespaces::Machine;
 
 /// Returns a command that runs the `tidings` executable `binary`. It inherits only `PATH`, because the
 /// caller's `TIDINGS_` variables would change an agent's settings, or send a client to another agent.

@@ -6,10 +6,12 @@
 use fastrand::Rng;
 use serde::Deserialize;
 
-use crate::agent_client::{AgentClient, HTTP_ADDRESS};
-use crate::ballast::incompressible_text;
-use crate::run_history::ClusterCondition::Rejecting;
-use crate::run_history::{Delivery, HOSTS, Key, Node, Publication, Read, RequestOutcome, Value, Write};
+use crate::clients::agent_api::{AgentClient, HTTP_ADDRESS};
+use crate::clients::ballast::incompressible_text;
+use crate::results::run_history::ClusterCondition::Rejecting;
+use crate::results::run_history::{
+    Delivery, HOSTS, Key, Node, Publication, Read, RequestOutcome, Value, Write,
+};
 use crate::test_run::{TestRun, sleep_secs};
 
 const KEYS_PER_HOST: u8 = 100;

@@ -5,7 +5,7 @@ use std::fmt;
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::run_history::{HOSTS, Node};
+use crate::results::run_history::{HOSTS, Node};
 
 /// How often an HTTP check runs, in seconds.
 pub(crate) const CHECK_INTERVAL_SECS: f64 = 2.0;

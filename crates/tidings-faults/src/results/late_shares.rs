@@ -9,8 +9,8 @@ use std::{fmt, fs};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::finding_class::FindingClass;
 use crate::guarantee_checker::CheckResults;
+use crate::results::finding_class::FindingClass;
 
 /// A rise is significant if chance would cause it less often than this.
 const SIGNIFICANCE_LEVEL: f64 = 0.01;

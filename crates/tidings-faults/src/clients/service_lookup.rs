@@ -11,8 +11,8 @@ use domain::base::{Message, MessageBuilder, Name};
 use domain::rdata::Srv;
 use serde::Deserialize;
 
-use crate::agent_client::{AgentClient, CONSUL_ADDRESS, DNS_ADDRESS, HTTP_ADDRESS};
-use crate::run_history::{ListedHealth, LookupInterface, Port};
+use crate::clients::agent_api::{AgentClient, CONSUL_ADDRESS, DNS_ADDRESS, HTTP_ADDRESS};
+use crate::results::run_history::{ListedHealth, LookupInterface, Port};
 
 /// An instance in a response of the native API, or in the value of a service key.
 #[derive(Deserialize)]

@@ -11,8 +11,8 @@ use std::time::{Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use crate::service_layout::{Instance, Service};
-use crate::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
+use crate::cluster::service_layout::{Instance, Service};
+use crate::results::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
 
 /// A node of the test cluster, identified by a number from which its name is derived. The first five nodes
 /// are permanent ("hosts"). All later nodes are short-lived ("pods").

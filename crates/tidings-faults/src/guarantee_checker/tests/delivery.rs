@@ -1,9 +1,9 @@
 //! Guarantees 5 and 6 for keys, and the delivery of messages.
 
 use super::*;
-use crate::run_history::Delivery::{self, Gap, Message};
-use crate::run_history::RequestOutcome::{self, Acknowledged, Refused, Unknown};
-use crate::run_history::{Key, Publication, Read, Value, Write};
+use crate::results::run_history::Delivery::{self, Gap, Message};
+use crate::results::run_history::RequestOutcome::{self, Acknowledged, Refused, Unknown};
+use crate::results::run_history::{Key, Publication, Read, Value, Write};
 
 /// Judges a read by `reader` that returns the value numbered `returned`, or no value.
 ///

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::agent::{Agent, signal_all};
+use crate::cluster::agent::{Agent, signal_all};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stalls {

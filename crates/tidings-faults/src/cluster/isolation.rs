@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::EXIT_INCONCLUSIVE;
-use crate::agent::tidings_command;
+use crate::cluster::agent::tidings_command;
 
 /// Checks that this process can create namespaces, and run each of the agents in `binaries`.
 pub(crate) fn check_prerequisites<'a>(binaries: impl IntoIterator<Item = &'a PathBuf>) -> Result<()> {

@@ -13,20 +13,20 @@ use std::process::{Child, Command};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use crate::agent::{Agent, send_signal, tidings_command};
-use crate::agent_client::{CONSUL_ADDRESS, DNS_ADDRESS};
+use crate::clients::agent_api::{CONSUL_ADDRESS, DNS_ADDRESS};
+use crate::cluster::agent::{Agent, send_signal, tidings_command};
+use crate::cluster::network_namespaces::Machine;
+use crate::cluster::service_definitions;
+use crate::cluster::service_layout::SLOW_RESPONSE_SECS;
 use crate::fault_plan::{
     LOW_SIZE_LIMIT_HOST, SEEDLESS_HOST, SHORT_FORGET_AFTER_SECS, SHORT_GRACE_SECS, SHORT_RETENTION_SECS,
 };
-use crate::network_namespaces::Machine;
-use crate::run_history::ClusterCondition::{
+use crate::results::run_history::ClusterCondition::{
     Departed, LowLimits, MaybeOut, Out, PlannedRestart, PreviousRelease, Process, Running, Seedless,
 };
-use crate::run_history::{HOSTS, Node, Outage, Port, ResourceSample, UNEXPECTED_EXIT};
-use crate::service_definitions;
-use crate::service_layout::SLOW_RESPONSE_SECS;
+use crate::results::run_history::{HOSTS, Node, Outage, Port, ResourceSample, UNEXPECTED_EXIT};
+use crate::results::time_set::Span;
 use crate::test_run::{TestRun, sleep_secs};
-use crate::time_set::Span;
 
 /// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
 /// seconds that the manual allows.

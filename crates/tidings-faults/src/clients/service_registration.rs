@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use serde_json::json;
 
-use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::run_history::ClusterCondition::{MaybeRenewed, Registered, Renewed, Running};
-use crate::run_history::{LookupInterface, Node, Port, RequestOutcome};
-use crate::service_definitions::{TTL_EDIT_SECS, consul_definition, native_definition};
-use crate::service_layout::{CheckKind, DefinitionSource, Instance, Service};
-use crate::service_lookup::lookup_instances;
+use crate::clients::agent_api::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::clients::service_lookup::lookup_instances;
+use crate::clients::workload::retry_until_acknowledged;
+use crate::cluster::service_definitions::{TTL_EDIT_SECS, consul_definition, native_definition};
+use crate::cluster::service_layout::{CheckKind, DefinitionSource, Instance, Service};
+use crate::results::run_history::ClusterCondition::{MaybeRenewed, Registered, Renewed, Running};
+use crate::results::run_history::{LookupInterface, Node, Port, RequestOutcome};
 use crate::test_run::{HostedService, TestRun, sleep_secs};
-use crate::workload::retry_until_acknowledged;
 
 /// How often a host looks for instances that its agent has removed, in seconds.
 pub(crate) const RESTORE_INTERVAL_SECS: f64 = 1.0;

@@ -14,7 +14,9 @@ use tempfile::TempDir;
 use crate::harness::stub_server::RecordingServer;
 use crate::harness::wait::sleep_between_polls;
 use crate::harness::{Agent, HttpResponse, http_request};
-use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
+use crate::process::resilience::{
+    agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections,
+};
 
 mod definition_edits;
 mod definition_files;
@@ -33,10 +35,10 @@ mod real_consul_command;
 mod real_tls_servers;
 mod registrations;
 mod script_checks;
+mod secure_checks;
 mod server_compatibility;
 mod service_names;
 mod spring;
-mod tls_and_grpc_checks;
 
 const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];
 
@@ -383,7 +385,7 @@ fn blocking_queries_cannot_exhaust_file_descriptors() {
     let index = consul_index(&consul_request(&agent, "GET", "health/service/web", &Value::Null));
     let clients =
         open_connections(consul_address, 150, Some(&format!("/v1/health/service/web?index={index}&wait=5m")));
-    assert_eq!(crate::resilience::try_get(&agent, "/livez").expect("the agent answers").status, 200);
+    assert_eq!(crate::process::resilience::try_get(&agent, "/livez").expect("the agent answers").status, 200);
     let open_fds = metric_value(&agent, "process_open_fds");
     assert!(open_fds < 80.0, "{open_fds} of 96 are in use");
     drop::<Vec<TcpStream>>(clients);

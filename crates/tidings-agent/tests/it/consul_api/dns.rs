@@ -7,12 +7,12 @@ use domain::base::iana::Rtype;
 use serde_json::{Value, json};
 
 use super::{consul_put, repeat_blocking_query_until};
-use crate::dns_protocol::{answer_summary, query_with_edns};
 use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address};
-use crate::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
-use crate::service_discovery::dns_lookup;
-use crate::third_party_tools::{start_server, write_temp_file};
+use crate::process::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
+use crate::services::discovery::dns_lookup;
+use crate::services::dns_protocol::{answer_summary, query_with_edns};
+use crate::services::third_party_tools::{start_server, write_temp_file};
 
 const FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--dns", "127.0.0.1:0"];
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{CONSUL_FLAGS, array_len, consul_request, repeat_blocking_query_until};
 use crate::harness::Agent;
-use crate::third_party_tools::write_temp_file;
+use crate::services::third_party_tools::write_temp_file;
 
 #[test]
 fn force_leave_needs_the_token_and_removes_only_a_node_that_is_not_live() {

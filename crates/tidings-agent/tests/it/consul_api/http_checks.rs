@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{CONSUL_FLAGS, consul_put, repeat_blocking_query_until};
 use crate::harness::stub_server::{OK_RESPONSE, RecordingServer};
 use crate::harness::{Agent, reserve_address};
-use crate::resilience::agent_launch_script;
+use crate::process::resilience::agent_launch_script;
 
 fn redirect_response(status: u16, location: &str) -> String {
     format!("HTTP/1.1 {status} Moved\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n")

@@ -1,10 +1,9 @@
 //! The shared keys as Consul's KV store, also with real clients.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -14,8 +13,8 @@ use super::{consul_get, consul_request, repeat_blocking_query_until};
 use crate::harness::process::Process;
 use crate::harness::wait::wait_until;
 use crate::harness::{Agent, http_request, reserve_address, wait_for_log};
-use crate::shared_keys::import::{export, import};
-use crate::third_party_tools::{start_server, write_temp_file};
+use crate::http::shared_keys::import::{export, import};
+use crate::services::third_party_tools::{start_server, write_temp_file};
 
 pub(super) const KV_FLAGS: [&str; 4] = ["--consul", "127.0.0.1:0", "--consul-kv", "on"];
 

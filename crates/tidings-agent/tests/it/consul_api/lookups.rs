@@ -160,7 +160,7 @@ fn cassandra_lookups_fail_while_the_ring_is_unknown() {
             );
         }
         assert_eq!(consul_request(agent, "GET", "health/service/cassandra", &Value::Null).status, 500);
-        let reply = crate::dns_protocol::query_with_edns(
+        let reply = crate::services::dns_protocol::query_with_edns(
             agent.dns_address.expect("it serves DNS"),
             "cassandra.service.tidings",
             Rtype::A,
@@ -174,7 +174,7 @@ fn cassandra_lookups_fail_while_the_ring_is_unknown() {
     peer.wait_for_key("observer/service/cassandra/_pending");
     assert_unknown(&peer);
 
-    crate::resilience::assert_exits_on_sigterm(observer);
+    crate::process::resilience::assert_exits_on_sigterm(observer);
     repeat_blocking_query_until(&peer, "catalog/nodes", |nodes| array_len(nodes) == 1);
     assert_eq!(peer.get_json("/v1/services/cassandra"), json!([]), "nobody observes it any more");
 }

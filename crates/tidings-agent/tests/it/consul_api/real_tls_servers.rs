@@ -10,11 +10,11 @@ use tempfile::TempDir;
 
 use super::CONSUL_FLAGS;
 use super::http_checks::run_check_once;
-use super::tls_and_grpc_checks::{assert_https_result, register_native, wait_for_native};
+use super::secure_checks::{assert_https_result, register_native, wait_for_native};
 use crate::harness::process::Process;
 use crate::harness::{Agent, reserve_address};
-use crate::resilience::agent_launch_script;
-use crate::third_party_tools::start_server;
+use crate::process::resilience::agent_launch_script;
+use crate::services::third_party_tools::start_server;
 
 /// Creates `NAME.pem` and `NAME.key` for each server, and `trusted.pem` with the authorities.
 const CREATE_CERTIFICATES: &str = r#"

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::CONSUL_FLAGS;
 use super::http_checks::run_check_once;
-use super::tls_and_grpc_checks::{register_native, wait_for_native};
+use super::secure_checks::{register_native, wait_for_native};
 use crate::harness::Agent;
 use crate::harness::stub_server::RecordingServer;
 

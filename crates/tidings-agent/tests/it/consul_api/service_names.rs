@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{CONSUL_FLAGS, consul_put};
-use crate::dns_protocol::answer_summary;
 use crate::harness::Agent;
+use crate::services::dns_protocol::answer_summary;
 
 fn register(agent: &Agent, name: &str, port: u16) {
     consul_put(agent, "agent/service/register", &json!({"Name": name, "Port": port}));

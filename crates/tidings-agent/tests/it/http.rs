@@ -1,0 +1,13 @@
+//! Tests of the native HTTP API.
+
+mod access_control;
+mod basic_routes;
+mod change_timeline;
+pub(crate) mod event_stream;
+mod key_reads;
+mod metrics;
+mod openapi;
+mod pubsub_topics;
+mod query_params;
+pub(crate) mod shared_keys;
+mod web_ui;

@@ -1,0 +1,141 @@
+//! An import is one change.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::{Value, json};
+use tidings::shared::read_saved_records;
+
+use super::start_pair;
+use crate::harness::process::Process;
+use crate::harness::stub_server::RecordingServer;
+use crate::harness::{Agent, CommandOutput, run_tidings, tidings_command};
+use crate::services::third_party_tools::write_temp_file;
+
+/// Returns an export of `count` keys under `app/`, of which the first `new_count` are `new` and the others `old`.
+pub(crate) fn export(count: usize, new_count: usize) -> String {
+    let entry = |index| json!({"key": format!("app/{index}"), "value": if index < new_count { "new" } else { "old" }});
+    json!({"keys": (0..count).map(entry).collect::<Value>()}).to_string()
+}
+
+pub(crate) fn import(agent: &Agent, text: &str, flags: &[&str]) -> CommandOutput {
+    let (_dir, file) = write_temp_file("export.json", text);
+    agent.run_cli(&[&["shared", "import", &file], flags].concat())
+}
+
+#[test]
+fn handlers_run_once_for_a_changed_import_and_not_for_a_repeated_one() {
+    let (ann, bob) = start_pair(&[]);
+    import(&ann, &export(300, 0), &[]);
+    let watches = [&ann, &bob].map(|agent| {
+        let args = ["shared", "watch", "app/", "--exec", "cat", "--api", &agent.api_endpoint];
+        Process::spawn_reading(tidings_command().args(args))
+    });
+    for new_count in [0, 40, 300] {
+        assert_eq!(import(&ann, &export(300, new_count), &[]).stdout, "imported 300 keys\n");
+        for watch in &watches {
+            assert_eq!(watch.next_line().matches(r#""new""#).count(), new_count);
+        }
+        let index = bob.get_json("/v1/shared")["index"].clone();
+        assert_eq!(import(&ann, &export(300, new_count), &[]).exit_code, Some(0));
+        assert_eq!(bob.get_json("/v1/shared")["index"], index);
+    }
+}
+
+#[test]
+fn import_that_cannot_fit_writes_nothing() {
+    let agent = Agent::start("ann", &[]);
+    agent.run_cli_ok(&["shared", "set", "gone", "1"]);
+    agent.run_cli_ok(&["shared", "delete", "gone"]);
+    for count in [2_048, 3_000] {
+        import(&agent, &export(count, 0), &[]).assert_failed(1, "limit of 1048576 bytes or 2048 names");
+    }
+    let invalid = br#"{"keys": [{"key": "a", "value": ""}, {"key": "/b", "value": ""}]}"#;
+    agent.request("POST", "/v1/shared", invalid).assert_problem_json(400, "bad-request");
+    assert_eq!(agent.get_json("/v1/status")["shared"]["keys"], 1);
+    assert_eq!(import(&agent, &export(2_047, 0), &["--wait", "0s"]).exit_code, Some(0));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn import_that_a_full_disk_refuses_is_not_on_that_disk() {
+    let (dir, pid_file) = write_temp_file("pid", "");
+    let data_dir = format!("{}/data", dir.path().display());
+    // The disk has room for one of the two copies of the import. The long interval delays the next save.
+    let script = format!(
+        r#"echo $$ >{pid_file}; mkdir {data_dir}
+        exec unshare -m sh -c 'mount -t tmpfs -o size=2m tmpfs {data_dir} && exec "$0" "$@"' "$0" "$@""#
+    );
+    let agent = Agent::start_via_shell(&script, "ann", &["--data-dir", &data_dir, "--interval", "10s"]);
+    agent.run_cli_ok(&["shared", "set", "color", "red"]);
+    import(&agent, &export(300, 0).replace("old", &"x".repeat(3_000)), &[]).assert_failed(1, "cannot save");
+
+    let disk = format!("/proc/{}/root{data_dir}", fs::read_to_string(pid_file).unwrap().trim());
+    let map =
+        fs::read_dir(disk).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
+    assert_eq!(read_saved_records(&map).unwrap().len(), 1);
+}
+
+#[test]
+fn unconfirmed_import_takes_effect_whole() {
+    let (ann, mut bob) = start_pair(&[]);
+    bob.signal("KILL");
+    bob.wait_for_exit();
+    assert_eq!(import(&ann, &export(5, 5), &["--wait", "10ms"]).exit_code, Some(4));
+    assert_eq!(ann.get_json("/v1/shared?prefix=app/")["keys"].as_array().unwrap().len(), 5);
+}
+
+#[test]
+fn agent_of_release_0_1_3_gets_every_key_despite_a_missing_confirmation() {
+    let agent = Agent::start("ann", &[]);
+    let refusal = agent.request("PATCH", "/v1/shared", b"").body;
+    let [listing, status] = ["/v1/shared", "/v1/status"].map(|path| agent.request("GET", path, b"").body);
+    let is_first_request = AtomicBool::new(true);
+    let old_agent = RecordingServer::start(move |target| {
+        let (code, body) = match target {
+            _ if is_first_request.swap(false, Ordering::Relaxed) => (405, refusal.as_str()),
+            "/v1/shared" => (200, listing.as_str()),
+            "/v1/status" => (200, status.as_str()),
+            _ => (202, r#"{"key": "a", "stamp": 1, "confirmed": false, "warning": "not confirmed"}"#),
+        };
+        format!("HTTP/1.1 {code} X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
+    });
+    let (_dir, file) = write_temp_file("export.json", &export(2, 0));
+    let output = run_tidings(&["shared", "import", &file, "--api", &old_agent.address.to_string()]);
+    assert_eq!(
+        (output.exit_code, output.stdout.as_str()),
+        (Some(4), "imported 2 keys\n"),
+        "{}",
+        output.stderr
+    );
+    let [.., first, second] = [(); 5].map(|()| old_agent.next_request());
+    assert!(first.starts_with("put /v1/shared/app%2f0?wait=10000ms"), "{first}");
+    assert!(second.starts_with("put /v1/shared/app%2f1?wait=0ms"), "{second}");
+}
+
+#[test]
+fn exports_of_consul_and_of_release_0_1_3_are_accepted() {
+    let agent = Agent::start("ann", &[]);
+    import(&agent, "\u{feff} [{\"key\": \"a\", \"flags\": 7, \"value\": \"/wA=\"}]\r\n", &[]);
+    let released = r#"{"index":1798920000000001,"keys":[{"key":"b","value_base64":"/wA=","stamp":1798920000123,
+        "writer":"ann","written_at":"2027-01-02T20:00:00.123Z","flags":7}]}"#;
+    import(&agent, released, &[]);
+    for key in ["a", "b"] {
+        let entry = agent.run_cli_json(&["shared", "get", key]);
+        assert_eq!([&entry["value_base64"], &entry["flags"]], [&json!("/wA="), &json!(7)]);
+    }
+}
+
+#[test]
+fn other_files_get_the_expected_format() {
+    let agent = Agent::start("ann", &[]);
+    for text in ["A=1", "a: 1", r#"{"a": 1}"#, r#"[{"key": "a", "value": "true"}]"#] {
+        let output = import(&agent, text, &[]);
+        output.assert_failed(1, "it is not an export");
+        assert!(output.stderr.contains("tidings shared set app.env - <app.env"), "{}", output.stderr);
+    }
+    let (dir, _) = write_temp_file("app.env", "A=1");
+    agent
+        .run_cli(&["shared", "import", dir.path().to_str().unwrap()])
+        .assert_failed(1, "no readable shared keys");
+}

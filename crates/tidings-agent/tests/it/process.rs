@@ -1,0 +1,11 @@
+//! Tests of the agent as a process: its configuration, its signals, its files and its restarts.
+
+pub(crate) mod config;
+mod degraded_node;
+mod durability;
+mod logs;
+mod planned_restarts;
+mod reconfiguration;
+pub(crate) mod resilience;
+mod sd_notify;
+mod signals;

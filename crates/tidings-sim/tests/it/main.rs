@@ -2,51 +2,15 @@
 //!
 //! Each module covers one area of the protocol, and this file holds the helpers that they share.
 
-mod address_validation;
-mod basic_replication;
-mod change_requests;
-mod churn;
-mod cpu_overload;
-mod crash_watch;
-mod deletion_and_expiry;
-mod detection_under_stress;
-mod direct_pushes;
-mod disk_bypassing_writes;
-mod encryption;
-mod failure_detection;
-mod forged_messages;
-mod gossip_modes;
-mod health_notices;
-mod incarnations;
-mod instances_and_key_assignment;
-mod large_clusters;
-mod large_state_transfer;
-mod link_latency;
-mod lookups_during_partitions;
-mod membership_under_faults;
-mod membership_under_stress;
-mod model_checking;
-mod mtu_nat_and_dual_stack;
-mod node_identity;
-mod node_removal;
-mod planned_restarts;
+mod membership;
+mod network;
 mod planted_faults;
-mod pubsub_topics;
-mod regions;
+mod programs;
 mod regressions;
-mod restarts;
-mod restricted_topologies;
-mod rumors;
+mod replication;
 mod sample;
 mod scenario_validation;
-mod service_routing;
-mod shared_keys;
-mod sleep;
-mod split_cluster_merging;
-mod watch_events;
-mod whole_generations;
-mod write_propagation_tracing;
-mod write_spread_time;
+mod services;
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use tidings_core::{
 };
 use tidings_sim::{Simulation, StreamFault};
 
-use crate::forged_messages::empty_syn;
+use crate::network::forged_messages::empty_syn;
 use crate::{MINUTE, SECOND, config, offset_seed, start_cluster};
 
 /// Returns an encoded SYN from an unknown node. Its digest is empty, which asks the receiver for all of its

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidings_core::{EventKind, Gossiper, MemberState};
 use tidings_sim::{Links, NodeIndex, PausedDelivery, Simulation, ballast};
 
-use crate::cpu_overload::place_on_shared_host;
+use crate::membership::cpu_overload::place_on_shared_host;
 use crate::{SECOND, config, live_member_count, member_state};
 
 fn lan_cluster(seed: u64, node_count: usize) -> (Simulation, Vec<NodeIndex>) {

@@ -31,8 +31,8 @@ fn has_forgotten_any(sim: &Simulation, node: NodeIndex) -> bool {
 
 fn sleeper_causes_no_early_forgetting(sample: Sample) {
     for text in [
-        include_str!("regressions/sleeper-misses-a-departure.toml"),
-        include_str!("regressions/sleeper-wakes-before-its-network.toml"),
+        include_str!("../regressions/sleeper-misses-a-departure.toml"),
+        include_str!("../regressions/sleeper-wakes-before-its-network.toml"),
     ] {
         let mut file = ScenarioFile::parse(text).unwrap();
         for seed in 1..=sample.pick(10, 200) {

@@ -28,7 +28,7 @@ fn nearly_idle_links_do_not_count_as_congested() {
 #[test]
 fn bulk_data_of_distant_owners_hardly_delays_a_small_write() {
     let mut file =
-        ScenarioFile::parse(include_str!("../../../../scenarios/ordinary/mixed-writes.toml")).unwrap();
+        ScenarioFile::parse(include_str!("../../../../../scenarios/ordinary/mixed-writes.toml")).unwrap();
     file.scenario.seed = offset_seed(1);
     let (outcome, measurements) = file.run();
     assert_eq!(outcome.broken, None);

@@ -8,6 +8,7 @@ use tidings::{Error, Node};
 use tokio::time::sleep;
 
 mod burst;
+mod expiring_counters;
 mod fairness;
 mod first_second_admission;
 mod strict;

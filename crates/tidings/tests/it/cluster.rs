@@ -1,0 +1,11 @@
+//! Tests of how nodes find, join and lose each other.
+
+mod basics;
+mod connectivity_diagnosis;
+mod custom_transport;
+#[cfg(feature = "encryption")]
+mod encryption;
+mod fault_injection;
+mod founding;
+mod restarts;
+mod unresponsive_nodes;

@@ -1,0 +1,8 @@
+//! Tests of service discovery and load balancing.
+
+mod discovery;
+mod drain;
+mod isolation;
+mod load_balancing;
+mod names;
+mod node_maintenance;

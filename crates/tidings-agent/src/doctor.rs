@@ -13,7 +13,7 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_api::timestamps::saturating_millis;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
-use tidings_cli::loopback_warning;
+use tidings_cli::output::loopback_warning;
 use tidings_cli::output::{self, OutputArgs};
 use tidings_daemon::config::{AgentConfig, AgentFlags, ResolvedConfig};
 use tidings_daemon::loopback::GossipAddressSettings;

@@ -8,10 +8,9 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
-use tidings_cli::{
-    join_command, key_and_status_commands, keyring_command, maintenance_command, member_commands,
-    pubsub_commands, reload_command, restart_command, service_commands, shared_command, timeline_command,
-    trace_write_command, wait_command, watch_command, why_and_views_commands,
+use tidings_cli::commands::{
+    join, keyring, kv, leave, maintenance, members, pubsub, reload, restart, services, shared, status,
+    timeline, trace, views, wait, watch, why,
 };
 use tidings_daemon::process;
 
@@ -55,48 +54,42 @@ fn run_command(command: Command) -> ExitCode {
         Command::Doctor { flags, api_ca, output_args } => {
             doctor::run(&flags, api_ca.as_deref(), &output_args)
         }
-        Command::Members { filter, client_args } => member_commands::run_members(&filter, &client_args),
-        Command::Why { node, client_args } => why_and_views_commands::run_why(&node, &client_args),
-        Command::Timeline(args) => timeline_command::run(&args),
-        Command::Views { node, client_args } => {
-            why_and_views_commands::run_views(node.as_deref(), &client_args)
-        }
-        Command::Trace(args) => trace_write_command::run(args),
-        Command::State(args) => key_and_status_commands::run_state(&args),
+        Command::Members { filter, client_args } => members::run_members(&filter, &client_args),
+        Command::Why { node, client_args } => why::run_why(&node, &client_args),
+        Command::Timeline(args) => timeline::run(&args),
+        Command::Views { node, client_args } => views::run_views(node.as_deref(), &client_args),
+        Command::Trace(args) => trace::run(args),
+        Command::State(args) => kv::run_state(&args),
         Command::Get { owner, key, owner_flag, client_args } => {
-            key_and_status_commands::run_get(owner.or(owner_flag).as_deref(), &key, &client_args)
+            kv::run_get(owner.or(owner_flag).as_deref(), &key, &client_args)
         }
         Command::Set { key, value, lifetime_args, write_args, client_args } => {
-            key_and_status_commands::run_set(&key, value, &lifetime_args, &write_args, &client_args)
+            kv::run_set(&key, value, &lifetime_args, &write_args, &client_args)
         }
-        Command::Delete { key, write_args, client_args } => {
-            key_and_status_commands::run_delete(&key, &write_args, &client_args)
-        }
-        Command::Watch(args) => watch_command::run(&args),
-        Command::Topics { client_args } => pubsub_commands::run_topics(&client_args),
-        Command::Publish(args) => pubsub_commands::run_publish(args),
-        Command::Subscribe(args) => pubsub_commands::run_subscribe(&args),
-        Command::Query(args) => pubsub_commands::run_query(args),
-        Command::Status { check, verbose, client_args } => {
-            key_and_status_commands::run_status(check, verbose, &client_args)
-        }
-        Command::Shared(command) => shared_command::run(command),
-        Command::Keyring(command) => keyring_command::run(&command),
-        Command::Service(command) => service_commands::run_service(&command),
-        Command::Services(args) => service_commands::run_services(&args),
-        Command::Maintenance(args) => maintenance_command::run(&args),
+        Command::Delete { key, write_args, client_args } => kv::run_delete(&key, &write_args, &client_args),
+        Command::Watch(args) => watch::run(&args),
+        Command::Topics { client_args } => pubsub::run_topics(&client_args),
+        Command::Publish(args) => pubsub::run_publish(args),
+        Command::Subscribe(args) => pubsub::run_subscribe(&args),
+        Command::Query(args) => pubsub::run_query(args),
+        Command::Status { check, verbose, client_args } => status::run_status(check, verbose, &client_args),
+        Command::Shared(command) => shared::run(command),
+        Command::Keyring(command) => keyring::run(&command),
+        Command::Service(command) => services::run_service(&command),
+        Command::Services(args) => services::run_services(&args),
+        Command::Maintenance(args) => maintenance::run(&args),
         Command::Pick { service, by: strategy, tag: tags, zone, client_args } => {
-            service_commands::run_pick(&service, strategy, &tags, zone.as_deref(), &client_args)
+            services::run_pick(&service, strategy, &tags, zone.as_deref(), &client_args)
         }
         Command::Route { key, owners: owner_count, service, client_args } => {
-            service_commands::run_route(&key, owner_count, service.as_deref(), &client_args)
+            services::run_route(&key, owner_count, service.as_deref(), &client_args)
         }
-        Command::Remove { node, client_args } => member_commands::run_remove(&node, &client_args),
-        Command::Join(args) => join_command::run(&args),
-        Command::Reload(client_args) => reload_command::run(&client_args),
-        Command::Restart(client_args) => restart_command::run(&client_args),
-        Command::Leave { client_args } => key_and_status_commands::run_leave(&client_args),
-        Command::Wait(args) => wait_command::run(&args),
+        Command::Remove { node, client_args } => members::run_remove(&node, &client_args),
+        Command::Join(args) => join::run(&args),
+        Command::Reload(client_args) => reload::run(&client_args),
+        Command::Restart(client_args) => restart::run(&client_args),
+        Command::Leave { client_args } => leave::run_leave(&client_args),
+        Command::Wait(args) => wait::run(&args),
         #[cfg(feature = "cassandra")]
         Command::Cassandra(command) => cassandra::run(&command),
         #[cfg(not(feature = "cassandra"))]

@@ -11,8 +11,8 @@ use tidings_api::error::CliError;
 use tidings_api::likely_mistakes::print_warning;
 
 use crate::client::{AgentClient, RequestError};
+use crate::commands::watch::{KeyFilter, RECONNECT_DELAY};
 use crate::output;
-use crate::watch_command::{KeyFilter, RECONNECT_DELAY};
 
 mod join_tracker;
 mod missing_members;

@@ -3,6 +3,10 @@
 //! JSON output is the agent's response passed through unchanged, so it includes fields that this client does
 //! not know.
 
+pub mod loopback_warning;
+pub(crate) mod service_health;
+pub(crate) mod suspicion_table;
+
 use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, ValueEnum};

@@ -11,7 +11,7 @@ use tidings::diagnostics::Diagnosis;
 use tidings_api::bodies::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::client::{AgentClient, ClientArgs};
-use tidings_cli::key_and_status_commands::status_problems;
+use tidings_cli::commands::status::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
 use tidings_daemon::config::AgentConfig;
 use tidings_daemon::dns::DnsSockets;

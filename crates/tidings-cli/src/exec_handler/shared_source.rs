@@ -9,9 +9,9 @@ use tidings_api::likely_mistakes::print_warning;
 
 use super::{FetchError, Snapshot, WatchSource};
 use crate::client::AgentClient;
-use crate::key_and_status_commands::REQUEST_TIMEOUT;
+use crate::commands::REQUEST_TIMEOUT;
+use crate::commands::watch::RECONNECT_DELAY;
 use crate::output;
-use crate::watch_command::RECONNECT_DELAY;
 
 const WAIT: Duration = Duration::from_secs(30);
 

@@ -11,9 +11,9 @@ use tidings_api::bodies::{MemberStateBody, NodeStateBody};
 
 use super::{FetchError, ListedMember, Snapshot, WatchSource};
 use crate::client::{AgentClient, percent_encode};
-use crate::key_and_status_commands::REQUEST_TIMEOUT;
+use crate::commands::REQUEST_TIMEOUT;
+use crate::commands::watch::{BLOCKING_QUERY_WAIT, KeyFilter, RECONNECT_DELAY, follow_events};
 use crate::output;
-use crate::watch_command::{BLOCKING_QUERY_WAIT, KeyFilter, RECONNECT_DELAY, follow_events};
 
 /// A list of service instances, watched with blocking queries. Its fingerprint is the entity tag.
 pub(super) struct InstanceSource {

@@ -15,8 +15,9 @@ use tidings_api::likely_mistakes::{parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_truncated_list};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
-use crate::shared_command::earlier_agent_error;
-use crate::{key_search, output};
+use crate::commands::kv::search;
+use crate::commands::shared::earlier_agent_error;
+use crate::output;
 use own_instances::OwnInstancesCondition;
 
 mod own_instances;
@@ -190,7 +191,7 @@ fn warn_of_shared_keys(args: &WaitArgs) {
     for KeyCondition { key, .. } in args.keys.iter().filter_map(|text| format!("@self/{text}").parse().ok()) {
         let without_owner = key.split_once('/').map(|(_, name)| name).filter(|_| args.owner.is_none());
         let mut names = [key.as_str()].into_iter().chain(without_owner);
-        if let Some(hint) = names.find_map(|name| key_search::shared_key_hint(&client, name, "watch")) {
+        if let Some(hint) = names.find_map(|name| search::shared_key_hint(&client, name, "watch")) {
             print_warning(&format!("--key waits for a node's own key, and {hint}"));
         }
     }

@@ -12,10 +12,8 @@ use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{escape_for_terminal, format_count};
 
 use crate::client::{ClientArgs, percent_encode};
-use crate::key_and_status_commands::{
-    REQUEST_TIMEOUT, new_client, parse_wait_duration, read_value_from_stdin,
-};
-use crate::key_search;
+use crate::commands::kv::{read_value_from_stdin, search};
+use crate::commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration};
 use crate::output::{self, Column};
 
 /// The arguments of `tidings trace`.
@@ -52,7 +50,7 @@ pub fn run(args: TraceArgs) -> Result<(), CliError> {
         format!("/v1/trace/{}?wait={}{rewrite_param}", percent_encode(&key), percent_encode(&wait_text));
     let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let body = client.post_bytes(&path, &content)?;
-    if let Some(hint) = key_search::shared_key_hint(&client, &key, "set") {
+    if let Some(hint) = search::shared_key_hint(&client, &key, "set") {
         print_warning(&hint);
     }
     output::print_object(client_args.output_args.output, &body, |trace| Ok(format_trace_table(&trace)))

@@ -14,11 +14,9 @@ use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::{escape_for_terminal, shell_quote};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, percent_encode};
+use crate::commands::kv::{format_value_preview, print_value, read_value_from_stdin};
+use crate::commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration};
 use crate::exec_handler;
-use crate::key_and_status_commands::{
-    REQUEST_TIMEOUT, format_value_preview, new_client, parse_wait_duration, print_value,
-    read_value_from_stdin,
-};
 use crate::output::{self, Column, OutputFormat};
 
 /// The subcommands of `tidings shared`.

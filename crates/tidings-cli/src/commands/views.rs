@@ -1,134 +1,25 @@
-//! Implements the diagnostic commands `why` and `views`.
-//!
-//! `why` prints the history of one node's membership state, with the reason for each change. `views` compares
-//! how the live nodes see the cluster, which reveals partitions and missing updates.
+//! Implements `tidings views`, which compares how the live nodes see the cluster. That reveals partitions and
+//! missing updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
-use serde_json::value::{RawValue, to_raw_value};
 use tidings_api::bodies::cluster_views::{ClusterViewsBody, NodeViewBody};
-use tidings_api::bodies::timeline::NodeChangeBody;
 use tidings_api::bodies::{MemberBody, MemberStateBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::{closest_match, escape_for_terminal, format_count, format_truncated_list};
 
-use crate::client::{AgentClient, ClientArgs, expand_short_name, percent_encode};
-use crate::key_and_status_commands::new_client;
-use crate::member_commands::SUSPECTED_LABEL;
-use crate::output::{self, Column, OutputFormat};
-use crate::timeline_command::describe_node_change;
+use crate::client::{AgentClient, ClientArgs, expand_short_name};
+use crate::commands::members::SUSPECTED_LABEL;
+use crate::commands::new_client;
+use crate::output::{self, Column};
 
 /// The number of nodes that a list shows by name before it is truncated.
-const MAX_LISTED_NODES: usize = 8;
-
-/// Runs `tidings why`, which prints the history of `node` and how the other nodes see it now.
-pub fn run_why(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
-    let client = new_client(client_args)?;
-    let (node, body) = client.request_resolving_short_name(node, |node| {
-        client.get(&format!("/v1/members/{}/history", percent_encode(node)))
-    })?;
-    let format = client_args.output_args.output;
-    let body =
-        if format.is_human_readable() { body } else { insert_implied_live_entries(&body, &node, &client)? };
-    output::print_list(format, &body, |changes: Vec<NodeChangeBody>| {
-        let format_change = |NodeChangeBody { at, state, was, evidence, .. }: &NodeChangeBody| {
-            format!(
-                "{at}  {}",
-                describe_node_change(&node, state, was.as_deref(), evidence, format == OutputFormat::Wide)
-            )
-        };
-        let mut lines: Vec<_> = changes.iter().map(format_change).collect();
-        if lines.is_empty() {
-            lines.push(format!(
-                "this agent has recorded no state changes for {} in the last 24 hours",
-                escape_for_terminal(&node)
-            ));
-        }
-        let views: ClusterViewsBody = output::parse_response(&client.get("/v1/views")?)?;
-        lines.extend(describe_current_state(&node, &views, &fetch_members(&client)?));
-        Ok(lines.join("\n"))
-    })
-}
-
-/// Adds a `live` entry to `history`, the JSON array of `node`'s state changes, wherever the node became live
-/// without the agent recording one. Scripts that read `tidings why` look for these entries.
-///
-/// When a node joins, or returns by restarting, the agent records only `joined` or `restarted`, and no `live`
-/// entry. It records nothing for a node that was already live when the agent started.
-fn insert_implied_live_entries(history: &str, node: &str, client: &AgentClient) -> Result<String, CliError> {
-    let to_raw_json = |entry| to_raw_value(&entry).expect("text and numbers are JSON");
-    let changes: Vec<NodeChangeBody> = output::parse_response(history)?;
-    // The agent's entries are passed on verbatim, since a later release may have more fields.
-    let raw_entries: Vec<Box<RawValue>> = output::parse_response(history)?;
-    let mut entries = Vec::new();
-    for (index, (change, entry)) in changes.iter().zip(raw_entries).enumerate() {
-        entries.push(entry);
-        if needs_implied_live_entry(change, changes.get(index + 1)) {
-            let mut live_entry = json!({"at": change.at, "state": "live", "was": change.state});
-            if let Some(generation) = change.generation {
-                live_entry["generation"] = generation.into();
-            }
-            entries.push(to_raw_json(live_entry));
-        }
-    }
-    if changes.is_empty() {
-        let member: MemberBody =
-            output::parse_response(&client.get(&format!("/v1/members/{}", percent_encode(node)))?)?;
-        if let Some(since) = member.since
-            && member.state == MemberStateBody::Live
-            && !member.is_self
-        {
-            entries.push(to_raw_json(json!({"at": since, "state": "live", "generation": member.generation})));
-        }
-    }
-    Ok(serde_json::to_string(&entries).expect("text and numbers are JSON"))
-}
-
-/// Returns whether a `live` entry must be inserted after `change`: the change made the node live, and
-/// `next_change` is not already a `live` entry.
-fn needs_implied_live_entry(change: &NodeChangeBody, next_change: Option<&NodeChangeBody>) -> bool {
-    let was_gone = matches!(change.was.as_deref(), Some("unreachable" | "departed"));
-    let has_arrived = change.state == "joined" || change.state == "restarted" && was_gone;
-    // A node that was already gone when the agent learned of it has both changes at the same time.
-    has_arrived
-        && next_change.is_none_or(|next_change| next_change.state != "live" && next_change.at != change.at)
-}
+pub(super) const MAX_LISTED_NODES: usize = 8;
 
 /// Fetches the agent's member list. The list shows which nodes are suspected, which the response of
 /// `/v1/views` does not.
-fn fetch_members(client: &AgentClient) -> Result<Vec<MemberBody>, CliError> {
+pub(super) fn fetch_members(client: &AgentClient) -> Result<Vec<MemberBody>, CliError> {
     output::parse_response(&client.get("/v1/members")?)
-}
-
-/// Formats the last line of `tidings why`, which shows how the other nodes currently see `node`. Returns
-/// `None` if the node is forgotten, or if there are no other nodes.
-fn describe_current_state(node: &str, views: &ClusterViewsBody, members: &[MemberBody]) -> Option<String> {
-    let node = if node == "@self" { &views.asker } else { node };
-    let member = members.iter().find(|member| member.name == node)?;
-    let mut observers_by_state = BTreeMap::<&str, Vec<&str>>::new();
-    for view in views.nodes.iter().filter(|view| view.state == VIEW_STATE_ANSWERED && view.name != node) {
-        observers_by_state
-            .entry(member_state_in_view(view, node, Some(member), &views.asker))
-            .or_default()
-            .push(&view.name);
-    }
-    let mut parts = Vec::new();
-    if member.is_suspected() {
-        let last_contact =
-            member.last_contact_ms.map(|elapsed_ms| format!(", last contact {} s ago", elapsed_ms / 1_000));
-        parts.push(format!("{SUSPECTED_LABEL}{}", last_contact.unwrap_or_default()));
-        // Only the nodes that have already reached a verdict add anything to that.
-        observers_by_state.retain(|state, _| ![SUSPECTED_LABEL, LIVE_OR_SUSPECTED].contains(state));
-    }
-    parts.extend(observers_by_state.iter().map(|(state, names)| {
-        format!("{state} according to {}", format_truncated_list(names, MAX_LISTED_NODES))
-    }));
-    let is_silent = views.nodes.iter().any(|view| view.name == node && view.state == "silent");
-    if is_silent && member.state == MemberStateBody::Live && !member.is_suspected() {
-        parts.push("but the node did not reply to a query just now".to_owned());
-    }
-    (!parts.is_empty()).then(|| format!("{:<24}  {}", "now", parts.join("; ")))
 }
 
 /// Returns the membership state of `node` according to `view`, which is one node's report of how it sees the
@@ -138,7 +29,7 @@ fn describe_current_state(node: &str, views: &ClusterViewsBody, members: &[Membe
 /// A report lists only unreachable and departed nodes, so its sender may suspect a node without saying so.
 /// This is likely if the requester suspects `node` or cannot reach it. The result is then "live or
 /// suspected".
-fn member_state_in_view(
+pub(super) fn member_state_in_view(
     view: &NodeViewBody,
     node: &str,
     member: Option<&MemberBody>,
@@ -200,7 +91,11 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
 
 /// Formats how one node sees the cluster. The table has a row for every other node, with that node's
 /// membership state and the number of its updates that the reporting node lacks.
-fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
+pub(super) fn format_node_view(
+    view: &NodeViewBody,
+    views: &ClusterViewsBody,
+    members: &[MemberBody],
+) -> String {
     if view.state != VIEW_STATE_ANSWERED {
         return format!("{} {}", escape_for_terminal(&view.name), explain_missing_cluster_view(&view.state));
     }
@@ -226,7 +121,7 @@ fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[Me
 
 /// Formats a table of the differences in how the nodes see the cluster, followed by a summary. If all nodes
 /// agree, the table is omitted.
-fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
+pub(super) fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     let reported_views: Vec<_> =
         views.nodes.iter().filter(|view| view.state == VIEW_STATE_ANSWERED).collect();
     let mut disputed_nodes: BTreeSet<_> =
@@ -326,10 +221,10 @@ fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]
 
 /// The state shown for a node that a peer reports as live but probably suspects. The label is vague because
 /// the responses to `/v1/views` do not distinguish live from suspected nodes.
-const LIVE_OR_SUSPECTED: &str = "live or suspected";
+pub(super) const LIVE_OR_SUSPECTED: &str = "live or suspected";
 
 /// The value of [`NodeViewBody::state`] for a node that reported how it sees the cluster.
-const VIEW_STATE_ANSWERED: &str = "answered";
+pub(super) const VIEW_STATE_ANSWERED: &str = "answered";
 
 /// Explains why a node did not report how it sees the cluster. `state` is `silent` (no reply) or `older`
 /// (unsupported by the node's release).
@@ -338,12 +233,13 @@ fn explain_missing_cluster_view(state: &str) -> &'static str {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use expect_test::expect;
+    use serde_json::json;
 
     use super::*;
 
-    fn reported_cluster_view(
+    pub(crate) fn reported_cluster_view(
         name: &str,
         not_live: &[(&str, MemberStateBody)],
         behind: &[(&str, u64)],
@@ -360,52 +256,21 @@ mod tests {
         }
     }
 
-    fn views_collected_by_node_a(nodes: Vec<NodeViewBody>) -> ClusterViewsBody {
+    pub(crate) fn views_collected_by_node_a(nodes: Vec<NodeViewBody>) -> ClusterViewsBody {
         ClusterViewsBody { at: String::new(), asker: "a".to_owned(), nodes }
     }
 
-    fn view_of_unresponsive_node(name: &str) -> NodeViewBody {
+    pub(crate) fn view_of_unresponsive_node(name: &str) -> NodeViewBody {
         NodeViewBody { name: name.to_owned(), state: "silent".to_owned(), ..NodeViewBody::default() }
     }
 
     /// Returns a member list with only the node `d`, whose last contact was 8.2 s ago.
-    fn member_list_with_node_d(state: &str, is_responsive: bool) -> Vec<MemberBody> {
+    pub(crate) fn member_list_with_node_d(state: &str, is_responsive: bool) -> Vec<MemberBody> {
         let member = json!({
             "name": "d", "address": "127.0.0.1:8434", "generation": 1, "heartbeat": 1, "state": state, "phi": 1.0,
             "keys": 0, "max_version": 0, "self": false, "answers": is_responsive, "last_contact_ms": 8_200,
         });
         vec![serde_json::from_value(member).expect("a member")]
-    }
-
-    #[test]
-    fn why_command_does_not_report_a_suspected_node_as_live() {
-        let describe_d = |cluster_views: &ClusterViewsBody, state, is_responsive| {
-            let line =
-                describe_current_state("d", cluster_views, &member_list_with_node_d(state, is_responsive))
-                    .expect("d is known");
-            line.strip_prefix("now").expect("a label").trim_start().to_owned()
-        };
-        let mut cluster_views = views_collected_by_node_a(vec![
-            reported_cluster_view("a", &[], &[]),
-            reported_cluster_view("b", &[], &[]),
-            reported_cluster_view("c", &[], &[]),
-            view_of_unresponsive_node("d"),
-        ]);
-        assert_eq!(describe_d(&cluster_views, "live", false), "suspected, last contact 8 s ago");
-        assert_eq!(
-            describe_d(&cluster_views, "live", true),
-            "live according to a, b, c; but the node did not reply to a query just now"
-        );
-        cluster_views.nodes[2] = reported_cluster_view("c", &[("d", MemberStateBody::Unreachable)], &[]);
-        assert_eq!(
-            describe_d(&cluster_views, "live", false),
-            "suspected, last contact 8 s ago; unreachable according to c"
-        );
-        assert_eq!(
-            describe_d(&cluster_views, "unreachable", false),
-            "live or suspected according to b; unreachable according to a, c"
-        );
-        assert_eq!(describe_current_state("d", &cluster_views, &[]), None, "a forgotten node has no state");
     }
 
     #[test]

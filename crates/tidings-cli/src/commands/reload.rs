@@ -7,7 +7,7 @@ use tidings_api::error::CliError;
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::client::ClientArgs;
-use crate::key_and_status_commands::new_client;
+use crate::commands::new_client;
 use crate::output;
 
 /// How long to wait for the agent. It waits up to 35 seconds for its files, possibly after another reload.

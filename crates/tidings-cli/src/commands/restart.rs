@@ -8,9 +8,9 @@ use tidings_api::bodies::agent_control::RestartBody;
 use tidings_api::error::{CliError, ExitKind};
 
 use crate::client::{AgentClient, ClientArgs, RequestError};
-use crate::key_and_status_commands::new_client;
+use crate::commands::new_client;
+use crate::commands::reload::RESPONSE_TIMEOUT;
 use crate::output;
-use crate::reload_command::RESPONSE_TIMEOUT;
 
 const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,9 +13,9 @@ use tidings_api::text_format::{escape_for_terminal, format_count, format_duratio
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{ClientArgs, percent_encode};
-use crate::key_and_status_commands::new_client;
+use crate::commands::new_client;
+use crate::output::service_health::{health_label, reason_suffix};
 use crate::output::{self, Column};
-use crate::service_health::{health_label, reason_suffix};
 
 #[derive(Debug, Args)]
 pub struct TimelineArgs {

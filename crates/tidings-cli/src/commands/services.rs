@@ -23,12 +23,13 @@ use tidings_api::timestamps::elapsed_since;
 use tidings_api::user_input::parse_tag;
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
-use crate::drain_command::{self, DrainArgs};
-use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
+use crate::commands::drain::{self, DrainArgs};
+use crate::commands::kv::search;
+use crate::commands::watch::{self, BLOCKING_QUERY_WAIT};
+use crate::commands::{REQUEST_TIMEOUT, new_client};
+use crate::exec_handler;
+use crate::output::service_health::{has_departed, health_label, reason_suffix};
 use crate::output::{self, Column, OutputFormat};
-use crate::service_health::{has_departed, health_label, reason_suffix};
-use crate::watch_command::{self, BLOCKING_QUERY_WAIT};
-use crate::{exec_handler, key_search};
 
 /// The subcommands of `tidings service`, which manage the service instances of the agent's node.
 #[derive(Debug, Subcommand)]
@@ -180,7 +181,7 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
                 })
             })
         }
-        ServiceCommand::Drain(args) => drain_command::run(args),
+        ServiceCommand::Drain(args) => drain::run(args),
         ServiceCommand::Maintenance { selector, state } => {
             let state = if *state == MaintenanceMode::On { "on" } else { "off" };
             for_each_local_instance(selector, |client, path, format| {
@@ -381,7 +382,7 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
         } else {
             client.get(&path)?
         };
-        key_search::warn_if_incomplete(&client);
+        search::warn_if_incomplete(&client);
         if matches!(args.name.as_deref(), Some("list" | "ls")) && body.trim() == "[]" {
             print_warning(
                 "`tidings services` has no subcommands: to list all services, run it without a name",
@@ -403,7 +404,7 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
         let (body, new_etag) = match client.get_if_changed(&path, etag.as_deref()) {
             Ok(response) => {
                 reconnect_attempts = 0;
-                let gap_warning = key_search::fetch_gap_warning(&client);
+                let gap_warning = search::fetch_gap_warning(&client);
                 if let Some(warning) = gap_warning.as_ref().filter(|_| gap_warning != last_gap_warning) {
                     print_warning(warning);
                 }
@@ -412,9 +413,9 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
                 response
             }
             // The agent may be restarting, so retry if an earlier request succeeded.
-            Err(_) if etag.is_some() && reconnect_attempts < watch_command::MAX_RECONNECT_ATTEMPTS => {
+            Err(_) if etag.is_some() && reconnect_attempts < watch::MAX_RECONNECT_ATTEMPTS => {
                 reconnect_attempts += 1;
-                sleep(watch_command::RECONNECT_DELAY);
+                sleep(watch::RECONNECT_DELAY);
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -444,7 +445,7 @@ fn describe_empty_lookup(name: &str, client: &AgentClient) -> Result<String, Cli
         ));
     }
     let suggestion = closest_match(name, instances.iter().map(InstanceBody::service_name));
-    let outcome = if key_search::fetch_gap_warning(client).is_none() { "is registered" } else { "was found" };
+    let outcome = if search::fetch_gap_warning(client).is_none() { "is registered" } else { "was found" };
     Ok(match suggestion.map(escape_for_terminal) {
         Some(suggestion) => format!("no service named {name} {outcome}: did you mean {suggestion}?"),
         None => format!("no service named {name} {outcome}"),

@@ -2,6 +2,8 @@
 //!
 //! The API counts a suspected node as live. The member table shows it as `suspected` instead.
 
+pub mod filter;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -13,9 +15,9 @@ use tidings_api::text_format::{escape_for_terminal, format_count, format_duratio
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{ClientArgs, percent_encode};
-use crate::key_and_status_commands::new_client;
-use crate::member_filter::MemberFilter;
+use crate::commands::new_client;
 use crate::output::{self, Column, OutputFormat, colourise_member_state};
+use filter::MemberFilter;
 
 /// Runs `tidings members`, which lists the nodes of the cluster.
 pub fn run_members(filter: &MemberFilter, client_args: &ClientArgs) -> Result<(), CliError> {
@@ -226,7 +228,7 @@ mod tests {
     use tidings_api::bodies::ForgottenMemberBody;
 
     use super::*;
-    use crate::member_filter::DisplayedState;
+    use crate::commands::members::filter::DisplayedState;
 
     fn known_member(name: &str, state: MemberStateBody, phi: f64, is_self: bool) -> KnownOrForgottenMember {
         KnownOrForgottenMember::Known(MemberBody {

@@ -18,9 +18,10 @@ use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};
-use crate::key_and_status_commands::{format_value_preview, new_client};
+use crate::commands::kv::{format_value_preview, search};
+use crate::commands::new_client;
+use crate::exec_handler;
 use crate::output::{self, OutputFormat};
-use crate::{exec_handler, key_search};
 
 /// The arguments of `tidings watch`.
 #[derive(Debug, Args)]
@@ -68,12 +69,12 @@ impl KeyFilter {
 pub fn run(args: &WatchArgs) -> Result<(), CliError> {
     let WatchArgs { prefix, owner, changes, exec, client_args, .. } = args;
     let client = new_client(client_args)?;
-    let owner = owner.as_deref().map(|owner| key_search::resolve_owner(&client, owner)).transpose()?;
+    let owner = owner.as_deref().map(|owner| search::resolve_owner(&client, owner)).transpose()?;
     if owner.is_none() {
-        key_search::warn_if_key_names_node(&client, "watch", prefix);
+        search::warn_if_key_names_node(&client, "watch", prefix);
     }
-    if let Some(hint) = key_search::empty_prefix_hint(&client, prefix, "watch")
-        && key_search::has_owned_keys(&client, prefix, owner.as_deref()) == Some(false)
+    if let Some(hint) = search::empty_prefix_hint(&client, prefix, "watch")
+        && search::has_owned_keys(&client, prefix, owner.as_deref()) == Some(false)
     {
         print_warning(&hint);
     }
@@ -86,7 +87,7 @@ pub fn run(args: &WatchArgs) -> Result<(), CliError> {
     follow_events(&client, &path, |json| {
         let event: EventBody = output::parse_response(json)?;
         if event.kind == "partial" || event.kind == "synced" {
-            key_search::warn_of_gaps(event.kind == "synced", &event.missing);
+            search::warn_of_gaps(event.kind == "synced", &event.missing);
         }
         match client_args.output_args.output {
             _ if !filter.matches(&event) => {}

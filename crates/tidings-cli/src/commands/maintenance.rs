@@ -6,9 +6,9 @@ use tidings_api::bodies::node_maintenance::NodeMaintenanceBody;
 use tidings_api::error::{CliError, ExitKind};
 
 use crate::client::{ClientArgs, percent_encode};
-use crate::key_and_status_commands::new_client;
+use crate::commands::new_client;
+use crate::commands::services::MaintenanceMode;
 use crate::output;
-use crate::service_commands::MaintenanceMode;
 
 const PATH: &str = "/v1/maintenance";
 

@@ -9,7 +9,7 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::client::ClientArgs;
-use crate::key_and_status_commands::new_client;
+use crate::commands::new_client;
 use crate::output;
 
 /// How long to wait for the agent. A join takes up to 15 seconds, and may be queued behind other joins.

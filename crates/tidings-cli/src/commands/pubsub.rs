@@ -22,11 +22,10 @@ use tidings_api::text_format::{escape_for_terminal, format_count, format_duratio
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
-use crate::key_and_status_commands::{
-    REQUEST_TIMEOUT, format_value_preview, new_client, parse_wait_duration, read_value_from_stdin,
-};
+use crate::commands::kv::{format_value_preview, read_value_from_stdin};
+use crate::commands::watch::follow_events;
+use crate::commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration};
 use crate::output::{self, Column, OutputFormat};
-use crate::watch_command::follow_events;
 
 /// How much of a line or of a reply is read. That is enough for the largest value and a line ending, and shows
 /// whether there is more.

@@ -15,7 +15,7 @@ use tidings_api::text_format::format_count;
 use tidings_api::user_input::{decode_text_file, read_file};
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
-use crate::key_and_status_commands::new_client;
+use crate::commands::new_client;
 use crate::output::{self, Column, OutputFormat};
 
 /// The subcommands of `tidings keyring`, which manage the keys that encrypt gossip.

@@ -14,7 +14,7 @@ use tidings_api::text_format::{escape_for_terminal, format_truncated_list};
 use super::ConditionResult;
 use crate::client::{AgentClient, RequestError, percent_encode};
 use crate::output;
-use crate::service_health::DRAINED_REASON;
+use crate::output::service_health::DRAINED_REASON;
 
 const EXPECTED_STATE: &str = "own instances in all lookups";
 /// The maximum number of instances or nodes that a description names.

@@ -13,9 +13,9 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::{format_count, format_truncated_list};
 use tidings_api::timestamps::saturating_millis;
 
-use crate::key_and_status_commands::{REQUEST_TIMEOUT, parse_wait_duration};
+use crate::commands::services::{InstanceSelector, instance_url_path, select_local_instances};
+use crate::commands::{REQUEST_TIMEOUT, parse_wait_duration};
 use crate::output;
-use crate::service_commands::{InstanceSelector, instance_url_path, select_local_instances};
 
 /// The arguments of `tidings service drain`.
 #[derive(Debug, Args)]

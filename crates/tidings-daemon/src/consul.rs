@@ -18,8 +18,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::config::AgentConfig;
 use crate::config::reload_request::ReloadRequest;
-use crate::http::app_state::AppState;
-use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
+use crate::http::server::consul;
+use crate::http::state::AppState;
+use crate::http::{BindError, ConnectionTracker, Listeners};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 pub(crate) use dns_catalog::DnsCatalog;
 use new_cluster::NewClusterCheck;
@@ -184,7 +185,7 @@ impl ConsulListener {
         let node = node.clone();
         let routes = request_handlers::router(Arc::clone(&consul));
         let shutdown = async move { node.stopped().await };
-        tokio::spawn(consul_server::serve(routes, listeners, connections, Arc::clone(state), shutdown));
+        tokio::spawn(consul::serve(routes, listeners, connections, Arc::clone(state), shutdown));
         Some(consul)
     }
 }

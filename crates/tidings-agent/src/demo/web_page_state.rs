@@ -14,9 +14,9 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tidings::Node;
 use tidings_api::timestamps::saturating_millis;
-use tidings_daemon::http::app_state::AppState;
-use tidings_daemon::http::gossip_exchanges::ExchangeBody;
+use tidings_daemon::http::handlers::gossip_exchanges::ExchangeBody;
 use tidings_daemon::http::problem_details::{Problem, ProblemKind};
+use tidings_daemon::http::state::AppState;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 

@@ -21,7 +21,7 @@ use crate::config::precedence::SettingsConsumer;
 use crate::config::reload_request::ReloadRequest;
 use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
 use crate::http::access_control::AccessControl;
-use crate::http::app_state::AppState;
+use crate::http::state::AppState;
 use crate::log::LogHandle;
 use crate::services::ServiceRegistry;
 

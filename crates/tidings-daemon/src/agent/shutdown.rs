@@ -15,7 +15,7 @@ use super::node_error_to_cli_error;
 use super::saved_addresses::SavedAddresses;
 use super::signals::StopSignal;
 use crate::config::AgentConfig;
-use crate::http::app_state::AppState;
+use crate::http::state::AppState;
 use crate::http::{self, ConnectionTracker, Listeners};
 
 /// How long leaving the cluster and stopping the HTTP server may take together, counted from the first

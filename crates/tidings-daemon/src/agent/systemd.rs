@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::http::app_state::AppState;
+use crate::http::state::AppState;
 
 /// The extra startup time that the agent requests in each notification to systemd, in microseconds. Without
 /// it, systemd would kill an agent that is waiting for its network, a DNS name or other nodes.

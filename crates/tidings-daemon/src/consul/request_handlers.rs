@@ -25,7 +25,7 @@ use tidings_consul::{
 };
 
 use crate::consul::ConsulApi;
-use crate::http::consul_server::plain_text_error_response;
+use crate::http::server::consul::plain_text_error_response;
 use crate::services::NotReadyError;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.

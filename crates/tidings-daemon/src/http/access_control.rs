@@ -3,6 +3,8 @@
 //! Both are read from files at startup and at each reload. The `auth_middleware` module calls
 //! `AccessControl::authorize` for each request.
 
+pub(super) mod exempt_paths;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +21,6 @@ use tidings_api::listen_address::{ApiAddress, is_loopback};
 
 use crate::config::AgentConfig;
 use crate::config::token_scope::TokenScope;
-use crate::http::auth_exempt_paths;
 use crate::http::problem_details::{Problem, ProblemKind};
 
 /// The kind of connection on which a request arrived. The server attaches it to each request as an extension.
@@ -167,9 +168,7 @@ impl AccessControl {
 /// (which holds no data and prompts for the token) and the OpenAPI document (which is the same on all
 /// agents).
 pub(crate) fn is_token_exempt(path: &str) -> bool {
-    HEALTH_PROBE_PATHS.contains(&path)
-        || auth_exempt_paths::is_ui_path(path)
-        || path == auth_exempt_paths::OPENAPI_PATH
+    HEALTH_PROBE_PATHS.contains(&path) || exempt_paths::is_ui_path(path) || path == exempt_paths::OPENAPI_PATH
 }
 
 /// Returns the bearer token from the `Authorization` header, if there is one.

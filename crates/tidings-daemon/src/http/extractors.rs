@@ -2,6 +2,9 @@
 //!
 //! Unlike axum's own extractors, these reject a request with a [`Problem`].
 
+pub(super) mod etag_preconditions;
+pub(super) mod node_filter;
+
 use axum::extract::{self, FromRequestParts};
 use axum::http::Uri;
 use axum::http::request::Parts;

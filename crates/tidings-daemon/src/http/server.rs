@@ -4,6 +4,14 @@
 //! so that no client can exhaust the agent's resources. On shutdown, it lets the responses in progress
 //! finish.
 
+pub(super) mod connection_limit;
+#[cfg(feature = "consul")]
+pub(crate) mod consul;
+pub(super) mod listeners;
+mod request_limits;
+mod stall_timeouts;
+pub(super) mod startup_gate;
+
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
@@ -30,14 +38,13 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::http::access_control::ConnectionKind;
-use crate::http::auth_exempt_paths::is_monitoring_path;
-use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
-use crate::http::listeners::{AcceptedConnection, Listeners};
+use crate::http::access_control::exempt_paths::is_monitoring_path;
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::request_limits;
-use crate::http::stall_timeouts::{ClientResourceLimits, WriteTimeoutStream};
 use crate::limits;
+use connection_limit::{ConnectionLimiter, ConnectionPermit};
+use listeners::{AcceptedConnection, Listeners};
+use stall_timeouts::{ClientResourceLimits, WriteTimeoutStream};
 
 /// How long a connection may be idle between two requests, and how long a request's head may take to arrive.
 /// Load balancers keep connections for up to ten minutes, and expect the server to keep them longer.

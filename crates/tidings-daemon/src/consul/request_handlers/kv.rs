@@ -10,9 +10,11 @@ use tokio::time::Instant;
 use super::{json_response, kv_path};
 use crate::consul::ConsulApi;
 use crate::consul::new_cluster::NewClusterCheck;
-use crate::http::consul_server::plain_text_error_response;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::shared_access::{Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING};
+use crate::http::server::consul::plain_text_error_response;
+use crate::http::state::shared_access::{
+    Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
+};
 
 /// The scope whose index an empty answer has, and whose changes wake a query that got one. Spring waits on its folders
 /// in turn, most of which are empty, and relies on any write ending those waits, as it does in Consul.

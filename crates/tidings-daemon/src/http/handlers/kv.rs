@@ -1,0 +1,4 @@
+//! Handlers for `/v1/kv/{owner}/{key}`.
+
+pub(crate) mod read;
+pub(crate) mod write;

@@ -1,0 +1,5 @@
+//! The checks that surround every handler.
+
+pub(super) mod auth;
+pub(super) mod completeness;
+pub(super) mod revocation;

@@ -8,7 +8,7 @@ mod health_checks;
 mod isolation;
 mod json_array;
 mod local_services;
-mod read_response;
+mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::response_items::{CatalogEntry, HealthEntry, NodeItem, ServiceItem};
 use crate::service_catalog::{Directory, InstanceRef, ListedInstance, TagsByName};
 use json_array::JsonArray;
 pub use local_services::LatestCheckOutputs;
-pub use read_response::ReadResponse;
+pub use read::ReadResponse;
 
 impl Directory {
     /// Returns the JSON response to a read request, or `None` if the requested instance or key does not

@@ -30,6 +30,7 @@ mod gossip_address;
 mod help_groups;
 mod ineffective_settings;
 mod misplaced_setting;
+mod platform_quirks;
 pub mod precedence;
 pub(crate) mod reload_request;
 mod service_tags;
@@ -39,7 +40,6 @@ pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
 mod value_diagnostics;
-mod value_trimming_and_name_checks;
 
 /// The values of all settings of an agent. [`SETTINGS`](settings_table::SETTINGS) has the help text of each.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -56,13 +56,13 @@ mod event_replay;
 mod forgetting;
 mod ground_truth;
 mod health_changes;
-mod heartbeat_and_generation;
 mod join_completion;
 mod link_fault_history;
 mod lookup_accuracy;
 mod membership_events;
 mod name_conflicts;
 mod node_fault_history;
+mod own_counters;
 mod replicas;
 mod replication_progress;
 mod resource_bounds;
@@ -198,7 +198,7 @@ struct NodeObservations {
     /// When the node was last paused or slowed down, or `None` if it never was.
     last_stalled_at: Option<Moment>,
     send_rates: resource_bounds::SendRateCounters,
-    generation_claims: heartbeat_and_generation::PeerClaimsAboutNode,
+    generation_claims: own_counters::PeerClaimsAboutNode,
     name_takeover: name_conflicts::NameTakeoverRecord,
     issued_change_requests: change_requests::IssuedChangeRequests,
     join_attempt: join_completion::JoinAttempt,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::read_response::ReadResponse;
+use super::read::ReadResponse;
 use crate::health_check::Status;
 use crate::request::{LocalServiceSelector, ReadRequest};
 use crate::response_items::{CheckItem, ServiceItem};

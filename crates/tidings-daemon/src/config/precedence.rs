@@ -28,10 +28,10 @@ use crate::config::AgentConfig;
 use crate::config::help_groups::{CONFIG_FLAG_ID, HELP_GROUPS};
 use crate::config::ineffective_settings::describe_missing_effect;
 use crate::config::misplaced_setting::{MisplacedSetting, find_misplaced_setting};
+use crate::config::platform_quirks::{is_kubernetes_service_variable, trim_and_unquote_value};
 use crate::config::service_tags::{SuspiciousTag, restore_tag_text};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
 use crate::config::value_diagnostics::{collect_warnings, describe_refusal};
-use crate::config::value_trimming_and_name_checks::{is_kubernetes_service_variable, trim_and_unquote_value};
 use crate::log::LogFormat;
 use crate::services::parse_service_tables;
 

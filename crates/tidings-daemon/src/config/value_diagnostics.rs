@@ -1,5 +1,7 @@
 //! Explains why the value of a setting was refused, and warns about accepted values that are probably mistakes.
 
+use std::fmt::Write as _;
+
 use serde_json::Value;
 use tidings_api::likely_mistakes::{
     describe_lookalike, describe_lookalike_char, describe_mistyped_ip, describe_month_unit,
@@ -10,7 +12,6 @@ use tidings_api::user_input::{parse_duration, parse_list, trim_and_unquote};
 
 use crate::config::settings_table::SettingSpec;
 use crate::config::units::{describe_invalid_size, describe_missing_size_unit};
-use crate::config::value_trimming_and_name_checks::describe_invalid_node_name;
 
 /// Returns the reason why `setting` refuses `text`, if the description of its valid values does not make that
 /// obvious.
@@ -65,4 +66,22 @@ fn describe_likely_mistake(setting: &SettingSpec, text: &str) -> Option<String> 
         // Names and paths may contain any punctuation, but rarely start with a quote or a full-width tilde.
         _ => text.chars().next().filter(|first| "“‘～／".contains(*first)).and_then(describe_lookalike_char),
     })
+}
+
+/// Explains why a node name is invalid: it is too long, or has forbidden characters. Returns `None` if
+/// neither is the case.
+///
+/// Up to five forbidden characters are listed, because some are invisible or look like allowed ones.
+pub(super) fn describe_invalid_node_name(name: &str) -> Option<String> {
+    let len = name.chars().count();
+    if len > 64 {
+        return Some(format!("the name is {len} characters long, but the limit is 64"));
+    }
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let invalid_chars: Vec<char> = name.chars().filter(|c| !is_name_char(*c)).collect();
+    let mut char_list = String::new();
+    for c in invalid_chars.iter().take(5) {
+        let _ = write!(char_list, "{}{c:?}", if char_list.is_empty() { "" } else { ", " });
+    }
+    (!invalid_chars.is_empty()).then(|| format!("a node name cannot contain {char_list}"))
 }

@@ -15,7 +15,7 @@ use tidings_core::{
 };
 
 use super::change_requests::{ACK_KEY_PREFIX, RequestedChangeCounts};
-use super::heartbeat_and_generation::PeerClaimsAboutNode;
+use super::own_counters::PeerClaimsAboutNode;
 use super::{Checker, NodeObservations, Promise, WriteBatch};
 use crate::sim_node::{NodeIndex, SimNode};
 

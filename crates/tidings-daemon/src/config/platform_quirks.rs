@@ -1,10 +1,7 @@
-//! Trims from the values of settings the characters that shells, editors and container platforms add, such as
-//! quotes and carriage returns. Also explains invalid node names, and recognises the names of environment
-//! variables that Kubernetes sets.
+//! Recognises what shells, editors and container platforms add to the settings: characters such as quotes and
+//! carriage returns, and the environment variables that Kubernetes sets.
 //!
 //! The same rules apply to flags, environment variables and the configuration file.
-
-use std::fmt::Write as _;
 
 use serde_json::Value;
 use tidings_api::user_input::trim_and_unquote;
@@ -28,24 +25,6 @@ pub(super) fn is_kubernetes_service_variable(variable: &str) -> bool {
         .rsplit_once("_PORT_")
         .is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));
     has_known_suffix || variable.contains("_SERVICE_PORT_") || has_port_number
-}
-
-/// Explains why a node name is invalid: it is too long, or has forbidden characters. Returns `None` if
-/// neither is the case.
-///
-/// Up to five forbidden characters are listed, because some are invisible or look like allowed ones.
-pub(super) fn describe_invalid_node_name(name: &str) -> Option<String> {
-    let len = name.chars().count();
-    if len > 64 {
-        return Some(format!("the name is {len} characters long, but the limit is 64"));
-    }
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    let invalid_chars: Vec<char> = name.chars().filter(|c| !is_name_char(*c)).collect();
-    let mut char_list = String::new();
-    for c in invalid_chars.iter().take(5) {
-        let _ = write!(char_list, "{}{c:?}", if char_list.is_empty() { "" } else { ", " });
-    }
-    (!invalid_chars.is_empty()).then(|| format!("a node name cannot contain {char_list}"))
 }
 
 #[cfg(test)]

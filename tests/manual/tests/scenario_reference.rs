@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use syn::{Attribute, Expr, ExprLit, Field, Item, ItemEnum, Lit, Type};
 
 const SOURCES: [&str; 2] = [
-    include_str!("../../tidings-world/src/scenario/step.rs"),
-    include_str!("../../tidings-world/src/sim_node.rs"),
+    include_str!("../../../crates/tidings-world/src/scenario/step.rs"),
+    include_str!("../../../crates/tidings-world/src/sim_node.rs"),
 ];
 
 const INTRODUCTION: &str = "\

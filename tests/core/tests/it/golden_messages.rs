@@ -379,7 +379,7 @@ fn parse_hex_dump(hex_dump: &str) -> Vec<u8> {
 fn messages_encode_to_and_decode_from_the_golden_bytes() {
     let codec = MessageCodec::new("golden");
     for (name, message) in sample_messages() {
-        let golden_file = expect_file![format!("../../../tidings-core/tests/golden/{name}.hex")];
+        let golden_file = expect_file![format!("../../../../crates/tidings-core/tests/golden/{name}.hex")];
         golden_file.assert_eq(&annotated_hex_dump(name, &codec.encode(&message)));
         assert_eq!(codec.decode(&parse_hex_dump(&golden_file.data())), Ok(message), "{name}");
     }

@@ -97,7 +97,7 @@ impl ImportGraph {
 }
 
 fn crates_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates")
 }
 
 fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<ModulePath, PathBuf>) {

@@ -18,7 +18,7 @@ pub(crate) struct BatchArgs {
     #[arg(required = true, value_name = "DIR")]
     runs: Vec<PathBuf>,
     /// The recorded shares of late results
-    #[arg(long, value_name = "FILE", default_value = "crates/tidings-faults/late-shares.json")]
+    #[arg(long, value_name = "FILE", default_value = "tests/faults/late-shares.json")]
     recorded: PathBuf,
     /// Record the shares of these runs, instead of comparing them
     #[arg(long)]

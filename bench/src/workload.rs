@@ -13,18 +13,7 @@ mod idle_cluster;
 mod idle_exchange;
 mod largest_cluster;
 mod memory_per_member;
-mod real_catalog;
-mod real_check_list;
-mod real_confirmed_write;
-mod real_crash_detection;
-mod real_health_query;
-mod real_message_throughput;
-mod real_shared_write;
-mod real_steady_load;
-mod real_write_cost;
-mod real_write_latency;
-mod real_write_load;
-mod real_write_spread;
+mod real;
 mod simultaneous_join;
 mod update_spread;
 mod write_load;
@@ -125,19 +114,19 @@ pub(crate) const ALL_WORKLOADS: [Workload; 27] = [
     largest_cluster::WORKLOAD,
     hash_ring::WORKLOAD,
     encryption_overhead::WORKLOAD,
-    real_write_latency::WORKLOAD,
-    real_write_load::WORKLOAD,
-    real_steady_load::WRITERS_WORKLOAD,
-    real_write_spread::WORKLOAD,
-    real_shared_write::WORKLOAD,
-    real_confirmed_write::WORKLOAD,
-    real_crash_detection::WORKLOAD,
-    real_steady_load::TOPIC_WORKLOAD,
-    real_message_throughput::WORKLOAD,
-    real_health_query::WORKLOAD,
-    real_check_list::WORKLOAD,
-    real_catalog::WORKLOAD,
-    real_write_cost::WORKLOAD,
+    real::write_latency::WORKLOAD,
+    real::write_load::WORKLOAD,
+    real::steady_load::WRITERS_WORKLOAD,
+    real::write_spread::WORKLOAD,
+    real::shared_write::WORKLOAD,
+    real::confirmed_write::WORKLOAD,
+    real::crash_detection::WORKLOAD,
+    real::steady_load::TOPIC_WORKLOAD,
+    real::message_throughput::WORKLOAD,
+    real::health_query::WORKLOAD,
+    real::check_list::WORKLOAD,
+    real::catalog::WORKLOAD,
+    real::write_cost::WORKLOAD,
 ];
 
 #[cfg(test)]

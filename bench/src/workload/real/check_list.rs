@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::real_health_query::Server;
+use super::health_query::Server;
 use crate::real_systems::comparison::{Comparison, Metric};
 use crate::real_systems::http_client::HttpConnection;
 use crate::real_systems::system::System;

@@ -74,13 +74,11 @@ pub mod testing;
 pub mod topics;
 pub mod transport;
 
-mod balancer;
 mod builder;
 mod change_request_handler;
 mod clock;
 mod cluster_queries;
 mod compat;
-mod directory_reader;
 mod disk;
 mod doctor;
 mod driver;
@@ -89,13 +87,10 @@ mod error;
 mod event_reader;
 mod fault_injection;
 mod gossip_exchange_log;
-mod instance_load_reports;
 mod key_file;
 mod key_record;
 mod live_keys;
 mod live_nodes;
-mod live_service;
-mod maintenance_mask;
 mod memory_network;
 #[doc(hidden)]
 pub mod net;
@@ -112,8 +107,6 @@ pub mod secret_file;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
-mod service_drain;
-mod shared_directory;
 mod simulated_packet_loss;
 mod snapshot_reader;
 mod socket;

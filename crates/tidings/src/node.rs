@@ -46,11 +46,11 @@ use crate::clock::Clock;
 use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
-use crate::instance_load_reports::LoadReports;
 use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};
+use crate::services::instance_load_reports::LoadReports;
 use crate::shared::link::SharedLink;
 use crate::status_builder::DriverStateView;
 

@@ -12,6 +12,14 @@
 //! | Take this node's instances out of service before a shutdown | [`Node::drain`] |
 //! | Keep all of them out of service, also across restarts | [`Node::set_maintenance`] |
 
+pub(crate) mod balancer;
+pub(crate) mod directory_reader;
+pub(crate) mod drain;
+pub(crate) mod instance_load_reports;
+pub(crate) mod live_instances;
+pub(crate) mod maintenance_mask;
+pub(crate) mod shared_directory;
+
 use std::sync::Arc;
 
 use crate::driver::ResumableRead;
@@ -24,12 +32,12 @@ pub use tidings_services::{
     TrafficShare, ZonePreference,
 };
 
-pub use crate::balancer::{Balancer, PickedInstance};
+pub use balancer::{Balancer, PickedInstance};
 #[doc(hidden)]
-pub use crate::directory_reader::{DirectoryReader, DirectorySubscription};
-pub use crate::live_service::LiveService;
-pub use crate::maintenance_mask::{NODE_MAINTENANCE_KEY, NODE_MAINTENANCE_REASON};
-pub use crate::service_drain::DrainReport;
+pub use directory_reader::{DirectoryReader, DirectorySubscription};
+pub use drain::DrainReport;
+pub use live_instances::LiveService;
+pub use maintenance_mask::{NODE_MAINTENANCE_KEY, NODE_MAINTENANCE_REASON};
 
 /// A reader of the instances of all services in the cluster. Created by [`Node::services`].
 ///

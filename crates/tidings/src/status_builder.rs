@@ -22,8 +22,8 @@ use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessage
 use crate::runtime_stalls::StallDetector;
 use crate::seeds::ResolvedSeeds;
 use crate::seeds::contact_attempts::SeedContactAttempts;
+use crate::services::shared_directory::SharedDirectory;
 use crate::shared::warnings::SharedWarnings;
-use crate::shared_directory::SharedDirectory;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::watch_queues::WatchQueues;

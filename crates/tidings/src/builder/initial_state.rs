@@ -16,7 +16,7 @@ use tidings_services::{
 
 use super::Builder;
 use crate::error::Error;
-use crate::maintenance_mask::{MaintenanceMask, unmask};
+use crate::services::maintenance_mask::{MaintenanceMask, unmask};
 
 /// An invalid initial key or service instance. Unlike [`Error`], it can be cloned along with the builder.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tidings_core::Gossiper;
 use tidings_services::{Label, Registration};
 
-use crate::maintenance_mask::unmask;
+use crate::services::maintenance_mask::unmask;
 
 /// A node that has chosen its address and read its data directory, but has not gossiped yet.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{Command, Driver};
 use crate::error::Error;
-use crate::maintenance_mask::{MaintenanceMask, NODE_MAINTENANCE_KEY, current_reason};
+use crate::services::maintenance_mask::{MaintenanceMask, NODE_MAINTENANCE_KEY, current_reason};
 
 /// The minimum time between two attempts to rewrite registrations.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -6,7 +6,7 @@ use tidings_services::{Label, Registration};
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
-use crate::maintenance_mask::{current_reason, truncate, unmask};
+use crate::services::maintenance_mask::{current_reason, truncate, unmask};
 
 /// # Maintenance
 ///

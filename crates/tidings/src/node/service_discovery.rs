@@ -11,16 +11,16 @@ use tidings_services::{
 };
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
-use crate::balancer::Balancer;
-use crate::directory_reader::MembershipInputs;
 use crate::driver::Command;
 use crate::error::Error;
-use crate::live_service::LiveService;
-use crate::maintenance_mask::{MaintenanceMask, unmask};
 use crate::rate_limit::{ExpiringCounters, RateLimit};
-use crate::service_drain::DrainReport;
+use crate::services::balancer::Balancer;
+use crate::services::directory_reader::MembershipInputs;
+use crate::services::drain::DrainReport;
+use crate::services::live_instances::LiveService;
+use crate::services::maintenance_mask::{MaintenanceMask, unmask};
+use crate::services::shared_directory::{WAKE_POLL_INTERVAL, WAKE_SETTLING_TIME};
 use crate::services::{Membership, ServiceName, Services};
-use crate::shared_directory::{WAKE_POLL_INTERVAL, WAKE_SETTLING_TIME};
 
 /// # Services
 ///

@@ -11,9 +11,9 @@ use tidings_services::{ClientKind, Directory, Instance, LookupError, ServiceName
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::directory_reader::DirectoryReader;
 use crate::error::Error;
 use crate::node::Node;
+use crate::services::directory_reader::DirectoryReader;
 use crate::snapshot_reader::SnapshotReader;
 
 /// An always up-to-date list of the live instances of one service. Created by [`Node::live_service`].

@@ -15,9 +15,9 @@ use tidings_services::{
 };
 use tokio::time::Instant;
 
-use crate::directory_reader::DirectoryReader;
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard};
+use crate::services::directory_reader::DirectoryReader;
 
 /// How long a filter's verdicts are reused. It may depend on more than the instance, as a circuit breaker does.
 const FILTER_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::{Node, WeakNode};
-use crate::shared_directory::{Scope, SharedDirectory};
+use crate::services::shared_directory::{Scope, SharedDirectory};
 use crate::status_builder::DriverStateView;
 
 /// A handle to a node's service directory, which does not keep the node running. It is public only for the agent.

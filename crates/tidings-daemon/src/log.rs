@@ -207,11 +207,18 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::instance_load_reports", "tidings::services::instance_load_reports"),
     ("tidings::limit::follower", "tidings::rate_limit::sync_task"),
     ("tidings::loads", "tidings::services::instance_load_reports"),
-    ("tidings::refused", "tidings::socket_errors"),
+    ("tidings::refused", "tidings::diagnostics::socket_errors"),
+    ("tidings::runtime_stalls", "tidings::diagnostics::runtime_stalls"),
     ("tidings::seeds::silence", "tidings::seeds::join_status"),
     ("tidings::services::registry::of_consul", "tidings_daemon::services::registry::transition_log"),
     ("tidings::services::saved", "tidings_daemon::services::disk_store"),
     ("tidings::services::saver", "tidings_daemon::services::background_saver"),
+    ("tidings::socket_errors", "tidings::diagnostics::socket_errors"),
+    (
+        "tidings::status_builder::state_transfer_warnings",
+        "tidings::diagnostics::status_builder::state_transfer_warnings",
+    ),
+    ("tidings::status_builder::state_usage", "tidings::diagnostics::status_builder::state_usage"),
     ("tidings::streams", "tidings::peer_streams"),
     ("tidings_daemon::consul::check_execution", "tidings_daemon::services::registry::transition_log"),
     ("tidings_daemon::consul::health_check_runner", "tidings_daemon::services::registry::transition_log"),
@@ -300,7 +307,10 @@ mod tests {
             "tidings=warn,tidings_daemon::timeline=debug",
             "tidings_daemon::timeline::node_change_logger"
         ));
-        assert!(is_debug("tidings::refused=off,tidings::socket_errors=debug", "tidings::socket_errors"));
+        assert!(is_debug(
+            "tidings::refused=off,tidings::socket_errors=debug",
+            "tidings::diagnostics::socket_errors"
+        ));
     }
 
     #[test]

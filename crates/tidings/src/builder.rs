@@ -30,16 +30,15 @@ use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
-use crate::DEFAULT_CLUSTER;
 use crate::change_request_handler::ChangeRequestHandler;
+use crate::diagnostics::status::Encryption;
 use crate::error::Error;
 use crate::key_file::KeySource;
 use crate::memory_network::Network;
 use crate::seeds::SavedAnswers;
 use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
-use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
-use crate::{cluster_queries, net, seeds};
+use crate::{DEFAULT_CLUSTER, cluster_queries, net, seeds};
 
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).
 ///

@@ -12,12 +12,20 @@
 //! [`Node::status`]: crate::Node::status
 //! [`Node::trace`]: crate::Node::trace
 
+pub(crate) mod doctor;
+pub(crate) mod gossip_exchange_log;
+mod runtime_stalls;
+pub(crate) mod seed_contacts;
+pub(crate) mod socket_errors;
+pub(crate) mod status;
+pub(crate) mod status_builder;
+
 pub use tidings_core::{ArrivalPath, NodeView, StreamEnd, TraceArrival};
 
 pub use crate::cluster_queries::{ClusterViews, Trace};
-pub use crate::doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-pub use crate::gossip_exchange_log::Exchange;
-pub use crate::status::{
+pub use doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
+pub use gossip_exchange_log::Exchange;
+pub use status::{
     BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, StateSize, Status, Traffic,
     UnknownEncryption,
 };

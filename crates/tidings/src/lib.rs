@@ -80,13 +80,11 @@ mod clock;
 mod cluster_queries;
 mod compat;
 mod disk;
-mod doctor;
 mod driver;
 mod encryption;
 mod error;
 mod event_reader;
 mod fault_injection;
-mod gossip_exchange_log;
 mod key_file;
 mod key_record;
 mod live_keys;
@@ -101,7 +99,6 @@ mod port_check;
 mod reader_as_stream;
 mod recent_message_drops;
 mod resource_reservations;
-mod runtime_stalls;
 #[doc(hidden)]
 pub mod secret_file;
 mod seeds;
@@ -110,10 +107,7 @@ mod serde_impls;
 mod simulated_packet_loss;
 mod snapshot_reader;
 mod socket;
-mod socket_errors;
 mod state_watch;
-mod status;
-mod status_builder;
 mod watch_queues;
 
 pub use tidings_core::{

@@ -43,6 +43,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
@@ -52,7 +53,6 @@ use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};
 use crate::services::instance_load_reports::LoadReports;
 use crate::shared::link::SharedLink;
-use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
 ///

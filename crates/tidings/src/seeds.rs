@@ -4,7 +4,6 @@
 //! repeatedly for as long as the node runs, because a name may move to other machines. The seeds also
 //! determine the default listen address.
 
-pub(crate) mod contact_attempts;
 mod dns_srv;
 pub(crate) mod join_attempt;
 pub(crate) mod join_status;

@@ -9,8 +9,8 @@ use serde::{Serialize, Serializer};
 use tidings_core::{NodeName, Topic, Value};
 
 use crate::cluster_queries::{ClusterViews, Query, Trace};
+use crate::diagnostics::status::{DiskHealth, Encryption};
 use crate::key_record::KeyRecord;
-use crate::status::{DiskHealth, Encryption};
 use crate::topics::Delivery;
 
 /// One node's entry in the result of a cluster-wide query.

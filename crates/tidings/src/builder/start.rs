@@ -16,8 +16,9 @@ use super::initial_state::{write_initial_keys, write_initial_state};
 use super::starting_node::StartingNode;
 use super::{Builder, bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
+use crate::diagnostics::doctor::{self, Diagnosis};
+use crate::diagnostics::status::Encryption;
 use crate::disk::{Disk, RecoveredState, SavedPeers};
-use crate::doctor::{self, Diagnosis};
 use crate::driver::local_address::LocalAddressState;
 use crate::driver::{Driver, DriverParams};
 use crate::error::Error;
@@ -28,7 +29,6 @@ use crate::node_runtime::NodeRuntime;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::socket::{self, DatagramSocket, Sockets};
-use crate::status::Encryption;
 use crate::transport::SingleUseTransport;
 use crate::{encryption, event_reader};
 

@@ -1,7 +1,7 @@
 //! Logs that other processes keep trying to start under the name of a running node.
 
 use super::Driver;
-use crate::status_builder::describe_contested_name;
+use crate::diagnostics::status_builder::describe_contested_name;
 
 impl Driver {
     /// Logs a warning for each name that has become contested since the last call.

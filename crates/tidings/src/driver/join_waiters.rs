@@ -3,7 +3,7 @@
 use tokio::sync::oneshot;
 
 use super::{Driver, respond};
-use crate::status_builder::DriverStateView;
+use crate::diagnostics::status_builder::DriverStateView;
 
 impl Driver {
     pub(super) fn add_join_waiter(&mut self, reply: oneshot::Sender<()>) {

@@ -8,21 +8,18 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use tidings_core::{Member, MemberState, Moment, NodeName};
+use tidings_core::{Gossiper, Member, MemberState, Moment, NodeName, Time};
 use tidings_services::NodeDescription;
+use tokio::task::JoinHandle;
 
 use super::Driver;
 use super::missing_members::adopt_missing_members;
 use crate::clock::Clock;
+use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
 use crate::key_file::KeyChange;
 use crate::peer_streams::PeerStreams;
-use crate::status_builder::DriverStateView;
-use crate::status_builder::DriverStats;
-use tidings_core::Gossiper;
-use tidings_core::Time;
-use tokio::task::JoinHandle;
 
 impl Driver {
     /// Returns a [`KeyringManager`] that borrows the driver fields that key management needs.

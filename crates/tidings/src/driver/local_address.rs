@@ -8,22 +8,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use tidings_core::Gossiper;
+use tidings_services::NodeDescription;
 use tokio::time::Instant;
 
 use super::keyring_manager::publish_own_description;
 use super::{Driver, SeedRetrySocket};
 use crate::builder::{bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
+use crate::diagnostics::socket_errors::SocketErrors;
+use crate::diagnostics::status_builder::DriverStats;
 use crate::error::Error;
 use crate::net::is_local_ip;
-use crate::seeds::ContactPoints;
-use crate::seeds::{socket_address_family, source_ip_for};
-use crate::socket::DatagramSocket;
-use crate::socket::StreamListener;
-use crate::socket_errors::SocketErrors;
-use crate::status_builder::DriverStats;
-use tidings_core::Gossiper;
-use tidings_services::NodeDescription;
+use crate::seeds::{ContactPoints, socket_address_family, source_ip_for};
+use crate::socket::{DatagramSocket, StreamListener};
 
 /// The minimum and maximum time between two checks that the machine still has the node's address. Within this
 /// range, the check runs whenever the driver's timer fires for another reason.

@@ -3,7 +3,7 @@
 use tidings_core::{Gossiper, Heartbeat, MemberState, NodeName};
 use tidings_services::NodeDescription;
 
-use crate::status_builder::{DriverStateView, DriverStats};
+use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 
 /// The maximum number of names in a description. In a cold start, every node misses almost all others at first.
 const MAX_PUBLISHED_NAMES: usize = 16;

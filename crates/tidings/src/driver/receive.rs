@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use super::Driver;
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
+use crate::diagnostics::seed_contacts;
 use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent};
-use crate::seeds::{canonical_address, contact_attempts};
+use crate::seeds::canonical_address;
 use crate::transport::ByteStream;
 
 /// The maximum number of datagrams to receive in a row before the event loop handles other work.
@@ -172,7 +173,7 @@ impl Driver {
                     exchange_log.on_message_received(message);
                 }
                 let source = MessageSource::Datagram { from, len };
-                let answered_exchange = contact_attempts::answered_exchange_id(message);
+                let answered_exchange = seed_contacts::answered_exchange_id(message);
                 let sender = message.sender.id;
                 let is_reply = is_reply(&envelope);
                 let now = self.clock.now();

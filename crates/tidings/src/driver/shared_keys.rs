@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
+use crate::diagnostics::status_builder::DriverStats;
 use crate::shared::link::SharedLink;
 use crate::shared::reader::SharedSnapshot;
 use crate::shared::store::{SavedMap, SharedStore};
 use crate::shared::warnings::default_cluster_warning;
 use crate::shared::watchers::SharedWatchers;
-use crate::status_builder::DriverStats;
 
 #[derive(Debug, Default)]
 pub(super) struct SharedKeysIo {

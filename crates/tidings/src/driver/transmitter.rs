@@ -6,23 +6,20 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{Envelope, StreamEnd, StreamId};
+use tidings_core::{Envelope, Gossiper, MessageCodec, StreamEnd, StreamId};
 use tokio::time::Instant;
 
 use super::Driver;
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
 use super::seed_retry_socket::SeedRetrySocket;
 use crate::clock::Clock;
+use crate::diagnostics::gossip_exchange_log::{Exchange, ExchangeLog};
+use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::Encryptor;
 use crate::fault_injection::{FaultAction, FaultInjector};
-use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::peer_streams::PeerStreams;
 use crate::seeds::map_to_socket_family;
 use crate::socket::DatagramSocket;
-use crate::status_builder::DriverStateView;
-use crate::status_builder::DriverStats;
-use tidings_core::Gossiper;
-use tidings_core::MessageCodec;
 
 impl Driver {
     /// Returns a [`Transmitter`] that borrows the driver fields that sending needs.

@@ -2,7 +2,7 @@
 
 use tidings_core::{Gossiper, Heartbeat};
 
-use crate::status_builder::DriverStateView;
+use crate::diagnostics::status_builder::DriverStateView;
 
 /// The round in which a node that has not joined first checks its seeds. Those that run have answered by then.
 const FIRST_CHECK_ROUND: Heartbeat = Heartbeat(3);

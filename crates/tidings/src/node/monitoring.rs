@@ -9,10 +9,10 @@ use tidings_core::{CrashEvidence, NodeName, Request, StateSize};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::cluster_queries::{self, ClusterViews, Trace};
+use crate::diagnostics::gossip_exchange_log::Exchange;
+use crate::diagnostics::status::{Contact, Counters, SeedContact, Status};
 use crate::driver::Command;
 use crate::error::Error;
-use crate::gossip_exchange_log::Exchange;
-use crate::status::{Contact, Counters, SeedContact, Status};
 
 /// # Diagnostics
 ///

@@ -8,11 +8,11 @@ use tidings_services::{Directory, Isolation, Label, Membership, NodeDescription}
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::{Node, WeakNode};
 use crate::services::shared_directory::{Scope, SharedDirectory};
-use crate::status_builder::DriverStateView;
 
 /// A handle to a node's service directory, which does not keep the node running. It is public only for the agent.
 #[doc(hidden)]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidings_core::{Config, Gossiper, NodeName, RejectionCause, StreamEnd};
 
 use super::{DriverStateView, MAX_LISTED_NAMES, format_count_of_others};
-use crate::status::BlockedStream;
+use crate::diagnostics::status::BlockedStream;
 
 /// The number of gossip rounds after which the status warns that the node has not joined. Most nodes join in
 /// their first round.

@@ -17,15 +17,15 @@ use tidings_services::{ContactHistory, NodeDescription};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::diagnostics::runtime_stalls::StallDetector;
+use crate::diagnostics::seed_contacts::SeedContactAttempts;
+use crate::diagnostics::socket_errors::SocketErrors;
+use crate::diagnostics::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::error::format_node_names;
 use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
-use crate::runtime_stalls::StallDetector;
 use crate::seeds::ResolvedSeeds;
-use crate::seeds::contact_attempts::SeedContactAttempts;
 use crate::services::shared_directory::SharedDirectory;
 use crate::shared::warnings::SharedWarnings;
-use crate::socket_errors::SocketErrors;
-use crate::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::watch_queues::WatchQueues;
 
 /// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the

@@ -20,12 +20,11 @@ use tokio::sync::watch;
 
 use crate::builder::choose_advertised_address;
 use crate::clock::wall_clock_now;
-use crate::disk;
-use crate::encryption;
 use crate::error::Error;
 use crate::key_file::KeySource;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
+use crate::{disk, encryption};
 
 use connectivity_prober::Prober;
 pub use diagnosis::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use tidings_core::{Body, Message};
 use tokio::time::Instant;
 
-use super::ResolvedSeeds;
-use crate::status::SeedContact;
-use crate::status_builder::DriverStateView;
+use crate::diagnostics::status::SeedContact;
+use crate::diagnostics::status_builder::DriverStateView;
+use crate::seeds::ResolvedSeeds;
 
 /// The record of gossip exchanges with the seeds, by address.
 #[derive(Debug, Default)]

@@ -83,10 +83,8 @@ mod disk;
 mod driver;
 mod encryption;
 mod error;
-mod event_reader;
 mod fault_injection;
 mod key_file;
-mod key_record;
 mod live_keys;
 mod live_nodes;
 mod memory_network;
@@ -97,6 +95,7 @@ mod node_runtime;
 mod peer_streams;
 mod port_check;
 mod reader_as_stream;
+mod readers;
 mod recent_message_drops;
 mod resource_reservations;
 #[doc(hidden)]
@@ -105,10 +104,7 @@ mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
 mod simulated_packet_loss;
-mod snapshot_reader;
 mod socket;
-mod state_watch;
-mod watch_queues;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,
@@ -123,10 +119,10 @@ pub use compat::*;
 #[doc(hidden)]
 pub use disk::fsync;
 pub use error::{Error, ErrorKind};
-pub use event_reader::{Events, Notice};
-pub use key_record::KeyRecord;
 pub use node::Node;
-pub use state_watch::Watch;
+pub use readers::events::{Events, Notice};
+pub use readers::key_record::KeyRecord;
+pub use readers::state_watch::Watch;
 
 /// Compiles the example in the package's README.
 #[cfg(doctest)]

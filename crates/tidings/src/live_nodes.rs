@@ -22,8 +22,8 @@ use tokio::time::Instant;
 
 use self::change_log::{Change, ChangeLog};
 use crate::error::Error;
-use crate::key_record::KeyRecord;
-use crate::snapshot_reader::SnapshotReader;
+use crate::readers::key_record::KeyRecord;
+use crate::readers::snapshot::SnapshotReader;
 
 /// An always up-to-date view of the live nodes and their keys. Created by
 /// [`Node::live_nodes`](crate::Node::live_nodes).

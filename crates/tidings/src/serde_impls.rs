@@ -10,7 +10,7 @@ use tidings_core::{NodeName, Topic, Value};
 
 use crate::cluster_queries::{ClusterViews, Query, Trace};
 use crate::diagnostics::status::{DiskHealth, Encryption};
-use crate::key_record::KeyRecord;
+use crate::readers::key_record::KeyRecord;
 use crate::topics::Delivery;
 
 /// One node's entry in the result of a cluster-wide query.

@@ -51,7 +51,7 @@ use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
 use crate::reader_as_stream::impl_into_stream;
-use crate::snapshot_reader::SnapshotReader;
+use crate::readers::snapshot::SnapshotReader;
 
 /// How long a read or a write waits for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -21,16 +21,17 @@ use crate::diagnostics::status::Encryption;
 use crate::disk::{Disk, RecoveredState, SavedPeers};
 use crate::driver::local_address::LocalAddressState;
 use crate::driver::{Driver, DriverParams};
+use crate::encryption;
 use crate::error::Error;
 use crate::fault_injection::FaultInjector;
 use crate::key_file::KeySource;
 use crate::node::Node;
 use crate::node_runtime::NodeRuntime;
+use crate::readers::events;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::socket::{self, DatagramSocket, Sockets};
 use crate::transport::SingleUseTransport;
-use crate::{encryption, event_reader};
 
 /// The number of commands that can be queued for the driver. Further callers wait for space.
 const COMMAND_QUEUE_CAPACITY: usize = 256;
@@ -151,7 +152,7 @@ impl Builder {
             write_initial_keys(&mut core, clock.now(), keys, lifetime)?;
         }
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
-        let (event_sender, _) = broadcast::channel(event_reader::EVENT_BUFFER_CAPACITY);
+        let (event_sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
         let weak_events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
         let (runtime, stop_cause) = NodeRuntime::current();

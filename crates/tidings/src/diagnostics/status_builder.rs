@@ -22,11 +22,11 @@ use crate::diagnostics::seed_contacts::SeedContactAttempts;
 use crate::diagnostics::socket_errors::SocketErrors;
 use crate::diagnostics::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::error::format_node_names;
+use crate::readers::watch_queues::WatchQueues;
 use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
 use crate::seeds::ResolvedSeeds;
 use crate::services::shared_directory::SharedDirectory;
 use crate::shared::warnings::SharedWarnings;
-use crate::watch_queues::WatchQueues;
 
 /// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the
 /// status warns about former members that are still missing.

@@ -11,11 +11,11 @@ use tokio::sync::broadcast;
 use super::Node;
 use crate::driver::Command;
 use crate::error::Error;
-use crate::event_reader::Events;
 use crate::live_keys::LiveKeys;
 use crate::live_nodes::LiveNodesWatcher;
-use crate::snapshot_reader::SnapshotReader;
-use crate::state_watch::{Watch, WatchSource};
+use crate::readers::events::Events;
+use crate::readers::snapshot::SnapshotReader;
+use crate::readers::state_watch::{Watch, WatchSource};
 
 /// # Watching for changes
 ///

@@ -10,7 +10,7 @@ use tidings_services::NodeDescription;
 
 use super::Node;
 use crate::error::Error;
-use crate::key_record::KeyRecord;
+use crate::readers::key_record::KeyRecord;
 
 /// # Reading state and members
 ///

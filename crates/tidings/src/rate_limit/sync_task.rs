@@ -13,11 +13,11 @@ use tidings_services::limit::{Ledger, Membership, PeerLedger, Quota};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::event_reader::Notice;
 use crate::node::{Node, WeakNode};
 use crate::rate_limit::share_confirmation::ShareConfirmationQuery;
 use crate::rate_limit::{RateLimitRegistry, RateLimitState, SharedRateLimit, SyncTaskSignal};
-use crate::state_watch::Watch;
+use crate::readers::events::Notice;
+use crate::readers::state_watch::Watch;
 
 /// How often this node recalculates its shares of the rate limits while any limit is receiving requests.
 const BUSY_UPDATE_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
 use crate::node::Node;
+use crate::readers::snapshot::SnapshotReader;
 use crate::services::directory_reader::DirectoryReader;
-use crate::snapshot_reader::SnapshotReader;
 
 /// An always up-to-date list of the live instances of one service. Created by [`Node::live_service`].
 ///

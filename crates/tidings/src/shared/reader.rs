@@ -5,7 +5,7 @@ use tidings_core::{Gossiper, SharedError, SharedRecord, SharedUpdate};
 
 use crate::error::Error;
 use crate::live_nodes::entries_with_prefix;
-use crate::snapshot_reader::SnapshotReader;
+use crate::readers::snapshot::SnapshotReader;
 
 /// An always up-to-date view of the shared keys. Created by [`SharedKeys::reader`](super::SharedKeys::reader).
 ///

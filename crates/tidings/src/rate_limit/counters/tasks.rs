@@ -9,9 +9,9 @@ use super::page::MAX_ROWS;
 use super::parts::KEPT_PARTS;
 use super::{ExpiringCounters, RECENT_PREFIX, SAVED_PREFIX, Shared};
 use crate::error::Error;
-use crate::event_reader::Notice;
 use crate::node::{Node, WeakNode};
-use crate::state_watch::Watch;
+use crate::readers::events::Notice;
+use crate::readers::state_watch::Watch;
 
 /// The number of keys for recent pages. As many pages may be written in a burst.
 const RECENT_PAGES: u32 = 16;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tidings_core::{Event, EventKind};
 use tokio::sync::Notify;
 
-use crate::event_reader::EVENT_BUFFER_CAPACITY;
+use crate::readers::events::EVENT_BUFFER_CAPACITY;
 
 /// The driver's end of the queues. Dropping it closes them.
 #[derive(Debug, Default)]

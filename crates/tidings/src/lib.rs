@@ -85,8 +85,6 @@ mod encryption;
 mod error;
 mod fault_injection;
 mod key_file;
-mod live_keys;
-mod live_nodes;
 mod memory_network;
 #[doc(hidden)]
 pub mod net;

@@ -5,12 +5,16 @@
 //! To follow one key prefix across the live nodes, use [`LiveKeys`].
 //! [`UnresponsiveNodes`] lists the nodes that still count as live although they do not answer.
 
+pub(crate) mod join_status;
+pub(crate) mod live_keys;
+pub(crate) mod live_nodes;
+
 pub use tidings_core::{
     CrashEvidence, ForgottenNode, Heartbeat, NodeId, PhiBreakdown, RemoveError, RemovedNode,
     UnreachableCause, UnresponsiveNodes,
 };
 pub use tidings_services::NodeDescription;
 
-pub use crate::live_keys::{LiveKey, LiveKeys, LiveKeysDiff};
-pub use crate::live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};
 pub use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};
+pub use live_keys::{LiveKey, LiveKeys, LiveKeysDiff};
+pub use live_nodes::{LiveNode, LiveNodes, LiveNodesWatcher};

@@ -47,7 +47,7 @@ use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
-use crate::live_nodes::LiveSnapshot;
+use crate::membership::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};

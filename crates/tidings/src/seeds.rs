@@ -6,7 +6,6 @@
 
 mod dns_srv;
 pub(crate) mod join_attempt;
-pub(crate) mod join_status;
 mod system_dns_config;
 
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ use crate::encryption::{KeyFileReload, ReloadedKeys};
 use crate::error::Error;
 use crate::fault_injection::FaultInjector;
 use crate::key_file::KeyChange;
-use crate::live_nodes::LiveSnapshot;
+use crate::membership::live_nodes::LiveSnapshot;
 use crate::seeds::{self, Seed};
 use crate::shared::link::{WriteFn, WriteResult};
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Driver;
 use super::missing_members::adopt_missing_members;
-use crate::live_nodes::LiveSnapshot;
+use crate::membership::live_nodes::LiveSnapshot;
 
 impl Driver {
     /// Passes the core's events to their readers. Readers of the snapshot see all of them take effect at once,

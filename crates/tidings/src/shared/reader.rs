@@ -4,7 +4,7 @@ use rpds::RedBlackTreeMapSync as Map;
 use tidings_core::{Gossiper, SharedError, SharedRecord, SharedUpdate};
 
 use crate::error::Error;
-use crate::live_nodes::entries_with_prefix;
+use crate::membership::live_nodes::entries_with_prefix;
 use crate::readers::snapshot::SnapshotReader;
 
 /// An always up-to-date view of the shared keys. Created by [`SharedKeys::reader`](super::SharedKeys::reader).

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use tidings_core::{Key, NodeName, Value};
 
-use crate::live_nodes::change_log::Change;
-use crate::live_nodes::{LiveNodesWatcher, LiveSnapshot};
+use crate::membership::live_nodes::change_log::Change;
+use crate::membership::live_nodes::{LiveNodesWatcher, LiveSnapshot};
 use crate::reader_as_stream::impl_into_stream;
 
 /// A view of the keys with one prefix on all live nodes, which yields what was added, changed and removed.

@@ -20,10 +20,10 @@ use tidings_core::{
 };
 use tokio::time::Instant;
 
-use self::change_log::{Change, ChangeLog};
 use crate::error::Error;
 use crate::readers::key_record::KeyRecord;
 use crate::readers::snapshot::SnapshotReader;
+use change_log::{Change, ChangeLog};
 
 /// An always up-to-date view of the live nodes and their keys. Created by
 /// [`Node::live_nodes`](crate::Node::live_nodes).

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::ResolvedSeeds;
 use crate::diagnostics::status_builder::{DriverStateView, ISOLATION_WARNING};
 use crate::net::{address_argument, is_local_ip};
+use crate::seeds::ResolvedSeeds;
 
 /// The base number of gossip rounds that a seed may go without answering before the status warns. Ten rounds
 /// are added per known node, because gossip is then spread over more peers.

@@ -34,10 +34,10 @@ use crate::change_request_handler::ChangeRequestHandler;
 use crate::diagnostics::status::Encryption;
 use crate::error::Error;
 use crate::key_file::KeySource;
-use crate::memory_network::Network;
 use crate::seeds::SavedAnswers;
-use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::transport::SingleUseTransport;
+use crate::transport::memory_network::Network;
+use crate::transport::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::{DEFAULT_CLUSTER, cluster_queries, net, seeds};
 
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).

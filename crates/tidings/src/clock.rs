@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tidings_core::{Moment, Time, WallClock};
 
-use crate::memory_network::Network;
+use crate::transport::memory_network::Network;
 
 /// The source of the node's monotonic time and wall-clock time.
 ///

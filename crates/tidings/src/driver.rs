@@ -55,13 +55,13 @@ use crate::membership::join_status::SeedWarningLogThrottle;
 use crate::membership::live_nodes::LiveSnapshot;
 use crate::net::is_local_ip;
 use crate::node_runtime::{StopCause, StopCauseSender};
-use crate::peer_streams::{PeerStreams, StreamEvent};
-use crate::port_check::are_ports_closed;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::{ContactPoints, ResolvedSeeds};
 use crate::shared::link::SharedLink;
-use crate::socket::{DatagramSocket, Sockets, StreamListener};
 use crate::topics::Subscriptions;
+use crate::transport::peer_streams::{PeerStreams, StreamEvent};
+use crate::transport::port_check::are_ports_closed;
+use crate::transport::socket::{DatagramSocket, Sockets, StreamListener};
 
 pub(crate) use self::command::{Command, ResumableRead};
 use self::join_probes::JoinProbe;

@@ -85,16 +85,12 @@ mod encryption;
 mod error;
 mod fault_injection;
 mod key_file;
-mod memory_network;
 #[doc(hidden)]
 pub mod net;
 mod node;
 mod node_runtime;
-mod peer_streams;
-mod port_check;
 mod reader_as_stream;
 mod readers;
-mod recent_message_drops;
 mod resource_reservations;
 #[doc(hidden)]
 pub mod secret_file;
@@ -102,7 +98,6 @@ mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
 mod simulated_packet_loss;
-mod socket;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,

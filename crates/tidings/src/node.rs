@@ -48,11 +48,11 @@ use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
 use crate::membership::live_nodes::LiveSnapshot;
-use crate::memory_network::Network;
 use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};
 use crate::services::instance_load_reports::LoadReports;
 use crate::shared::link::SharedLink;
+use crate::transport::memory_network::Network;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
 ///

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::error::Error;
-use crate::memory_network::Network;
+use crate::transport::memory_network::Network;
 
 /// The port that nodes listen on by default, and the port of seeds that are given without one.
 pub(crate) const DEFAULT_PORT: u16 = 8434;

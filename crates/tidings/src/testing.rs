@@ -5,5 +5,5 @@
 //! any transport.
 
 pub use crate::fault_injection::NetworkFaults;
-pub use crate::memory_network::Network;
 pub use crate::node::PauseGuard;
+pub use crate::transport::memory_network::Network;

@@ -19,8 +19,8 @@ use tokio::sync::{mpsc, oneshot};
 use crate::clock::Clock;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
-use crate::memory_network::Network;
 use crate::reader_as_stream::impl_into_stream;
+use crate::transport::memory_network::Network;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 

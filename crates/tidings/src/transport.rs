@@ -3,17 +3,22 @@
 //! Implement [`Transport`] and pass it to [`Builder::transport`](crate::Builder::transport). For tests, the
 //! in-memory [`Network`](crate::testing::Network) is simpler.
 
+pub(crate) mod memory_network;
+pub(crate) mod peer_streams;
+pub(crate) mod port_check;
+pub(crate) mod recent_message_drops;
+pub(crate) mod socket;
+
 // `DynTransport` erases the transport's type. `TransportReceiver` keeps a receive or accept call alive across
 // the driver's `select!`, so that implementations do not have to be cancel safe.
 
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_core::Stream as _;
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -3,7 +3,7 @@
 //! They replace the network, make random choices reproducible, and simulate packet loss.
 
 use super::Builder;
-use crate::memory_network::Network;
+use crate::transport::memory_network::Network;
 
 /// # Testing
 ///

@@ -30,8 +30,8 @@ use crate::node_runtime::NodeRuntime;
 use crate::readers::events;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
-use crate::socket::{self, DatagramSocket, Sockets};
 use crate::transport::SingleUseTransport;
+use crate::transport::socket::{self, DatagramSocket, Sockets};
 
 /// The number of commands that can be queued for the driver. Further callers wait for space.
 const COMMAND_QUEUE_CAPACITY: usize = 256;

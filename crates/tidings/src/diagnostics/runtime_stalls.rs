@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::recent_message_drops::DROP_WARNING_WINDOW;
+use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// The shortest delay that is reported. Other nodes begin to doubt a node after about this long.
 const MIN_STALL: Duration = Duration::from_secs(2);

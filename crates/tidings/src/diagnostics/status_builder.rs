@@ -23,10 +23,10 @@ use crate::diagnostics::socket_errors::SocketErrors;
 use crate::diagnostics::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::error::format_node_names;
 use crate::readers::watch_queues::WatchQueues;
-use crate::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
 use crate::seeds::ResolvedSeeds;
 use crate::services::shared_directory::SharedDirectory;
 use crate::shared::warnings::SharedWarnings;
+use crate::transport::recent_message_drops::{DROP_WARNING_WINDOW, DropCounts, RecentMessageDrops};
 
 /// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the
 /// status warns about former members that are still missing.

@@ -10,7 +10,7 @@ use tidings_core::{
 use tokio::sync::mpsc;
 
 use super::Driver;
-use crate::peer_streams::ENCRYPTED_PREFIX_BYTE;
+use crate::transport::peer_streams::ENCRYPTED_PREFIX_BYTE;
 
 /// A query that asks the node at `address` which process holds the name with the id `subject`.
 #[derive(Debug, Clone)]

@@ -19,7 +19,7 @@ use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
 use crate::key_file::KeyChange;
-use crate::peer_streams::PeerStreams;
+use crate::transport::peer_streams::PeerStreams;
 
 impl Driver {
     /// Returns a [`KeyringManager`] that borrows the driver fields that key management needs.
@@ -261,7 +261,7 @@ mod tests {
     use crate::encryption;
     use crate::key_file::KeySource;
     use crate::seeds::{ContactPoints, NoLivePeersFlag};
-    use crate::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
+    use crate::transport::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
 
     async fn driver_with_keys(keys: &Keyring) -> Driver {
         let source = KeySource::Memory(keys.to_key_file(0));

@@ -21,7 +21,7 @@ use crate::diagnostics::status_builder::DriverStats;
 use crate::error::Error;
 use crate::net::is_local_ip;
 use crate::seeds::{ContactPoints, socket_address_family, source_ip_for};
-use crate::socket::{DatagramSocket, StreamListener};
+use crate::transport::socket::{DatagramSocket, StreamListener};
 
 /// The minimum and maximum time between two checks that the machine still has the node's address. Within this
 /// range, the check runs whenever the driver's timer fires for another reason.

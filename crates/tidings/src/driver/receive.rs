@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use super::Driver;
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
 use crate::diagnostics::seed_contacts;
-use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent};
 use crate::seeds::canonical_address;
 use crate::transport::ByteStream;
+use crate::transport::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent};
 
 /// The maximum number of datagrams to receive in a row before the event loop handles other work.
 const MAX_RECEIVE_BATCH: usize = 64;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 
-use crate::socket::DatagramSocket;
+use crate::transport::socket::DatagramSocket;
 
 /// The maximum number of immediate retries for a seed whose address turned out to reach this node itself.
 /// After that, the core retries the seed on its normal schedule.

@@ -17,9 +17,9 @@ use crate::diagnostics::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::Encryptor;
 use crate::fault_injection::{FaultAction, FaultInjector};
-use crate::peer_streams::PeerStreams;
 use crate::seeds::map_to_socket_family;
-use crate::socket::DatagramSocket;
+use crate::transport::peer_streams::PeerStreams;
+use crate::transport::socket::DatagramSocket;
 
 impl Driver {
     /// Returns a [`Transmitter`] that borrows the driver fields that sending needs.

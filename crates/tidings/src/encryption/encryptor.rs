@@ -14,7 +14,7 @@ use tidings_encryption::{DatagramCipher, Keyring};
 
 use crate::error::Error;
 use crate::key_file::{self, KeyChange, KeySource};
-use crate::recent_message_drops::DROP_WARNING_WINDOW;
+use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// How long a reload waits for the key file to be read.
 const KEY_FILE_RELOAD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -21,9 +21,9 @@ use super::probe_target::{ProbeKind, ProbeTarget};
 use crate::clock::wall_clock_now;
 use crate::encryption::Encryptor;
 use crate::error::Error;
-use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::seeds::{canonical_address, map_to_socket_family};
-use crate::socket::{StreamConnector, icmp_errors};
+use crate::transport::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
+use crate::transport::socket::{StreamConnector, icmp_errors};
 
 /// The interval at which unanswered diagnostic probes are sent again. Each such retry is called a tick.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::encryption::{StreamCipher, StreamCipherFactory};
-use crate::socket::StreamConnector;
+use crate::transport::socket::StreamConnector;
 use crate::transport::{AsyncReadWrite, ByteStream};
 
 /// The set of a node's open streams, through which the driver opens, writes to and closes them.

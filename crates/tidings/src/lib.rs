@@ -83,7 +83,6 @@ mod disk;
 mod driver;
 mod encryption;
 mod error;
-mod fault_injection;
 mod key_file;
 #[doc(hidden)]
 pub mod net;
@@ -97,7 +96,6 @@ pub mod secret_file;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
-mod simulated_packet_loss;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,

@@ -4,6 +4,9 @@
 //! a cluster and skip minutes ahead at once. [`NetworkFaults`] and [`PauseGuard`] disturb a single node, on
 //! any transport.
 
-pub use crate::fault_injection::NetworkFaults;
+pub(crate) mod fault_injection;
+mod simulated_packet_loss;
+
 pub use crate::node::PauseGuard;
 pub use crate::transport::memory_network::Network;
+pub use fault_injection::NetworkFaults;

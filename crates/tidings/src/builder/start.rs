@@ -23,13 +23,13 @@ use crate::driver::local_address::LocalAddressState;
 use crate::driver::{Driver, DriverParams};
 use crate::encryption;
 use crate::error::Error;
-use crate::fault_injection::FaultInjector;
 use crate::key_file::KeySource;
 use crate::node::Node;
 use crate::node_runtime::NodeRuntime;
 use crate::readers::events;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
+use crate::testing::fault_injection::FaultInjector;
 use crate::transport::SingleUseTransport;
 use crate::transport::socket::{self, DatagramSocket, Sockets};
 

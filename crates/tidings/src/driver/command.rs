@@ -17,11 +17,11 @@ use crate::diagnostics::gossip_exchange_log::Exchange;
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::encryption::{KeyFileReload, ReloadedKeys};
 use crate::error::Error;
-use crate::fault_injection::FaultInjector;
 use crate::key_file::KeyChange;
 use crate::membership::live_nodes::LiveSnapshot;
 use crate::seeds::{self, Seed};
 use crate::shared::link::{WriteFn, WriteResult};
+use crate::testing::fault_injection::FaultInjector;
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};
 
 /// A command from a `Node` handle to the driver. Most variants end with the channel for their reply.

@@ -16,8 +16,8 @@ use crate::clock::Clock;
 use crate::diagnostics::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::Encryptor;
-use crate::fault_injection::{FaultAction, FaultInjector};
 use crate::seeds::map_to_socket_family;
+use crate::testing::fault_injection::{FaultAction, FaultInjector};
 use crate::transport::peer_streams::PeerStreams;
 use crate::transport::socket::DatagramSocket;
 

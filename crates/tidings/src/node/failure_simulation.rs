@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::{Node, PauseGuard};
 use crate::driver::Command;
 use crate::error::Error;
-use crate::fault_injection::{FaultInjector, NetworkFaults};
+use crate::testing::fault_injection::{FaultInjector, NetworkFaults};
 
 /// # Testing hooks
 ///

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidings_core::ConfigError;
 use tokio::time::Instant;
 
-use crate::simulated_packet_loss::PacketLossSimulator;
+use crate::testing::simulated_packet_loss::PacketLossSimulator;
 
 /// The faults to apply to a node's outgoing traffic, for tests and demonstrations. Pass them to
 /// [`Node::inject_faults`](crate::Node::inject_faults). The default has no faults.

@@ -53,7 +53,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tidings_core::{NodeName, SavedChanges, SavedState};
 
 use crate::error::Error;
-use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
+use crate::runtime::resource_reservations::{ExclusiveResource, ResourceReservation};
 pub(crate) use damage_report::DamageReport;
 use damage_report::RecoverableDamage;
 use file_system::{FileSystem, OsDirectory, add_file_name_context, indicates_damaged_file};

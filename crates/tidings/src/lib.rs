@@ -76,7 +76,6 @@ pub mod transport;
 
 mod builder;
 mod change_request_handler;
-mod clock;
 mod cluster_queries;
 mod compat;
 mod disk;
@@ -87,10 +86,8 @@ mod key_file;
 #[doc(hidden)]
 pub mod net;
 mod node;
-mod node_runtime;
-mod reader_as_stream;
 mod readers;
-mod resource_reservations;
+mod runtime;
 #[doc(hidden)]
 pub mod secret_file;
 mod seeds;

@@ -42,14 +42,14 @@ use tidings_core::{Event, Gossiper, NodeName, Rng};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::clock::Clock;
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
 use crate::membership::live_nodes::LiveSnapshot;
-use crate::node_runtime::NodeRuntime;
 use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};
+use crate::runtime::NodeRuntime;
+use crate::runtime::clock::Clock;
 use crate::services::instance_load_reports::LoadReports;
 use crate::shared::link::SharedLink;
 use crate::transport::memory_network::Network;

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::node::Node;
-use crate::node_runtime::NodeRuntime;
+use crate::runtime::NodeRuntime;
 
 pub use counters::{Count, ExpiringCounters};
 pub use tidings_services::limit::InvalidLimit;

@@ -50,8 +50,8 @@ use self::watchers::Subscription;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
-use crate::reader_as_stream::impl_into_stream;
 use crate::readers::snapshot::SnapshotReader;
+use crate::runtime::reader_as_stream::impl_into_stream;
 
 /// How long a read or a write waits for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);

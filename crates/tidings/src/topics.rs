@@ -16,10 +16,10 @@ use std::time::Duration;
 use tidings_core::{Delivery as CoreDelivery, Gossiper, NodeId, Time, TopicReader};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::clock::Clock;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
-use crate::reader_as_stream::impl_into_stream;
+use crate::runtime::clock::Clock;
+use crate::runtime::reader_as_stream::impl_into_stream;
 use crate::transport::memory_network::Network;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};

@@ -24,7 +24,7 @@ use futures_core::Stream as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
-use crate::reader_as_stream::ReaderAsStream;
+use crate::runtime::reader_as_stream::ReaderAsStream;
 
 /// A custom way to carry a node's traffic instead of UDP and TCP, such as a relay, Unix sockets or a
 /// simulated network.

@@ -19,10 +19,10 @@ use tidings_core::{Config, Generation, NodeName};
 use tokio::sync::watch;
 
 use crate::builder::choose_advertised_address;
-use crate::clock::wall_clock_now;
 use crate::error::Error;
 use crate::key_file::KeySource;
-use crate::resource_reservations::{self, ExclusiveResource};
+use crate::runtime::clock::wall_clock_now;
+use crate::runtime::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
 use crate::{disk, encryption};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidings_core::{Body, Message, WallClock};
 use tokio::time::Instant;
 
-use crate::clock;
+use crate::runtime::clock;
 
 /// A gossip exchange that this node initiated. Returned by [`Node::exchanges`](crate::Node::exchanges).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

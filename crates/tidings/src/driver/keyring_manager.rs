@@ -14,11 +14,11 @@ use tokio::task::JoinHandle;
 
 use super::Driver;
 use super::missing_members::adopt_missing_members;
-use crate::clock::Clock;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
 use crate::key_file::KeyChange;
+use crate::runtime::clock::Clock;
 use crate::transport::peer_streams::PeerStreams;
 
 impl Driver {
@@ -267,7 +267,7 @@ mod tests {
         let source = KeySource::Memory(keys.to_key_file(0));
         let mut config = Config::new("test");
         let encryptor =
-            encryption::load_encryptor(Some(&source), &mut config, crate::clock::wall_clock_now())
+            encryption::load_encryptor(Some(&source), &mut config, crate::runtime::clock::wall_clock_now())
                 .await
                 .expect("a key");
         let listen_address = (Ipv4Addr::LOCALHOST, 0);

@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::keyring_manager::publish_own_description;
 use super::{Driver, WriteReplySender, join_task_if_running, respond};
-use crate::clock::Clock;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::disk::{Disk, SavedPeers};
 use crate::error::Error;
+use crate::runtime::clock::Clock;
 
 /// How long a save of the node's state may take before it counts as overdue. Writes that need not be durable
 /// wait behind a save for at most this long.

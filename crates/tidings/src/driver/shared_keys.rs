@@ -8,8 +8,8 @@ use tidings_core::{Gossiper, SharedRecord, Time};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::clock::Clock;
 use crate::diagnostics::status_builder::DriverStats;
+use crate::runtime::clock::Clock;
 use crate::shared::link::SharedLink;
 use crate::shared::reader::SharedSnapshot;
 use crate::shared::store::{SavedMap, SharedStore};

@@ -9,7 +9,7 @@ use tidings_core::{Key, NodeName, Value};
 
 use crate::membership::live_nodes::change_log::Change;
 use crate::membership::live_nodes::{LiveNodesWatcher, LiveSnapshot};
-use crate::reader_as_stream::impl_into_stream;
+use crate::runtime::reader_as_stream::impl_into_stream;
 
 /// A view of the keys with one prefix on all live nodes, which yields what was added, changed and removed.
 /// Created by [`Node::live_keys`](crate::Node::live_keys).

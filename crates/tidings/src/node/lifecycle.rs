@@ -11,8 +11,8 @@ use super::Node;
 use crate::builder::Builder;
 use crate::driver::Command;
 use crate::error::Error;
-use crate::node_runtime::StopCause;
 use crate::rate_limit::ExpiringCounters;
+use crate::runtime::StopCause;
 
 /// # Lifecycle
 ///

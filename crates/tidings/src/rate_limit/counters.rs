@@ -14,11 +14,11 @@ use sha2::{Digest as _, Sha256};
 use tidings_core::{Lifetime, Moment, NodeState, Value, WriteError};
 use tokio::sync::Notify;
 
-use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::node::Node;
-use crate::node_runtime::NodeRuntime;
+use crate::runtime::NodeRuntime;
+use crate::runtime::clock::Clock;
 use outbox::{Outbox, SAVED_PAGES};
 use page::Page;
 use parts::Parts;

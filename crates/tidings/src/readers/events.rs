@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tidings_core::Event;
 use tokio::sync::broadcast;
 
-use crate::reader_as_stream::impl_into_stream;
+use crate::runtime::reader_as_stream::impl_into_stream;
 
 /// A reader of all events that a node emits after the reader was created. Created by
 /// [`Node::events`](crate::Node::events).

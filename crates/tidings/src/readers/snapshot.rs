@@ -3,7 +3,7 @@
 use tokio::sync::watch;
 
 use crate::error::Error;
-use crate::node_runtime::NodeRuntime;
+use crate::runtime::NodeRuntime;
 
 /// A watch channel's receiver that only hands out copies, so that no user code runs under the channel's lock.
 /// It returns no value once the node has stopped, because the last one is no longer maintained.

@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
-use crate::reader_as_stream::impl_into_stream;
 use crate::readers::events::Notice;
 use crate::readers::watch_queues::{QueueEnd, WatchQueue};
+use crate::runtime::reader_as_stream::impl_into_stream;
 
 /// A reader that yields the current state of the cluster as events, and then every change. Created by
 /// [`Node::watch`](crate::Node::watch).

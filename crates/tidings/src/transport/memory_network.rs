@@ -13,8 +13,8 @@ use tokio::io::duplex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use crate::clock;
-use crate::resource_reservations::{IN_PROCESS_RELEASE_TIMEOUT, RETRY_INTERVAL};
+use crate::runtime::clock;
+use crate::runtime::resource_reservations::{IN_PROCESS_RELEASE_TIMEOUT, RETRY_INTERVAL};
 use crate::seeds::{DEFAULT_PORT, parse_address};
 use crate::transport::{ByteStream, Transport};
 

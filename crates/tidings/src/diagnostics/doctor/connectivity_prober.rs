@@ -18,9 +18,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::diagnosis::{ClockDifference, StreamDiagnosis};
 use super::probe_target::{ProbeKind, ProbeTarget};
-use crate::clock::wall_clock_now;
 use crate::encryption::Encryptor;
 use crate::error::Error;
+use crate::runtime::clock::wall_clock_now;
 use crate::seeds::{canonical_address, map_to_socket_family};
 use crate::transport::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::transport::socket::{StreamConnector, icmp_errors};

@@ -2,7 +2,7 @@
 
 use tidings_core::{Gossiper, Heartbeat, Moment, StateSize, Value};
 
-use crate::clock::Clock;
+use crate::runtime::clock::Clock;
 
 /// Returns a warning if the node has no room for another key, or hardly any for more data.
 pub(super) fn full_state_warning(core: &Gossiper, now: Moment) -> Option<String> {

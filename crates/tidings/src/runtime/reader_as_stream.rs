@@ -53,7 +53,7 @@ macro_rules! impl_into_stream {
             pub fn into_stream(
                 self,
             ) -> impl futures_core::Stream<Item = $item> + std::fmt::Debug + Send + Unpin + 'static {
-                $crate::reader_as_stream::ReaderAsStream::new(self, |mut reader| {
+                $crate::runtime::reader_as_stream::ReaderAsStream::new(self, |mut reader| {
                     Box::pin(async move { reader.next().await.map(|item| (item, reader)) })
                 })
             }

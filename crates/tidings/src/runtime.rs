@@ -3,6 +3,10 @@
 //! A handle may be used on any thread, and on a runtime that ends sooner than the node or has no timers. Its
 //! methods therefore never call `tokio::spawn` or `tokio::time` directly.
 
+pub(crate) mod clock;
+pub(crate) mod reader_as_stream;
+pub(crate) mod resource_reservations;
+
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;

@@ -30,15 +30,16 @@ use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
-use crate::change_request_handler::ChangeRequestHandler;
 use crate::diagnostics::status::Encryption;
+use crate::encryption::key_file::KeySource;
 use crate::error::Error;
-use crate::key_file::KeySource;
+use crate::requests::handler::ChangeRequestHandler;
 use crate::seeds::SavedAnswers;
+use crate::topics::cluster_queries;
 use crate::transport::SingleUseTransport;
 use crate::transport::memory_network::Network;
 use crate::transport::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
-use crate::{DEFAULT_CLUSTER, cluster_queries, net, seeds};
+use crate::{DEFAULT_CLUSTER, net, seeds};
 
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).
 ///

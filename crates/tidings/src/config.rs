@@ -8,5 +8,5 @@ pub use tidings_core::{
 };
 
 #[cfg(feature = "encryption")]
-pub use crate::key_file::{fingerprints, random_key};
+pub use crate::encryption::key_file::{fingerprints, random_key};
 pub use crate::seeds::parse_address;

@@ -22,7 +22,7 @@ pub(crate) mod status_builder;
 
 pub use tidings_core::{ArrivalPath, NodeView, StreamEnd, TraceArrival};
 
-pub use crate::cluster_queries::{ClusterViews, Trace};
+pub use crate::topics::cluster_queries::{ClusterViews, Trace};
 pub use doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 pub use gossip_exchange_log::Exchange;
 pub use status::{

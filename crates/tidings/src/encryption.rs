@@ -5,6 +5,7 @@
 
 #[cfg(feature = "encryption")]
 mod encryptor;
+pub(crate) mod key_file;
 #[cfg(not(feature = "encryption"))]
 mod stubs_without_feature;
 

@@ -75,14 +75,11 @@ pub mod topics;
 pub mod transport;
 
 mod builder;
-mod change_request_handler;
-mod cluster_queries;
 mod compat;
 mod disk;
 mod driver;
 mod encryption;
 mod error;
-mod key_file;
 #[doc(hidden)]
 pub mod net;
 mod node;

@@ -4,4 +4,6 @@
 //! [`Node::request`](crate::Node::request). The owner applies or refuses it, and gossips the
 //! [`RequestOutcome`] back. A request that [expects](Request::expecting) a revision is a compare-and-set.
 
+pub(crate) mod handler;
+
 pub use tidings_core::{ABSENT_REVISION, IncomingRequest, Request, RequestError, RequestId, RequestOutcome};

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use serde::{Serialize, Serializer};
 use tidings_core::{NodeName, Topic, Value};
 
-use crate::cluster_queries::{ClusterViews, Query, Trace};
 use crate::diagnostics::status::{DiskHealth, Encryption};
 use crate::readers::key_record::KeyRecord;
 use crate::topics::Delivery;
+use crate::topics::cluster_queries::{ClusterViews, Query, Trace};
 
 /// One node's entry in the result of a cluster-wide query.
 #[derive(Serialize)]

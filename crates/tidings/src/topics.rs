@@ -5,6 +5,8 @@
 //! missed some. [`Node::query`](crate::Node::query) sends a [`Query`] to the subscribers instead, and
 //! collects their [`Answers`].
 
+pub(crate) mod cluster_queries;
+
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
 // only tells each subscription which publishers have new messages, and the subscription fetches them in
 // batches when its caller is ready. A slow subscriber therefore never blocks the node.
@@ -24,7 +26,7 @@ use crate::transport::memory_network::Network;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 
-pub use crate::cluster_queries::{Answer, Answers, Query};
+pub use cluster_queries::{Answer, Answers, Query};
 
 /// An item that a [`Subscription`] delivers.
 #[derive(Debug, Clone)]

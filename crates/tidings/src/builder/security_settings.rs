@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use tidings_core::{IncomingRequest, RequestPolicy};
 
 use super::Builder;
-use crate::change_request_handler::ChangeRequestHandler;
 use crate::diagnostics::status::Encryption;
 #[cfg(feature = "encryption")]
-use crate::key_file::KeySource;
+use crate::encryption::key_file::KeySource;
+use crate::requests::handler::ChangeRequestHandler;
 
 /// # Encryption and access
 ///

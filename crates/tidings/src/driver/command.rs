@@ -12,16 +12,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::join_probes::JoinProbe;
 use super::{ChangeRequestReplySender, Driver, WriteReplyReceiver, WriteReplySender, respond};
-use crate::cluster_queries::QueryReplyReceiver;
 use crate::diagnostics::gossip_exchange_log::Exchange;
 use crate::diagnostics::status_builder::DriverStateView;
+use crate::encryption::key_file::KeyChange;
 use crate::encryption::{KeyFileReload, ReloadedKeys};
 use crate::error::Error;
-use crate::key_file::KeyChange;
 use crate::membership::live_nodes::LiveSnapshot;
 use crate::seeds::{self, Seed};
 use crate::shared::link::{WriteFn, WriteResult};
 use crate::testing::fault_injection::FaultInjector;
+use crate::topics::cluster_queries::QueryReplyReceiver;
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};
 
 /// A command from a `Node` handle to the driver. Most variants end with the channel for their reply.

@@ -15,9 +15,9 @@ use tokio::task::JoinHandle;
 use super::Driver;
 use super::missing_members::adopt_missing_members;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
+use crate::encryption::key_file::KeyChange;
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
-use crate::key_file::KeyChange;
 use crate::runtime::clock::Clock;
 use crate::transport::peer_streams::PeerStreams;
 
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::driver::DriverParams;
     use crate::encryption;
-    use crate::key_file::KeySource;
+    use crate::encryption::key_file::KeySource;
     use crate::seeds::{ContactPoints, NoLivePeersFlag};
     use crate::transport::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
 

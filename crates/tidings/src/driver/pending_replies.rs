@@ -8,8 +8,8 @@ use tidings_core::{Request, RequestId, Time, UnansweredReason, Version, WriteErr
 use tokio::sync::oneshot;
 
 use super::{Driver, WriteReplyReceiver, WriteReplySender};
-use crate::cluster_queries::QueryReplyReceiver;
 use crate::error::Error;
+use crate::topics::cluster_queries::QueryReplyReceiver;
 
 impl Driver {
     /// Queues `reply` until the write is visible (can be read and gossiped), or replies at once if the core

@@ -12,8 +12,8 @@ use tidings_core::{Config, ConfigError, Envelope, Moment, WallClock};
 pub(crate) use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, StreamCipher};
 use tidings_encryption::{DatagramCipher, Keyring};
 
+use crate::encryption::key_file::{self, KeyChange, KeySource};
 use crate::error::Error;
-use crate::key_file::{self, KeyChange, KeySource};
 use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// How long a reload waits for the key file to be read.

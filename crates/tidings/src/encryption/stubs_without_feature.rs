@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 
 use tidings_core::{Config, Envelope, Moment, WallClock};
 
+use crate::encryption::key_file::{KeyChange, KeySource};
 use crate::error::Error;
-use crate::key_file::{KeyChange, KeySource};
 
 /// An uninhabited type: a struct that contains it can never be constructed.
 #[derive(Debug, Clone)]

@@ -9,8 +9,8 @@ use tidings_core::MemberState;
 use tokio::time::Instant;
 
 use crate::driver::Command;
+use crate::encryption::key_file::KeyChange;
 use crate::error::Error;
-use crate::key_file::KeyChange;
 use crate::node::Node;
 
 /// The interval at which `wait_for_key_sync` checks whether all nodes have the same keys.

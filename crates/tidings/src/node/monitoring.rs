@@ -8,11 +8,11 @@ use std::time::Duration;
 use tidings_core::{CrashEvidence, NodeName, Request, StateSize};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
-use crate::cluster_queries::{self, ClusterViews, Trace};
 use crate::diagnostics::gossip_exchange_log::Exchange;
 use crate::diagnostics::status::{Contact, Counters, SeedContact, Status};
 use crate::driver::Command;
 use crate::error::Error;
+use crate::topics::cluster_queries::{self, ClusterViews, Trace};
 
 /// # Diagnostics
 ///

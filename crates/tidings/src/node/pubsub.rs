@@ -7,9 +7,9 @@ use std::time::Duration;
 use tidings_core::{PublisherSummary, Topic, Value};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
-use crate::cluster_queries::{self, Answers};
 use crate::driver::Command;
 use crate::error::Error;
+use crate::topics::cluster_queries::{self, Answers};
 use crate::topics::{StartPosition, Subscription};
 
 /// # Topics and queries

@@ -11,11 +11,11 @@ use std::time::Duration;
 use tidings_core::NodeView;
 use tokio::task::JoinHandle;
 
-use crate::cluster_queries;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
 use crate::rate_limit::SharedRateLimit;
+use crate::topics::cluster_queries;
 
 /// How long to wait for all nodes to confirm a newly claimed share of a rate limit. After that time, the
 /// share is used without confirmation, unless the limit is strict.

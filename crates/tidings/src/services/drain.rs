@@ -13,10 +13,10 @@ use tidings_core::{Key, Lifetime, MemberState, NodeName, Topic, Value};
 use tidings_services::{Health, Registration, mark_drained};
 use tokio::sync::Mutex;
 
-use crate::cluster_queries;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::{Node, WRITE_RETRY_TIMEOUT};
+use crate::topics::cluster_queries;
 
 /// Which nodes have confirmed that an instance is out of service. Returned by [`Node::drain`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

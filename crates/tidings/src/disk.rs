@@ -32,7 +32,7 @@
 
 mod damage_report;
 #[cfg(test)]
-mod fake_disk;
+mod fake;
 mod file_formats;
 mod file_system;
 pub mod fsync;

@@ -4,12 +4,12 @@
 //! type.
 
 mod kind;
+pub(super) mod shared_keys;
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fmt, io};
 
 use tidings_core::{
     ConfigError, Key, KeyError, NameError, NodeName, PublishError, RemoveError, RequestError, SharedError,
@@ -323,7 +323,7 @@ impl Error {
                 "check that this process can read the key file, and that each line holds one \
                  encryption key (32 random bytes in base64)"
             }
-            Self::Shared(error) => crate::shared::warnings::suggest_fix(error)?,
+            Self::Shared(error) => shared_keys::suggest_fix(error)?,
             Self::KeysInMemory => {
                 "rotate with three rolling restarts: add the new key as the second line, make it the first, and \
                  then remove the old key"

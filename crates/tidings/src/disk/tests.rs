@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tidings_core::{Entry, Generation, Key, SavePayload, Value, Version};
 
-use super::fake_disk::{DiskImage, FakeDisk};
+use super::fake::{DiskImage, FakeDisk};
 use super::file_formats::tests::{node_name, saved_state};
 use super::journal::RECORD_COUNT_FILE;
 use super::*;

@@ -1,0 +1,32 @@
+//! The suggested fixes for errors of shared keys.
+
+use tidings_core::SharedError;
+
+pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
+    Some(match error {
+        SharedError::Disabled => "start the node with `Builder::shared_keys(true)`",
+        SharedError::Name => "choose a name such as config/color",
+        SharedError::ValueTooLong { .. } => "store the data elsewhere and share its location, or split it",
+        SharedError::Full { .. } => {
+            "raise `max_keys` and `max_bytes` on all nodes, of which shared keys get an eighth; deleting keys frees \
+             bytes, but no names"
+        }
+        SharedError::Overgrown => "raise `max_keys` and `max_bytes` on all nodes, and restart them",
+        SharedError::Founding => "try again later, or check the node's seeds",
+        SharedError::NotJoined => {
+            "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \
+             seeds and run `tidings reload`, and `tidings remove` each that is missing"
+        }
+        SharedError::NotReady { awaited } if awaited.is_empty() => {
+            "try again later, or start a node that has them; if a node's status reports the only copy as damaged, \
+             repair its disk, restart it to use what is left, and import a backup"
+        }
+        SharedError::NotReady { .. } => {
+            "try again later, and start those nodes if they are down; if they are gone for good, remove each with \
+             `tidings remove`; if they are running, their `tidings status` has the reason"
+        }
+        SharedError::Disk => "check the disk and its free space, or write at another node",
+        SharedError::Leaving => "write at another node",
+        _ => return None,
+    })
+}

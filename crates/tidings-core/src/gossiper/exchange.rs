@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use super::merge::MergeSummary;
 use super::{Gossiper, RoundBudget};
 use crate::programs::query::ArrivalPath;
+use crate::protocol::digest::sender_digest_entry;
 use crate::protocol::digest::{self, AckSizeLimits, SynResponse};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::transfer::needs::fetches::Bulk;
@@ -633,9 +634,4 @@ fn rate_limit_cost(body: &Body) -> u32 {
         Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::Who(_) | Body::Namesake(_) => 4,
         Body::Check(_) | Body::Seen(_) => 4,
     }
-}
-
-/// Returns the digest entry that a message header gives for the sender's own state.
-pub(super) fn sender_digest_entry(sender: Sender) -> DigestEntry {
-    DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max }
 }

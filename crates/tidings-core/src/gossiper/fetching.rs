@@ -8,9 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::exchange::sender_digest_entry;
-use super::over_limit_owners::is_replica_behind;
-use super::peer_routing::RouteTable;
+use crate::protocol::digest::{is_replica_behind, sender_digest_entry};
+use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::{Bulk, Source};

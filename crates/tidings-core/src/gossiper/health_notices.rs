@@ -13,13 +13,13 @@ mod tests;
 use std::net::SocketAddr;
 
 use super::Gossiper;
-use super::exchange::sender_digest_entry;
-use super::peer_routing::RouteTable;
+use crate::protocol::digest::sender_digest_entry;
 use crate::protocol::failure::local_health::LocalHealth;
 use crate::protocol::health::pages;
 use crate::protocol::health::state::HealthState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::needs::Needs;
 use crate::state::cluster::Cluster;

@@ -8,8 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::exchange::sender_digest_entry;
-use super::over_limit_owners::is_replica_behind;
+use crate::protocol::digest::{is_replica_behind, sender_digest_entry};
 use crate::protocol::failure::detection_rules::ISOLATION_TIMEOUT_INTERVALS;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::join_progress::{JoinProgress, JoinStage, seeds_per_round};

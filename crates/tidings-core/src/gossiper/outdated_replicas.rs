@@ -8,7 +8,8 @@
 use std::collections::BTreeSet;
 
 use super::Gossiper;
-use super::over_limit_owners::{MAX_REPORTED_OWNERS, is_replica_behind};
+use super::over_limit_owners::MAX_REPORTED_OWNERS;
+use crate::protocol::digest::is_replica_behind;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
 use crate::protocol::health::state::HealthState;

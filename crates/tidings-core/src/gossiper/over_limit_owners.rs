@@ -5,12 +5,12 @@
 //! follows up on the rejections that peers report in their SYNs.
 
 use super::Gossiper;
+use crate::protocol::digest::is_replica_behind;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
 use crate::protocol::transfer::scheduler::Subject;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
-use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::{NodeId, NodeName};
@@ -64,15 +64,6 @@ impl Gossiper {
             }
         }
     }
-}
-
-/// Returns whether `digest_entry` is a plausible state of another node that is newer than the replica in
-/// `cluster`. Death certificates do not count.
-pub(super) fn is_replica_behind(cluster: &Cluster, now: Time, digest_entry: &DigestEntry) -> bool {
-    digest_entry.id != cluster.local_id()
-        && digest_entry.certificate_heartbeat().is_none()
-        && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
-        && cluster.compare_digest_entry(digest_entry).is_lt()
 }
 
 /// Records the updates that exceed this node's limits.

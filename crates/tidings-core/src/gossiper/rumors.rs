@@ -13,7 +13,6 @@ mod immediate_push;
 
 use std::time::Duration;
 
-use super::peer_routing::RouteTable;
 use super::{Gossiper, NewNodeCounts};
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
@@ -21,6 +20,7 @@ use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::{
     MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring_overlay,

@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::over_limit_owners::is_replica_behind;
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
+use crate::protocol::digest::is_replica_behind;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::delta_pieces::PieceRequest;

@@ -13,14 +13,15 @@ pub(crate) mod unreachable_xor_sums;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::digest_sketch::Sketch;
 use crate::state::cluster::recent_changes::RecentChange;
+use crate::types::counter_plausibility;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
 use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
-use crate::types::time::Moment;
+use crate::types::time::{Moment, Time};
 use crate::wire::message::{
-    Ack, Cookie, DeltaBatch, DigestWindow, Evidence, Push, ShortHeartbeats, Syn, WriteQuota,
+    Ack, Cookie, DeltaBatch, DigestWindow, Evidence, Push, Sender, ShortHeartbeats, Syn, WriteQuota,
 };
 use crate::wire::size;
 use compare::{DigestComparison, PeerDigest, SamplingLimits, compare_syn, guess_unlisted_peer_entries};
@@ -552,6 +553,20 @@ fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remain
     if !items.is_empty() {
         *remaining_bytes -= section_len;
     }
+}
+
+/// Returns the digest entry that a message header gives for the sender's own state.
+pub(crate) fn sender_digest_entry(sender: Sender) -> DigestEntry {
+    DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max }
+}
+
+/// Returns whether `digest_entry` is a plausible state of another node that is newer than the replica in
+/// `cluster`. Death certificates do not count.
+pub(crate) fn is_replica_behind(cluster: &Cluster, now: Time, digest_entry: &DigestEntry) -> bool {
+    digest_entry.id != cluster.local_id()
+        && digest_entry.certificate_heartbeat().is_none()
+        && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
+        && cluster.compare_digest_entry(digest_entry).is_lt()
 }
 
 #[cfg(test)]

@@ -5,13 +5,16 @@
 //! `joining` the cluster.
 
 pub(crate) mod address_book;
+pub(crate) mod address_tracker;
 pub(crate) mod address_validation;
 pub(crate) mod congestion;
 pub(crate) mod join_progress;
 pub(crate) mod name_claims;
 pub(crate) mod name_conflict;
 pub(crate) mod overridden_addresses;
+pub(crate) mod partner_chooser;
 pub(crate) mod partner_selection;
 pub(crate) mod path_mtu;
 pub(crate) mod pending_exchanges;
+pub(crate) mod route_table;
 pub(crate) mod rtt;

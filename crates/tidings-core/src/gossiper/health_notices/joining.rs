@@ -3,7 +3,7 @@
 //! A join copies replicas, so by itself it would bring back an instance that the seed knows to be withdrawn.
 
 use super::HealthNoticeHandler;
-use crate::gossiper::over_limit_owners::is_replica_behind;
+use crate::protocol::digest::is_replica_behind;
 use crate::types::digest_entry::DigestEntry;
 use crate::wire::health_notice::HealthNotice;
 use crate::wire::size;

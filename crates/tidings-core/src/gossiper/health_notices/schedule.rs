@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::HealthNoticeHandler;
 use crate::gossiper::Gossiper;
-use crate::gossiper::exchange::sender_digest_entry;
+use crate::protocol::digest::sender_digest_entry;
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;

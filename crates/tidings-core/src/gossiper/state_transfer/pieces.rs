@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::gossiper::Gossiper;
-use crate::gossiper::over_limit_owners::is_replica_behind;
 use crate::programs::query::ArrivalPath;
+use crate::protocol::digest::is_replica_behind;
 use crate::protocol::transfer::delta_pieces::ReassemblyOutcome;
 use crate::protocol::transfer::held_deltas::{HeldDelta, presume_unreachable, refresh_heartbeat};
 use crate::protocol::transfer::needs::rejections::RejectionCause;

@@ -58,6 +58,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::programs::ProgramStates;
+use crate::protocol::exchange::pending::PendingExchanges;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::health::state::HealthState;
@@ -69,7 +70,6 @@ use crate::protocol::peers::name_conflict::NameConflictDetector;
 use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::peers::path_mtu::PathMtus;
-use crate::protocol::peers::pending_exchanges::PendingExchanges;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::Rumors;
 use crate::protocol::transfer::needs::Needs;

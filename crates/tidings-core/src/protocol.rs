@@ -5,6 +5,7 @@
 //! depend on it.
 
 pub(crate) mod digest;
+pub(crate) mod exchange;
 pub(crate) mod failure;
 pub(crate) mod health;
 pub(crate) mod peers;

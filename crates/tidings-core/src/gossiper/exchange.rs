@@ -14,7 +14,7 @@ use super::{Gossiper, RoundBudget};
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest::sender_digest_entry;
 use crate::protocol::digest::{self, AckSizeLimits, SynResponse};
-use crate::protocol::peers::pending_exchanges::PendingExchange;
+use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::transfer::needs::fetches::Bulk;
 use crate::protocol::transfer::scheduler::Subject;
 use crate::protocol::transfer::tcp_streams::FetchScope;

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use super::Gossiper;
+use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS};
 use crate::protocol::failure::local_health::max_timer_delay;
-use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::rumor::RumorClass;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
 use crate::types::node_name::NodeId;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use super::Gossiper;
 use crate::protocol::digest::{is_replica_behind, sender_digest_entry};
+use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection_rules::ISOLATION_TIMEOUT_INTERVALS;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::join_progress::{JoinProgress, JoinStage, seeds_per_round};
-use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::fetches::Bulk;
 use crate::protocol::transfer::scheduler::{Scheduler, Subject};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::Gossiper;
 use crate::gossiper::leave_state::LeaveState;
+use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::peers::route_table::RouteTable;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::recent_changes::{self, RecentChange};

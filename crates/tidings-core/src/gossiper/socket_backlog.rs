@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::peers::pending_exchanges::PendingExchange;
+use crate::protocol::exchange::pending::PendingExchange;
 use crate::types::config::Config;
 use crate::types::time::Moment;
 use crate::wire::transport::RejectedMessageError;

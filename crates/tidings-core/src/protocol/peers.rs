@@ -15,6 +15,5 @@ pub(crate) mod overridden_addresses;
 pub(crate) mod partner_chooser;
 pub(crate) mod partner_selection;
 pub(crate) mod path_mtu;
-pub(crate) mod pending_exchanges;
 pub(crate) mod route_table;
 pub(crate) mod rtt;

@@ -4,9 +4,9 @@
 //! Unlike in SWIM there is no separate ping message. Every gossip exchange that this node starts is a probe,
 //! which fails if the ACK does not arrive in time.
 
+use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::QUIET_NODE_PROBE_LIMITS;
-use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::state::suspicion::Suspicion;
 use crate::types::node_name::NodeId;

@@ -71,7 +71,7 @@ use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::rumor::Rumors;
+use crate::protocol::rumor::{NewNodeCounts, Rumors};
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::scheduler::Scheduler;
 use crate::protocol::transfer::tcp_streams::Streams;
@@ -219,13 +219,6 @@ struct RoundSchedule {
     /// The number of repairs so far. A repair is an extra pull, sent when a message reveals that this node
     /// lacks some state.
     repair_count: u64,
-}
-
-/// The number of nodes discovered since the last round began, and in the round before.
-#[derive(Debug, Default)]
-struct NewNodeCounts {
-    this_round: u32,
-    last_round: u32,
 }
 
 impl RoundSchedule {

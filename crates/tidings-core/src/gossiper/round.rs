@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Gossiper, NewNodeCounts, RoundBudget};
+use super::{Gossiper, RoundBudget};
 use crate::protocol::digest::sender_digest_entry;
 use crate::protocol::digest::{self, DigestScope, LivenessPiggyback, SynOptions};
 use crate::protocol::exchange::heartbeat_relay::HeartbeatRelay;
@@ -16,6 +16,7 @@ use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::partner_chooser::PartnerChooser;
 use crate::protocol::peers::route_table::RouteTable;
+use crate::protocol::rumor::NewNodeCounts;
 use crate::state::cluster::digest_sketch::Sketch;
 use crate::types::config::Mode;
 use crate::types::counter_plausibility;

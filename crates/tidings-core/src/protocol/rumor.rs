@@ -8,6 +8,7 @@
 
 pub(crate) mod broadcast_tree;
 pub(crate) mod direct_pushes;
+pub(crate) mod handler;
 pub(crate) mod paced_offers;
 pub(crate) mod ring_overlay;
 mod uplink_check;
@@ -411,6 +412,13 @@ impl SendBudget {
         // long.
         self.spent_until = spent_until.min(now + 4 * BURST_WINDOW * (1 << self.backoff_level.min(4)));
     }
+}
+
+/// The number of nodes discovered since the last round began, and in the round before.
+#[derive(Debug, Default)]
+pub(crate) struct NewNodeCounts {
+    pub this_round: u32,
+    pub last_round: u32,
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ impl RumorHandler<'_> {
     }
 
     /// Sends the pushes that were scheduled during the current call, as far as the rumor budget allows.
-    pub(in crate::gossiper) fn send_pending_pushes(&mut self, now: Time) {
+    pub(crate) fn send_pending_pushes(&mut self, now: Time) {
         for class in [RumorClass::MembershipAndKeys, RumorClass::Topics] {
             let queue = self.rumors.queue_mut(class);
             if let Some(previous) = queue.pending_push.take()

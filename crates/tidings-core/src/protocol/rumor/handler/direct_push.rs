@@ -77,7 +77,7 @@ impl RumorHandler<'_> {
 
     /// Opens the window of `peer` if `digest_entries`, which it has sent, state its version of this node. Returns
     /// that version.
-    pub(super) fn record_push_receipt(
+    pub(crate) fn record_push_receipt(
         &mut self,
         peer: NodeId,
         digest_entries: &[DigestEntry],
@@ -91,7 +91,7 @@ impl RumorHandler<'_> {
     }
 }
 
-pub(super) fn is_receipt_request(rumor: &Rumor) -> bool {
+pub(crate) fn is_receipt_request(rumor: &Rumor) -> bool {
     let [delta] = &rumor.deltas[..] else { return false };
     rumor.wants_feedback && delta.introduction.is_none() && delta.span == DeltaSpan::After(delta.through)
 }

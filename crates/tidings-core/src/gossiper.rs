@@ -35,7 +35,7 @@ mod duplicate_name_check;
 mod exchange;
 mod failure_detection;
 mod fetching;
-mod health_notices;
+pub(super) mod health_notices;
 mod join;
 mod leave;
 mod leave_state;

@@ -7,6 +7,7 @@
 //! reassembles them. The result is a `view` beside the replica, which lookups read until the replica has
 //! caught up.
 
+pub(crate) mod handler;
 pub(crate) mod listing;
 pub(crate) mod pacing;
 pub(crate) mod pages;

@@ -12,7 +12,7 @@ use crate::wire::transport::DatagramMetadata;
 impl HealthNoticeHandler<'_> {
     /// Returns the notice for an ACK of at most `max_bytes`, and the bytes that are left for the rest of the ACK.
     /// A SYN does not say whether its sender has joined, so every ACK gets the notice.
-    pub(in crate::gossiper) fn notice_for_ack(&self, max_bytes: usize) -> (Option<HealthNotice>, usize) {
+    pub(crate) fn notice_for_ack(&self, max_bytes: usize) -> (Option<HealthNotice>, usize) {
         let mut changes = Vec::new();
         let mut used_bytes = size::LIST_OVERHEAD;
         for change in self.health.changes_ahead_of(self.cluster) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::HealthNoticeHandler;
-use crate::gossiper::Gossiper;
+use crate::gossiper::health_notices::TICKS_PER_INTERVAL;
 use crate::protocol::digest::sender_digest_entry;
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
@@ -16,8 +16,6 @@ use crate::wire::health_notice::{
 };
 use crate::wire::message::{Body, Sender};
 use crate::wire::transport::DatagramMetadata;
-
-const TICKS_PER_INTERVAL: u32 = 8;
 /// The maximum number of requests that a tick sends, and also of those that responses prompt between two ticks.
 const MAX_REQUESTS_PER_TICK: u32 = 4;
 /// The number of pages for the first request of a tick, if it begins a listing. The others ask for one page,
@@ -33,37 +31,6 @@ const OFFER_INTERVALS: u32 = 2;
 /// The number of gossip intervals for which an unused view is kept, so that views are rarely built.
 const VIEW_LINGER_INTERVALS: u32 = 30;
 const LARGE_REPLICA_BYTES: usize = 32 * 1024;
-
-impl Gossiper {
-    /// Sends the requests and offers that are due, and drops the views that are no longer needed.
-    pub(in crate::gossiper) fn advance_health_notices(&mut self, now: Time) {
-        if now.moment >= self.health.next_tick_at {
-            self.health.next_tick_at = now.moment + self.config.interval / TICKS_PER_INTERVAL;
-            self.health.follow_up_count = 0;
-            self.health_notice_handler().send_due_page_requests(now.moment);
-            self.send_due_offers(now.moment);
-            self.health_notice_handler().drop_unused_health_views(now.moment);
-        }
-    }
-
-    /// Offers the views that are ahead of their replicas. Digests do not show them, so a node that hears of an
-    /// owner only through this one would not know that it lags. The offers also reach the owner, which refutes
-    /// versions that it never wrote.
-    fn send_due_offers(&mut self, now: Moment) {
-        let revisions = self.health_notice_handler().take_due_offers(now);
-        if revisions.is_empty() {
-            return;
-        }
-        // The rumor targets are fixed, and might all be of an earlier release.
-        let mut targets = self.rumor_handler().rumor_targets();
-        let partners = self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
-        let random_partner = self.rng.pick(&partners).filter(|id| !targets.contains(id));
-        targets.extend(random_partner);
-        for target in targets {
-            self.health_notice_handler().send_notice_to_peer(target, 0, NoticeBody::Offer(revisions.clone()));
-        }
-    }
-}
 
 impl HealthNoticeHandler<'_> {
     fn health_poll_period(&self) -> Duration {
@@ -86,7 +53,7 @@ impl HealthNoticeHandler<'_> {
 
     /// Returns the versions that the sender of a message holds, and that lookups on this node lack. A node that
     /// is joining answers no lookups, so it does not fetch registrations twice.
-    pub(super) fn missing_announced_versions(&self, sender: Sender, body: &Body) -> Vec<DigestEntry> {
+    pub(crate) fn missing_announced_versions(&self, sender: Sender, body: &Body) -> Vec<DigestEntry> {
         let (lines, large, deltas): (&[DigestEntry], &[DigestEntry], &[Delta]) = match body {
             _ if !self.has_joined => return Vec::new(),
             // No ACK2 follows a pull, so lacking its versions is not a sign of a backlog.
@@ -118,7 +85,7 @@ impl HealthNoticeHandler<'_> {
 
     /// Records that the sender of `received` holds `digest_entry`. `is_overdue` says that ordinary gossip has
     /// already had its time to deliver that version.
-    pub(super) fn on_version_announced(
+    pub(crate) fn on_version_announced(
         &mut self,
         received: &DatagramMetadata,
         digest_entry: &DigestEntry,
@@ -189,7 +156,7 @@ impl HealthNoticeHandler<'_> {
         NoticeBody::Request(PageRequest { revision: DigestEntry { id, generation, max }, page_count, cursor })
     }
 
-    fn send_due_page_requests(&mut self, now: Moment) {
+    pub(crate) fn send_due_page_requests(&mut self, now: Moment) {
         let max_requests = self.local_health.scale_budget(MAX_REQUESTS_PER_TICK).max(1);
         let mut request_count = 0;
         for id in self.needs.due_health_polls(now) {
@@ -223,7 +190,7 @@ impl HealthNoticeHandler<'_> {
     }
 
     /// Returns the revisions to offer now, and schedules the next offers of their owners.
-    fn take_due_offers(&mut self, now: Moment) -> Vec<DigestEntry> {
+    pub(crate) fn take_due_offers(&mut self, now: Moment) -> Vec<DigestEntry> {
         let owners = self.health.owners.iter().map(|(&id, owner)| (owner.next_offer_at, id));
         let mut due_owners: Vec<_> = owners.filter(|(due_at, _)| *due_at <= now).collect();
         due_owners.sort_unstable();
@@ -254,7 +221,7 @@ impl HealthNoticeHandler<'_> {
 
     /// Drops the views whose replicas have caught up. The view of an unreachable owner stays, because a truncated
     /// delta can take a replica past a key's version without delivering the key, and the rest may never arrive.
-    fn drop_unused_health_views(&mut self, now: Moment) {
+    pub(crate) fn drop_unused_health_views(&mut self, now: Moment) {
         let linger = VIEW_LINGER_INTERVALS * self.config.interval;
         let unused = self.health.owners.iter().filter(|(_, owner)| now.since(owner.used_at) >= linger);
         for id in unused.map(|(&id, _)| id).collect::<Vec<_>>() {

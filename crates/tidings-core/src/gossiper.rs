@@ -42,7 +42,6 @@ mod leave_state;
 mod merge;
 pub(crate) mod node_removal;
 mod outdated_replicas;
-mod over_limit_owners;
 mod own_state;
 mod peer_routing;
 mod program_dispatch;

@@ -4,38 +4,20 @@
 //! `state_transfer.rs` handles the frames and pieces that it brings.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::time::Duration;
 
 use super::Gossiper;
-use crate::protocol::digest::{is_replica_behind, sender_digest_entry};
 use crate::protocol::peers::route_table::RouteTable;
-use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::transfer::needs::Needs;
-use crate::protocol::transfer::needs::fetches::{Bulk, Source};
-use crate::protocol::transfer::scheduler::{Action, Demand, FetchEnd, Route, Scheduler, Subject, Transport};
-use crate::protocol::transfer::tcp_streams::{FetchScope, Streams};
-use crate::state::cluster::Cluster;
-use crate::types::config::Config;
-use crate::types::digest_entry::DigestEntry;
+use crate::protocol::transfer::fetch_planner::{FetchPlanner, SOURCE_LIFETIME_INTERVALS};
+use crate::protocol::transfer::scheduler::{Action, Subject};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
-use crate::wire::message::Sender;
-use crate::wire::transfer_section::{FetchId, TransferSection};
-
-/// How much longer than the quickest round trip others can take without a queue.
-const MAX_JITTER: Duration = Duration::from_millis(250);
+use crate::wire::transfer_section::TransferSection;
 
 /// The number of peers that one search for further sources contacts.
 const PEERS_PER_SEARCH: usize = 3;
 /// How many nodes of the whole cluster ask a restarted owner in one round. Its uplink may be slow.
 const ASKERS_PER_ROUND: usize = 4;
-/// The number of gossip intervals for which a peer counts as a source after it last said so.
-const SOURCE_LIFETIME_INTERVALS: u32 = 20;
-/// The number of gossip intervals without progress after which a joining node stops waiting for the rest of a
-/// truncated delta.
-const PARTIAL_STATE_PATIENCE_INTERVALS: u32 = 10;
 
 impl Gossiper {
     /// Returns the handler that records what to fetch and from whom, and how each fetch has ended.
@@ -117,169 +99,5 @@ impl Gossiper {
             self.begin_exchange(now, address, None);
         }
         self.digest_window_start = regular_window_start;
-    }
-}
-
-/// Keeps the needs and their sources up to date, and asks the scheduler which fetches to start or close.
-pub(super) struct FetchPlanner<'a> {
-    config: &'a Config,
-    cluster: &'a Cluster,
-    rtt_estimator: &'a RttEstimator,
-    routes: RouteTable<'a>,
-    has_joined: bool,
-    needs: &'a mut Needs,
-    scheduler: &'a mut Scheduler,
-    streams: &'a mut Streams,
-}
-
-impl FetchPlanner<'_> {
-    /// Records that the peer at the validated `address` has the `offered` versions, for which datagrams do
-    /// not suffice.
-    pub(super) fn request_fetches(
-        &mut self,
-        now: Time,
-        address: SocketAddr,
-        peer: NodeId,
-        offered: &[DigestEntry],
-        bulk: Bulk,
-    ) {
-        for &held in offered {
-            if self.should_fetch(now, &held) {
-                self.needs.request_fetch(Source { peer, address, held, heard_at: now.moment }, bulk);
-            }
-        }
-    }
-
-    /// Records that this node is far behind the peer at the validated `address`.
-    pub(super) fn request_full_fetch(&mut self, now: Time, address: SocketAddr, sender: Sender) {
-        if !self.streams.is_fetch_backed_off((sender.id, FetchScope::AllOwners), now.moment) {
-            let held = sender_digest_entry(sender);
-            self.needs.request_full_fetch(Source { peer: sender.id, address, held, heard_at: now.moment });
-        }
-    }
-
-    /// Records that this node lacks nothing that `peer` has, so fetching its whole state would be a waste.
-    pub(super) fn on_caught_up_with(&mut self, peer: NodeId) {
-        let was_source = self.needs.sources(Subject::Everything).iter().any(|source| source.peer == peer);
-        if was_source && !self.needs.remove_source(Subject::Everything, peer) {
-            self.needs.cancel_fetch(Subject::Everything);
-        }
-    }
-
-    /// Returns whether the state that `digest_entry` describes is plausible and newer than the local replica,
-    /// and fetches of it are not in backoff.
-    pub(super) fn should_fetch(&self, now: Time, digest_entry: &DigestEntry) -> bool {
-        is_replica_behind(self.cluster, now, digest_entry)
-            && (!self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment)
-                || self.needs.is_worth_refetching(digest_entry, now.moment))
-    }
-
-    /// Returns the scheduler's decisions, or none unless the needs have changed or its timer is due.
-    fn plan_fetches(&mut self, now: Time) -> Vec<Action> {
-        let is_due = self.scheduler.next_deadline().is_some_and(|deadline| deadline <= now.moment);
-        if !self.needs.take_fetch_changes() && !is_due {
-            return Vec::new();
-        }
-        let congestion = &self.rtt_estimator.congestion;
-        // A joining node has few samples, and the first may come from the very peer that should be challenged.
-        let mut rtt = self.rtt_estimator.smoothed_rtt();
-        if !self.has_joined {
-            rtt = rtt.min(congestion.base_rtt().map(|base_rtt| base_rtt + MAX_JITTER));
-        }
-        let mut demand = Demand {
-            routes: self
-                .needs
-                .subjects_to_fetch()
-                .map(|subject| (subject, self.fetch_routes(now, subject)))
-                .collect(),
-            oversized: self
-                .needs
-                .subjects_to_fetch()
-                .filter(|subject| subject.owner().is_some_and(|owner| self.needs.is_oversized(owner)))
-                .collect(),
-            is_joining: !self.has_joined,
-            round_trip_time: rtt.unwrap_or_default().max(congestion.own_link_rtt()),
-        };
-        if congestion.is_own_link_congested() {
-            demand.defer_oversized();
-        }
-        self.scheduler.plan(now.moment, &demand)
-    }
-
-    fn fetch_routes(&self, now: Time, subject: Subject) -> Vec<Route> {
-        let route_to = |&Source { peer, address, .. }: &Source| {
-            let known_address = self.routes.stream_address(peer).filter(|_| !self.routes.has_moved(peer));
-            let stream_address = known_address.unwrap_or(address);
-            let is_blocked = self.streams.is_blocked(stream_address, now.moment);
-            let needs_pieces = is_blocked || self.streams.prefers_pieces(stream_address, now.moment);
-            if needs_pieces && self.needs.allows_pieces(subject) {
-                Some(Route { peer, address, transport: Transport::Pieces })
-            } else {
-                (!is_blocked).then_some(Route { peer, address: stream_address, transport: Transport::Stream })
-            }
-        };
-        self.needs.sources(subject).iter().filter_map(route_to).collect()
-    }
-
-    /// Records that a peer has sent all that it had. `updated_owners` are the owners whose replicas changed
-    /// meanwhile. A fetch that brought nothing usable is not repeated immediately (rule T3).
-    pub(super) fn on_fetch_complete(&mut self, now: Time, id: FetchId, updated_owners: &BTreeSet<NodeId>) {
-        let Some(fetch) = self.scheduler.on_end(id, FetchEnd::Complete, now.moment) else { return };
-        let peer = fetch.route.peer;
-        for subject in fetch.subjects {
-            let is_futile =
-                subject.owner().map_or(updated_owners.is_empty(), |owner| !updated_owners.contains(&owner));
-            let was_refused = self.needs.was_refused(subject);
-            if subject != Subject::Everything && !is_futile && !was_refused {
-                // The peer stays a source if it has announced further updates since.
-                continue;
-            }
-            let has_other_sources = self.needs.remove_source(subject, peer);
-            let is_still_fetched = self.scheduler.is_fetching(subject);
-            match subject {
-                Subject::Everything if is_futile => {
-                    self.streams.back_off_fetch((peer, FetchScope::AllOwners), now.moment);
-                }
-                // The other sources say so again if this node is still far behind them.
-                Subject::Everything if !is_still_fetched => self.needs.cancel_fetch(subject),
-                Subject::Owner(owner) if was_refused || !(has_other_sources || is_still_fetched) => {
-                    self.needs.cancel_fetch(subject);
-                    if is_futile {
-                        self.streams.back_off_fetch((owner, FetchScope::SingleOwner), now.moment);
-                    }
-                }
-                Subject::Everything | Subject::Owner(_) => {}
-            }
-        }
-    }
-
-    /// Records that a fetch has failed. Its peer is not asked again until it mentions the state again.
-    pub(super) fn on_fetch_failed(&mut self, now: Time, id: FetchId) {
-        let Some(fetch) = self.scheduler.on_end(id, FetchEnd::Failed, now.moment) else { return };
-        for subject in fetch.subjects {
-            self.needs.remove_source(subject, fetch.route.peer);
-        }
-    }
-
-    /// Drops the needs that have timed out, the sources that are gone or have been quiet for long, and the
-    /// fetches for which no source is left.
-    pub(super) fn expire_needs(&mut self, now: Time) {
-        self.needs.expire(self.cluster, self.has_joined, now.moment);
-        if !self.has_joined && !self.scheduler.is_fetching(Subject::Everything) {
-            self.needs
-                .abandon_partial_states(now.moment - PARTIAL_STATE_PATIENCE_INTERVALS * self.config.interval);
-        }
-        let is_current = |source: &Source| {
-            let is_down =
-                self.cluster.member_state(source.peer).is_some_and(|state| state != MemberState::Live);
-            let lifetime_intervals = if is_down { 1 } else { SOURCE_LIFETIME_INTERVALS };
-            now.moment.since(source.heard_at) < lifetime_intervals * self.config.interval
-                || self.scheduler.is_fetching_from(source.peer)
-        };
-        for subject in Vec::from_iter(self.needs.subjects_to_fetch()) {
-            if !self.needs.retain_sources(subject, is_current) && !self.scheduler.is_fetching(subject) {
-                self.needs.cancel_fetch(subject);
-            }
-        }
     }
 }

@@ -1,36 +1,20 @@
-//! Tracks owners whose updates this node may have missed (docs/protocol/incomplete-state.md, "Outdated
-//! owners").
-//!
-//! An owner can be live while this node's copy of it is stale, for example just after a partition heals or
-//! over a one-way link. This module records such gaps, asks the owners directly, and reports the gaps to
-//! peers and to the user.
-
-use std::collections::BTreeSet;
+//! Follows up on updates that this node may have missed (docs/protocol/incomplete-state.md, "Outdated owners"
+//! and "Rejected owners"), by asking their owners directly.
 
 use super::Gossiper;
-use super::over_limit_owners::MAX_REPORTED_OWNERS;
 use crate::protocol::digest::is_replica_behind;
 use crate::protocol::failure::detection_rules::DetectionRules;
-use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
-use crate::protocol::health::state::HealthState;
-use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::missing_updates::{MissingUpdates, UPDATE_WAIT_INTERVALS};
 use crate::protocol::transfer::needs::fetches::Source;
 use crate::protocol::transfer::needs::staleness::ReplicaLag;
+use crate::protocol::transfer::rejection_tracker::{
+    MAX_REPORTED_OWNERS, REJECTED_UPDATE_FETCH_INTERVALS, RejectionTracker,
+};
 use crate::protocol::transfer::scheduler::Subject;
-use crate::state::cluster::Cluster;
-use crate::types::config::Config;
-use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::{NodeId, NodeName};
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
-use crate::types::time::{Moment, Time};
-use crate::wire::message::Ack;
-use crate::wire::size;
-
-/// The number of gossip intervals for which this node waits for gossip to deliver an owner's updates, or to
-/// reveal that some are missing.
-const UPDATE_WAIT_INTERVALS: u32 = 3;
+use crate::types::time::Time;
 /// The number of gossip intervals in which this node tries to fetch an update that a peer cannot fetch.
 const REPORTED_UPDATE_WAIT_INTERVALS: u32 = 2;
 /// The maximum number of owners that are asked for missing updates in one round.
@@ -196,132 +180,44 @@ impl Gossiper {
             self.needs.confirm_up_to_date(digest_entry.id);
         }
     }
-}
 
-/// A read-only view of other nodes' updates that this node lacks, because they were rejected as over a size
-/// limit or because this node cannot request them.
-pub(super) struct MissingUpdates<'a> {
-    config: &'a Config,
-    cluster: &'a Cluster,
-    address_book: &'a AddressBook,
-    needs: &'a Needs,
-    health: &'a HealthState,
-    detection_rules: DetectionRules<'a>,
-}
-
-impl MissingUpdates<'_> {
-    /// Returns the live owners whose replicas may be out of date at `now`, sorted by name.
-    pub(super) fn outdated_owners(&self, now: Moment) -> Vec<NodeName> {
-        let is_live = |id: &NodeId| self.cluster.member_state(*id) == Some(MemberState::Live);
-        let mut owners: BTreeSet<_> = self.health.untrusted_owners(self.cluster).filter(is_live).collect();
-        owners.extend(self.outdated_replica_lags(now).map(|(id, _)| id));
-        self.detection_rules.sorted_names(owners.into_iter())
+    /// Returns the handler that records which received updates this node rejected for exceeding its limits.
+    pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
+        RejectionTracker { config: &self.config, cluster: &self.cluster, needs: &mut self.needs }
     }
 
-    fn outdated_replica_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
-        self.needs.doubted_owners(self.cluster, now).filter(move |&(id, lag)| self.is_outdated(id, lag, now))
-    }
-
-    fn is_outdated(&self, id: NodeId, lag: ReplicaLag, now: Moment) -> bool {
-        match lag {
-            ReplicaLag::PossiblyBehind { .. } | ReplicaLag::CatchingUp { .. } => true,
-            ReplicaLag::ReportedByPeer { overdue_at, .. } | ReplicaLag::Superseded { overdue_at, .. } => {
-                now >= overdue_at
+    /// Handles a peer's report of updates that exceed the peer's limits, by asking the owners of these
+    /// updates directly. This node then either receives the updates or rejects them too.
+    pub(super) fn on_reported_over_limit_updates(&mut self, now: Time, reported: &[DigestEntry]) {
+        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            let is_live = self.cluster.member_state(digest_entry.id) == Some(MemberState::Live);
+            if !is_live
+                || self.needs.is_rejected_locally(digest_entry.id)
+                || !is_replica_behind(&self.cluster, now, digest_entry)
+            {
+                continue;
             }
-            ReplicaLag::NotYetRequested { since, .. } => {
-                self.is_link_one_way(id) && now.since(since) >= UPDATE_WAIT_INTERVALS * self.config.interval
-            }
+            let Some(name) = self.cluster.endpoint(digest_entry.id).map(|owner| owner.name().clone()) else {
+                continue;
+            };
+            self.needs.record_peer_rejection(
+                name,
+                *digest_entry,
+                now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval,
+            );
+            self.schedule_pull_if_behind(digest_entry);
+            self.outbox.nodes_awaiting_writes.insert(digest_entry.id);
         }
     }
 
-    /// Returns digest entries for updates that this node knows of but cannot fetch, to list in an ACK of at
-    /// most `max_bytes`. Also returns the number of bytes left for the rest of the ACK.
-    ///
-    /// An owner that can send but not receive gossips only with the nodes that it already knows, so only
-    /// these nodes see its version. All other nodes, new ones in particular, get only its relayed heartbeats,
-    /// and depend on the returned entries to learn that their replicas are out of date.
-    pub(super) fn missing_versions_to_report(
-        &self,
-        now: Moment,
-        max_bytes: usize,
-    ) -> (Vec<DigestEntry>, usize) {
-        let missing_entries =
-            self.needs.doubted_owners(self.cluster, now).filter_map(|(id, lag)| match lag {
-                // A report is passed on at once, or the waits of all nodes on its way would add up.
-                ReplicaLag::ReportedByPeer { missing, .. } => Some(missing),
-                _ if !self.is_outdated(id, lag, now) => None,
-                ReplicaLag::NotYetRequested { missing, .. } => Some(missing),
-                ReplicaLag::CatchingUp { missing } | ReplicaLag::Superseded { missing, .. } => {
-                    (self.address_book.wrong_address_hints(id).missed_answers > 0).then_some(missing)
-                }
-                ReplicaLag::PossiblyBehind { .. } => None,
-            });
-        // These entries are for joining nodes (rule R3). With a version, they would make others doubt the owner.
-        let rejections = self.needs.active_rejections(self.cluster, now);
-        let rejected_entries = rejections.map(|(_, missing)| DigestEntry::unknown(missing.id));
-        self.select_entries_to_report(missing_entries.chain(rejected_entries).collect(), max_bytes)
-    }
-
-    fn is_link_one_way(&self, id: NodeId) -> bool {
-        self.address_book.wrong_address_hints(id).missed_answers >= ONE_WAY_LOSS_MIN_FAILED_PROBES
-    }
-
-    /// Selects a few of `digest_entries` (updates that this node lacks) to list in an outgoing message, a
-    /// different few in each round. Returns the selection and how many of `max_bytes` are left. Selects none
-    /// if the entries would take more than a third of the message.
-    pub(super) fn select_entries_to_report(
-        &self,
-        mut digest_entries: Vec<DigestEntry>,
-        max_bytes: usize,
-    ) -> (Vec<DigestEntry>, usize) {
-        let Some(rotation) = self.cluster.round().checked_rem(digest_entries.len() as u64) else {
-            return (digest_entries, max_bytes);
-        };
-        digest_entries.rotate_left(usize::try_from(rotation).unwrap_or_default());
-        digest_entries.truncate(MAX_REPORTED_OWNERS);
-        let section_len =
-            size::LIST_OVERHEAD + digest_entries.iter().map(size::digest_entry_len).sum::<usize>();
-        if section_len <= max_bytes / 3 {
-            (digest_entries, max_bytes - section_len)
-        } else {
-            (Vec::new(), max_bytes)
+    /// Keeps the owners whose updates are being fetched from being listed as rejected by peers. On a slow link,
+    /// even one message of a transfer can take longer than this node waits for a rejected update.
+    pub(super) fn postpone_rejections_during_fetches(&mut self, now: Time) {
+        for owner in Vec::from_iter(self.needs.owners_with_rejections()) {
+            let sources = self.needs.sources(Subject::Owner(owner));
+            if sources.iter().any(|source| self.scheduler.is_fetching_from(source.peer)) {
+                self.rejection_tracker().on_progress(now, owner);
+            }
         }
-    }
-
-    /// Returns digest entries for updates that this node lacks because it or its peers rejected them as over
-    /// their limits. The entries go into a SYN of at most `max_bytes`. Also returns the number of bytes left
-    /// for the rest of the SYN.
-    ///
-    /// Nodes do not relay updates that they reject. Without these entries, the SYN's receiver would learn
-    /// that its replica is out of date only when it happens to gossip with the node that wrote the updates,
-    /// which takes minutes in a large cluster.
-    pub(super) fn over_limit_updates_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
-        let missing_entries =
-            self.needs.active_rejections(self.cluster, self.detection_rules.now).map(|(_, missing)| missing);
-        self.select_entries_to_report(
-            missing_entries.filter(|digest_entry| self.cluster.endpoint(digest_entry.id).is_some()).collect(),
-            max_bytes,
-        )
-    }
-
-    /// Returns the owners to fetch over a stream after `ack`. These are the owners that are too large for a
-    /// datagram, and the owners that exceeded this node's limits and whose delta was truncated.
-    ///
-    /// An owner that exceeded the limits may fit them again only once all its updates, including later
-    /// deletions, are applied together. See
-    /// [`OverLimitDeltas`](crate::protocol::transfer::over_limit_deltas::OverLimitDeltas).
-    pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
-        let is_rejected = |delta: &&Delta| {
-            delta.through < delta.max
-                && self.needs.is_rejected_locally(delta.owner)
-                && self.cluster.endpoint(delta.owner).is_some()
-                && ack.large.iter().all(|large_entry| large_entry.id != delta.owner)
-        };
-        let rejected_deltas = ack.deltas.iter().filter(is_rejected);
-        ack.large
-            .iter()
-            .copied()
-            .chain(rejected_deltas.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))
-            .collect()
     }
 }

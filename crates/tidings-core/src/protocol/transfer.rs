@@ -7,12 +7,16 @@
 //! source serves first.
 
 pub(crate) mod delta_pieces;
+pub(crate) mod fetch_planner;
+pub(crate) mod handler;
 pub(crate) mod held_deltas;
 mod lru_list;
+pub(crate) mod missing_updates;
 pub(crate) mod needs;
 pub(crate) mod over_limit_deltas;
 mod piece_pacing;
 pub(crate) mod pinned_replicas;
+pub(crate) mod rejection_tracker;
 pub(crate) mod scheduler;
 pub(crate) mod shadows;
 pub(crate) mod tcp_streams;

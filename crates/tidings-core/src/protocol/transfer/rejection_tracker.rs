@@ -1,82 +1,37 @@
 //! Tracks owners whose updates exceed this node's limits (docs/protocol/incomplete-state.md, "Rejected
 //! owners").
 //!
-//! This node's copy of such an owner stays out of date. This module records the cause for diagnostics, and
-//! follows up on the rejections that peers report in their SYNs.
+//! This node's copy of such an owner stays out of date. This module records the cause for diagnostics.
 
-use super::Gossiper;
 use crate::protocol::digest::is_replica_behind;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
-use crate::protocol::transfer::scheduler::Subject;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::{NodeId, NodeName};
-use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 
 /// The maximum number of owners that one message reports as rejected (over the sender's limits) or as
 /// outdated (the sender lacks their updates).
-pub(super) const MAX_REPORTED_OWNERS: usize = 4;
+pub(crate) const MAX_REPORTED_OWNERS: usize = 4;
+
 /// The number of gossip intervals without progress for which this node tries to fetch an update that a peer
 /// reports as over its limits. After that, this node considers its own copy of the owner out of date.
-const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
-
-impl Gossiper {
-    /// Returns the handler that records which received updates this node rejected for exceeding its limits.
-    pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
-        RejectionTracker { config: &self.config, cluster: &self.cluster, needs: &mut self.needs }
-    }
-
-    /// Handles a peer's report of updates that exceed the peer's limits, by asking the owners of these
-    /// updates directly. This node then either receives the updates or rejects them too.
-    pub(super) fn on_reported_over_limit_updates(&mut self, now: Time, reported: &[DigestEntry]) {
-        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
-            let is_live = self.cluster.member_state(digest_entry.id) == Some(MemberState::Live);
-            if !is_live
-                || self.needs.is_rejected_locally(digest_entry.id)
-                || !is_replica_behind(&self.cluster, now, digest_entry)
-            {
-                continue;
-            }
-            let Some(name) = self.cluster.endpoint(digest_entry.id).map(|owner| owner.name().clone()) else {
-                continue;
-            };
-            self.needs.record_peer_rejection(
-                name,
-                *digest_entry,
-                now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval,
-            );
-            self.schedule_pull_if_behind(digest_entry);
-            self.outbox.nodes_awaiting_writes.insert(digest_entry.id);
-        }
-    }
-
-    /// Keeps the owners whose updates are being fetched from being listed as rejected by peers. On a slow link,
-    /// even one message of a transfer can take longer than this node waits for a rejected update.
-    pub(super) fn postpone_rejections_during_fetches(&mut self, now: Time) {
-        for owner in Vec::from_iter(self.needs.owners_with_rejections()) {
-            let sources = self.needs.sources(Subject::Owner(owner));
-            if sources.iter().any(|source| self.scheduler.is_fetching_from(source.peer)) {
-                self.rejection_tracker().on_progress(now, owner);
-            }
-        }
-    }
-}
+pub(crate) const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
 
 /// Records the updates that exceed this node's limits.
-pub(super) struct RejectionTracker<'a> {
-    config: &'a Config,
-    cluster: &'a Cluster,
-    needs: &'a mut Needs,
+pub(crate) struct RejectionTracker<'a> {
+    pub config: &'a Config,
+    pub cluster: &'a Cluster,
+    pub needs: &'a mut Needs,
 }
 
 impl RejectionTracker<'_> {
     /// Records that this node refused to apply `delta` for `reason`. Returns whether that was because the
     /// delta exceeds this node's limits.
-    pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
+    pub(crate) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
         self.needs.on_refused_update(delta.owner);
         let cause = match reason {
             "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
@@ -92,7 +47,7 @@ impl RejectionTracker<'_> {
     }
 
     /// Records that an update of `owner` was applied, or is being fetched.
-    pub(super) fn on_progress(&mut self, now: Time, owner: NodeId) {
+    pub(crate) fn on_progress(&mut self, now: Time, owner: NodeId) {
         let effective_since = now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval;
         self.needs.postpone_peer_rejection(owner, now.moment, effective_since);
     }
@@ -107,7 +62,7 @@ impl RejectionTracker<'_> {
 
     /// Records that this node has rejected an owner's update. `missing` is the digest entry of the rejected
     /// state. `introduced_name` is the owner's name, if the update included it.
-    pub(super) fn record_rejection(
+    pub(crate) fn record_rejection(
         &mut self,
         now: Time,
         missing: DigestEntry,

@@ -109,8 +109,8 @@ pub use programs::write_request::{
 };
 pub use protocol::failure::crash_check::PortCheck;
 pub use protocol::failure::unresponsive_nodes::UnresponsiveNodes;
-pub use protocol::peers::name_claims::ContestedName;
-pub use protocol::peers::name_conflict::NameConflict;
+pub use protocol::lifecycle::name_claims::ContestedName;
+pub use protocol::lifecycle::name_conflict::NameConflict;
 pub use protocol::peers::partner_selection::RoundTargets;
 pub use protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
 pub use state::cluster::simulation_support::{Interner, PreloadedMembers};

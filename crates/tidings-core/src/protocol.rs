@@ -8,6 +8,7 @@ pub(crate) mod digest;
 pub(crate) mod exchange;
 pub(crate) mod failure;
 pub(crate) mod health;
+pub(crate) mod lifecycle;
 pub(crate) mod peers;
 pub(crate) mod rumor;
 pub(crate) mod transfer;

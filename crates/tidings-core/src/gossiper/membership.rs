@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 
 use super::Gossiper;
 use super::node_removal::{RemoveError, RemovedNode};
-use crate::protocol::peers::name_claims::ContestedName;
-use crate::protocol::peers::name_conflict::NameConflict;
+use crate::protocol::lifecycle::name_claims::ContestedName;
+use crate::protocol::lifecycle::name_conflict::NameConflict;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{ForgottenNode, Member, MemberState};
 use crate::types::time::{Moment, Time};

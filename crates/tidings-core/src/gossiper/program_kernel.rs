@@ -13,7 +13,7 @@ use super::Gossiper;
 use crate::programs::ProgramState;
 use crate::programs::shared::Participant;
 use crate::programs::topic::state::TopicsState;
-use crate::protocol::peers::join_progress::JoinStage;
+use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;

@@ -29,7 +29,7 @@ pub use self::record::SharedRecord;
 use self::saves::Saves;
 pub use self::status::{SharedError, SharedStatus, SharedUpdate, SharedWriteState};
 use self::survey::Survey;
-use crate::protocol::peers::join_progress::JoinStage;
+use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::key_value::{Key, Value};

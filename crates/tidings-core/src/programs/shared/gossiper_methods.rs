@@ -12,7 +12,7 @@ use super::{
 };
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
-use crate::protocol::peers::join_progress::JoinStage;
+use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
 use crate::types::node_name::{NodeId, NodeName};

@@ -4,7 +4,7 @@ use super::SharedRecord;
 use super::announcement::Header;
 use super::map::SharedMap;
 use super::survey::Survey;
-use crate::protocol::peers::join_progress::JoinStage;
+use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::types::time::Moment;
 
 pub(super) const KEEPER_COUNT: usize = 3;

@@ -6,7 +6,7 @@ use super::SharedRecord;
 use super::announcement::{Incarnation, Mark, endorses, incarnation};
 use super::map::SharedMap;
 use super::survey::Survey;
-use crate::protocol::peers::join_progress::JoinStage;
+use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::types::key_value::Value;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::announcement::{Announcement, Header, Seal};
 use super::record::entry_checksum;
-use crate::protocol::peers::join_progress::JoinStage;
+use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
 use crate::types::key_value::Key;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::protocol::digest;
-use crate::protocol::peers::join_progress::JoinProgress;
+use crate::protocol::lifecycle::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::transfer::delta_pieces::PieceRequest;
 use crate::protocol::transfer::needs::Needs;

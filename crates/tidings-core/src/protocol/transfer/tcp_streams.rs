@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::protocol::peers::join_progress::InitialSyncPeer;
+use crate::protocol::lifecycle::join_progress::InitialSyncPeer;
 use crate::protocol::transfer::delta_pieces::{DeltaReassembler, EncodedDeltaCache};
 use crate::protocol::transfer::held_deltas::HeldDeltas;
 use crate::protocol::transfer::over_limit_deltas::OverLimitDeltas;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::address_book::AddressBook;
+use crate::protocol::peers::address_book::AddressBook;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Heartbeat, HeartbeatState};

@@ -6,13 +6,12 @@
 
 use std::net::SocketAddr;
 
-use super::Gossiper;
-use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::name_claims::{NameClaim, NameClaims};
-use crate::protocol::peers::name_conflict::{
+use crate::protocol::lifecycle::name_claims::{NameClaim, NameClaims};
+use crate::protocol::lifecycle::name_conflict::{
     LocalNameClaimant, NameConflictDetector, NameQuery, NameResponder,
 };
+use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::peers::address_validation::AddressValidator;
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::state::owner::LocalOwner;
@@ -26,43 +25,24 @@ use crate::types::version::{Generation, Heartbeat};
 use crate::wire::message::{Body, NameHolder, ProcessId};
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
-impl Gossiper {
-    /// Returns the handler that sends and answers the queries that detect two processes with the same node
-    /// name.
-    pub(super) fn name_checker(&mut self) -> NameChecker<'_> {
-        NameChecker {
-            config: &self.config,
-            cluster: &self.cluster,
-            owner: &self.owner,
-            name_check: &mut self.name_check,
-            name_claims: &mut self.name_claims,
-            address_book: &mut self.address_book,
-            address_validator: &mut self.address_validator,
-            next_round_at: &mut self.schedule.next_exchange_at,
-            rng: &mut self.rng,
-            outbox: &mut self.outbox,
-        }
-    }
-}
-
 /// Sends and answers the queries that detect two processes with the same node name.
-pub(super) struct NameChecker<'a> {
-    config: &'a Config,
-    cluster: &'a Cluster,
-    owner: &'a LocalOwner,
-    name_check: &'a mut NameConflictDetector,
-    name_claims: &'a mut NameClaims,
-    address_book: &'a mut AddressBook,
-    address_validator: &'a mut AddressValidator,
-    next_round_at: &'a mut Moment,
-    rng: &'a mut Rng,
-    outbox: &'a mut Outbox,
+pub(crate) struct NameChecker<'a> {
+    pub config: &'a Config,
+    pub cluster: &'a Cluster,
+    pub owner: &'a LocalOwner,
+    pub name_check: &'a mut NameConflictDetector,
+    pub name_claims: &'a mut NameClaims,
+    pub address_book: &'a mut AddressBook,
+    pub address_validator: &'a mut AddressValidator,
+    pub next_round_at: &'a mut Moment,
+    pub rng: &'a mut Rng,
+    pub outbox: &'a mut Outbox,
 }
 
 impl NameChecker<'_> {
     /// Advances the startup check for another process with this node's name, and sends the queries that are
     /// due.
-    pub(super) fn advance_name_check(&mut self, now: Time) {
+    pub(crate) fn advance_name_check(&mut self, now: Time) {
         let had_acquired_name = self.name_check.has_acquired_name();
         let queries = self.name_check.advance_startup_name_check(self.address_book, self.rng, now.moment);
         self.start_round_if_name_check_finished(now, had_acquired_name);
@@ -85,7 +65,7 @@ impl NameChecker<'_> {
 
     /// Asks `address` who holds this node's name, subject to a rate limit. Call it when another process has
     /// used the name from `address`, or when a peer reports that the name's holder is at `address`.
-    pub(super) fn query_name_holder(&mut self, now: Time, address: SocketAddr) {
+    pub(crate) fn query_name_holder(&mut self, now: Time, address: SocketAddr) {
         if address != self.cluster.own_endpoint().address()
             && let Some(query) = self.name_check.start_rate_limited_query(self.rng, address, now.moment)
         {
@@ -96,7 +76,7 @@ impl NameChecker<'_> {
     /// Asks the peer at `address` who holds this node's name, if this node is about to refute a higher
     /// generation that peers report for the name. The query must come first: refuting starts a new
     /// incarnation, which would make this node look younger than another process with the same name.
-    pub(super) fn query_name_holder_before_refuting(&mut self, now: Time, address: SocketAddr) {
+    pub(crate) fn query_name_holder_before_refuting(&mut self, now: Time, address: SocketAddr) {
         if self
             .owner
             .should_refute_conflicting_generation(self.cluster.own_endpoint().generation(), now.moment)
@@ -107,13 +87,13 @@ impl NameChecker<'_> {
 
     /// Handles a peer's report that a node with this node's name runs at `address`. Unless `generation` is
     /// older than this node's generation, asks `address` who holds the name.
-    pub(super) fn on_own_name_reported_at(&mut self, now: Time, generation: Generation, address: SocketAddr) {
+    pub(crate) fn on_own_name_reported_at(&mut self, now: Time, generation: Generation, address: SocketAddr) {
         if generation >= self.cluster.own_endpoint().generation() {
             self.query_name_holder(now, address);
         }
     }
 
-    pub(super) fn receive_name_query(
+    pub(crate) fn receive_name_query(
         &mut self,
         received: &DatagramMetadata,
         process_id: ProcessId,
@@ -178,7 +158,7 @@ impl NameChecker<'_> {
         }
     }
 
-    pub(super) fn receive_name_reply(
+    pub(crate) fn receive_name_reply(
         &mut self,
         received: &DatagramMetadata,
         name_holder: NameHolder,

@@ -47,7 +47,6 @@ pub(crate) mod program_kernel;
 mod round;
 mod rumors;
 mod serving;
-mod socket_backlog;
 mod state_transfer;
 mod topic_backlog;
 
@@ -57,6 +56,7 @@ use std::time::Duration;
 use crate::programs::ProgramStates;
 use crate::protocol::exchange::pending::PendingExchanges;
 use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::health::state::HealthState;
 use crate::protocol::lifecycle::join_progress::JoinProgress;
@@ -84,7 +84,6 @@ use crate::types::config::extended::ExtendedConfig;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
 use crate::types::time::{Moment, Time, WallClock};
-use socket_backlog::SocketBacklog;
 
 /// The name, address and saved state with which a node starts.
 #[derive(Debug, Clone)]

@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 
-use super::socket_backlog::SocketBacklog;
 use super::{Gossiper, Identity, RoundBudget, RoundSchedule};
 use crate::programs::ProgramStates;
 use crate::programs::node_description::DescriptionChanges;
@@ -14,6 +13,7 @@ use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
 use crate::protocol::exchange::pending::PendingExchanges;
 use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::health::state::HealthState;
 use crate::protocol::lifecycle::join_progress::JoinProgress;

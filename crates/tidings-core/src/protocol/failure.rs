@@ -28,6 +28,7 @@ mod outages;
 mod probe_queue;
 mod recent_contacts;
 mod signs_of_life;
+pub(crate) mod socket_backlog;
 mod troubled_peers;
 pub(crate) mod unresponsive_nodes;
 pub(crate) mod verdict;

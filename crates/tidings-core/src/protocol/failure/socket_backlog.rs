@@ -18,7 +18,7 @@ const MAX_HARMLESS_PAUSE_INTERVALS: u32 = 2;
 /// Tracks the time after a pause of this process, when incoming datagrams may be old because they waited in
 /// the socket.
 #[derive(Debug, Default)]
-pub(super) struct SocketBacklog(Option<ProcessPause>);
+pub(crate) struct SocketBacklog(Option<ProcessPause>);
 
 #[derive(Debug, Clone, Copy)]
 struct ProcessPause {
@@ -30,7 +30,7 @@ struct ProcessPause {
 
 impl SocketBacklog {
     /// Records that this node has resumed at `now`, after reading nothing for `max_wait`.
-    pub(super) fn on_resume(&mut self, now: Moment, max_wait: Duration, config: &Config) {
+    pub(crate) fn on_resume(&mut self, now: Moment, max_wait: Duration, config: &Config) {
         if max_wait > MAX_HARMLESS_PAUSE_INTERVALS * config.interval {
             self.0 = Some(ProcessPause { resumed_at: now, max_datagram_age: max_wait });
         }
@@ -38,7 +38,7 @@ impl SocketBacklog {
 
     /// Returns whether incoming datagrams may have waited in the socket during a pause of this process. If
     /// so, their heartbeats and failure reports are ignored.
-    pub(super) fn may_hold_stale_datagrams(&self, now: Moment, config: &Config) -> bool {
+    pub(crate) fn may_hold_stale_datagrams(&self, now: Moment, config: &Config) -> bool {
         self.recent_pause(now, config).is_some()
     }
 
@@ -49,7 +49,7 @@ impl SocketBacklog {
     /// given up on it by then, and any new nodes that it mentions may be long gone.
     ///
     /// `answered_exchange` is the exchange that the datagram completes, if the datagram is an ACK.
-    pub(super) fn check_datagram(
+    pub(crate) fn check_datagram(
         &mut self,
         now: Moment,
         answered_exchange: Option<&PendingExchange>,

@@ -1,36 +1,14 @@
 //! Defines [`Gossiper`], the state machine of one node, and the data that it owns.
 //!
-//! The submodules add its methods. The first group holds the public API, one purpose per module. The second
-//! group implements the protocol: Scuttlebutt anti-entropy in gossip rounds, rumor mongering, state transfer,
-//! and the calls into failure detection. Most of these modules define a short-lived handler that borrows only
-//! the fields it may change.
+//! The submodules add its methods. `api` holds the public ones. The others spell out the order of the protocol's
+//! steps, and delegate each step to a short-lived handler in `protocol`, which borrows only what it may change.
 
-// The public API. Rustdoc lists the methods in this order, and the blank lines keep rustfmt from sorting it.
-mod driver_api;
-
-mod key_writes;
-
-mod key_reads;
-
-mod lookups;
-
-mod membership;
-
-mod persistence;
-
-mod network_events;
-
-mod crash_watch;
-
-mod diagnostics;
-
-pub(crate) mod simulator_hooks;
-
-// The protocol.
+pub(crate) mod api;
 mod backup_round;
 mod call_prologue_epilogue;
 mod congestion_notices;
 mod connectivity_check;
+mod crash_watch;
 mod exchange;
 mod failure_detection;
 mod fetching;

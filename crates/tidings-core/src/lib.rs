@@ -93,8 +93,8 @@ mod state;
 mod types;
 pub mod wire;
 
+pub use gossiper::api::simulator_hooks::BookkeepingStats;
 pub use gossiper::node_removal::{RemoveError, RemovedNode};
-pub use gossiper::simulator_hooks::BookkeepingStats;
 pub use gossiper::{Gossiper, Identity};
 #[cfg(feature = "planted")]
 #[doc(hidden)]

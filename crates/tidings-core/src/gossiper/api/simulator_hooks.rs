@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::Gossiper;
+use crate::gossiper::Gossiper;
 use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
 use crate::state::phi_accrual::HeartbeatHistory;

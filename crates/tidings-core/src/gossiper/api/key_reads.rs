@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use super::Gossiper;
+use crate::gossiper::Gossiper;
 use crate::types::key_value::Key;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{NodeState, Snapshot, VersionedValue};

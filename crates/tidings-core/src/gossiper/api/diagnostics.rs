@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::Gossiper;
+use crate::gossiper::Gossiper;
 use crate::protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 use crate::protocol::transfer::needs::rejections::RejectedOwner;
 use crate::state::cluster::endpoint_state::EndpointState;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::{Gossiper, RoundSchedule, program_dispatch};
+use crate::gossiper::{Gossiper, RoundSchedule, program_dispatch};
 use crate::state::owner::persist_queue::SlowDiskOutcome;
 use crate::state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest};
 use crate::types::snapshot::MemberState;

@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use super::Gossiper;
+use crate::gossiper::Gossiper;
 use crate::protocol::transfer::tcp_streams::MIN_PROGRESS_BYTES;
 use crate::types::config::AddressFamily;
 use crate::types::node_name::NodeName;

@@ -1,6 +1,6 @@
 //! The public methods that read service registrations, including those that have overtaken their replica.
 
-use super::Gossiper;
+use crate::gossiper::Gossiper;
 use crate::types::key_value::Key;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{NodeState, Snapshot, VersionedValue};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Gossiper;
+use crate::gossiper::Gossiper;
 use crate::programs::write_request::Request;
 use crate::state::owner::WriteBatch;
 use crate::types::key_value::{Entry, Key, Lifetime, Value, WriteError};

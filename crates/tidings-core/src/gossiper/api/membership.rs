@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 
-use super::Gossiper;
-use super::node_removal::{RemoveError, RemovedNode};
+use crate::gossiper::Gossiper;
+use crate::gossiper::node_removal::{RemoveError, RemovedNode};
 use crate::protocol::lifecycle::name_claims::ContestedName;
 use crate::protocol::lifecycle::name_conflict::NameConflict;
 use crate::types::node_name::{NodeId, NodeName};
@@ -171,7 +171,7 @@ impl Gossiper {
     }
 
     /// Returns the membership details of node `id`, or `None` if it is unknown.
-    pub(super) fn member(&self, id: NodeId, now: Moment) -> Option<Member> {
+    pub(in crate::gossiper) fn member(&self, id: NodeId, now: Moment) -> Option<Member> {
         let endpoint = self.cluster.endpoint(id)?;
         let is_self = id == self.cluster.local_id();
         let own_member_state =

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use super::{Gossiper, Identity, RoundBudget, RoundSchedule};
+use crate::gossiper::{Gossiper, Identity, RoundBudget, RoundSchedule};
 use crate::programs::ProgramStates;
 use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;

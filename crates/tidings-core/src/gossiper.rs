@@ -41,12 +41,9 @@ use crate::protocol::lifecycle::join_progress::JoinProgress;
 use crate::protocol::lifecycle::leave_state::LeaveState;
 use crate::protocol::lifecycle::name_claims::NameClaims;
 use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
-use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::partner_selection::RoundTargets;
-use crate::protocol::peers::path_mtu::PathMtus;
-use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::{NewNodeCounts, Rumors};
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::scheduler::Scheduler;
@@ -127,9 +124,7 @@ pub struct Gossiper {
     tombstone_collector: TombstoneCollector,
     detector: DetectorState,
     pending_exchanges: PendingExchanges,
-    rtt_estimator: RttEstimator,
-    path_mtus: PathMtus,
-    address_book: AddressBook,
+    paths: Paths,
     rumors: Rumors,
     health: HealthState,
     programs: ProgramStates,
@@ -140,7 +135,6 @@ pub struct Gossiper {
     join_progress: JoinProgress,
     needs: Needs,
     scheduler: Scheduler,
-    overridden_addresses: OverriddenAddresses,
     name_check: NameConflictDetector,
     name_claims: NameClaims,
     schedule: RoundSchedule,

@@ -22,8 +22,8 @@ impl Gossiper {
         // Responses to a busy node are probably just late, and more exchanges would add to its load.
         let is_busy = health.backoff_level() > 0 || health.consecutive_late_rounds() > 0;
         let is_needed = (self.detection_rules(now).has_frequent_heartbeats() && !is_busy)
-            || self.missed_answers(partner) >= ONE_WAY_LOSS_MIN_FAILED_PROBES;
-        let rtt = self.rtt_estimator.smoothed_rtt()?;
+            || self.paths.missed_answers(partner) >= ONE_WAY_LOSS_MIN_FAILED_PROBES;
+        let rtt = self.paths.rtt_estimator.smoothed_rtt()?;
         let due_at = now + (self.config.interval / 4).max(2 * rtt);
         (is_needed && self.config.mode != Mode::Push).then_some(BackupRound { due_at, partner })
     }
@@ -34,15 +34,11 @@ impl Gossiper {
             return;
         };
         let mut peers = self.routes().gossip_partners().into_owned();
-        peers.retain(|&id| id != round.partner && self.missed_answers(id) == 0);
+        peers.retain(|&id| id != round.partner && self.paths.missed_answers(id) == 0);
         peers.sort_by_cached_key(|&id| self.detection_rules(now.moment).silence(id));
         peers.truncate(self.detector.local_health.scale_budget(BACKUP_PARTNERS).max(1) as usize);
         for id in peers {
             self.gossip_with(now, id);
         }
-    }
-
-    fn missed_answers(&self, id: NodeId) -> u8 {
-        self.address_book.wrong_address_hints(id).missed_answers
     }
 }

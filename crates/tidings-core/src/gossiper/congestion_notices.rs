@@ -20,11 +20,11 @@ impl Gossiper {
         {
             return;
         }
-        self.rtt_estimator.congestion.on_rumor_bytes(received.datagram_len);
+        self.paths.rtt_estimator.congestion.on_rumor_bytes(received.datagram_len);
         if transfer == Some(&TransferSection::Congested) {
-            self.rtt_estimator.congestion.on_notice(sender.id);
+            self.paths.rtt_estimator.congestion.on_notice(sender.id);
         } else if (matches!(body, Body::Rumor(_)) || self.address_validator.is_validated(from, now.moment))
-            && self.rtt_estimator.congestion.try_notify(sender.id)
+            && self.paths.rtt_estimator.congestion.try_notify(sender.id)
         {
             self.send_transfer_section(from, TransferSection::Congested);
         }
@@ -32,7 +32,7 @@ impl Gossiper {
 
     /// Returns how many datagrams an exchange with `peer` may take beyond the usual ones.
     pub(super) fn extra_datagrams_for(&self, peer: NodeId) -> usize {
-        if self.rtt_estimator.congestion.is_path_congested(peer) {
+        if self.paths.rtt_estimator.congestion.is_path_congested(peer) {
             0
         } else {
             self.round_budget.extra_datagrams

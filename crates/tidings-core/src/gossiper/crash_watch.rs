@@ -8,7 +8,6 @@ use crate::protocol::failure::crash_check::{CrashHint, PortCheck};
 use crate::protocol::failure::watch_connections::{Incarnation, WatchHandler};
 use crate::protocol::rumor::RumorClass;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::wire::message::{Rumor, Sender};
@@ -22,7 +21,7 @@ impl Gossiper {
     pub(super) fn watch_handler(&mut self) -> WatchHandler<'_> {
         WatchHandler {
             cluster: &self.cluster,
-            address_book: &self.address_book,
+            address_book: &self.paths.address_book,
             watches: &mut self.watches,
             streams: &mut self.streams,
             outbox: &mut self.outbox,
@@ -67,14 +66,9 @@ impl Gossiper {
         let Some(peer) = self.watches.remove(stream) else { return };
         // Only an outbound connection proves that the peer's ports were open. A peer behind a NAT can connect
         // to this node while the gateway refuses everything that is sent to the peer's address.
-        if !is_inbound || self.sends_from_advertised_address(peer.id) {
+        if !is_inbound || self.paths.sends_from_advertised_address(peer.id) {
             self.check_for_crash(now, peer, CrashHint::WatchClosed);
         }
-    }
-
-    fn sends_from_advertised_address(&self, id: NodeId) -> bool {
-        self.address_book.wrong_address_hints(id).observed_address.is_none()
-            && self.overridden_addresses.advertised_address(id).is_none()
     }
 
     /// Handles a rumor whose sender has found the ports of the node in `crashed` closed.
@@ -92,7 +86,7 @@ impl Gossiper {
         if !self.is_crash_watch_active() || has_nat_port {
             return;
         }
-        let probe_timeout = self.rtt_estimator.response_timeout(Some(peer.id), self.config.interval);
+        let probe_timeout = self.paths.rtt_estimator.response_timeout(Some(peer.id), self.config.interval);
         self.detection_handler(now).on_crash_hint(peer, hint, probe_timeout);
         if planted!(SkipsPortCheck)
             && let Some(check) = self.poll_port_check()

@@ -18,7 +18,6 @@ use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::transfer::needs::fetches::Bulk;
 use crate::protocol::transfer::scheduler::Subject;
 use crate::protocol::transfer::tcp_streams::FetchScope;
-use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::config::Mode;
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
@@ -150,7 +149,9 @@ impl Gossiper {
             }
             return RejectedMessageError::OwnName;
         };
-        self.address_book.block_self_address(exchange.peer_address, now.moment + 30 * self.config.interval);
+        self.paths
+            .address_book
+            .block_self_address(exchange.peer_address, now.moment + 30 * self.config.interval);
         // The address now belongs to this node, so the node that was expected there did not respond.
         self.record_failed_probe(now, &exchange);
         RejectedMessageError::Echo
@@ -249,7 +250,7 @@ impl Gossiper {
             self.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
         let first_deltas = preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas);
-        self.record_deltas_sent(now, sender, first_deltas);
+        self.paths.record_deltas_sent(now, sender, first_deltas);
         self.round_budget.extra_datagrams -= preceding_batches.len();
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
@@ -368,7 +369,7 @@ impl Gossiper {
         // Knowing the exchange id proves that the peer received the SYN at that address, even if it responds
         // from another one.
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
-        self.address_book.record_neighbour_id(exchange.peer_address, sender.id);
+        self.paths.address_book.record_neighbour_id(exchange.peer_address, sender.id);
         self.owner.on_generation_accepted(exchange.own_generation);
         self.on_exchange_answered(now, sender, &exchange);
         self.on_direct_contact(now, sender);
@@ -505,14 +506,6 @@ impl Gossiper {
         }
     }
 
-    /// Records for path MTU discovery that `deltas` are being sent to `peer`. If the peer lacks the same
-    /// updates at the next exchange, the datagram was lost. Of several datagrams, pass the first: only that one
-    /// starts at the same version each time.
-    pub(super) fn record_deltas_sent(&mut self, now: Time, peer: Sender, deltas: &[Delta]) {
-        let min_spacing = self.rtt_estimator.smoothed_rtt().unwrap_or_default() * 2;
-        self.path_mtus.on_deltas_sent(peer, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
-    }
-
     /// Checks whether the digest entries and deltas in `ack` fully explain why its sender's summary (digest
     /// hash) differs from this node's. If they do not, the next SYN describes more of this node's digest than
     /// the recent changes.
@@ -566,7 +559,7 @@ impl Gossiper {
         let (batches, is_peer_lagging) =
             digest::build_ack2s(&self.cluster, digest_entries, now.moment, max_bytes, 1 + extra_datagrams);
         if let Some(first_batch) = batches.first() {
-            self.record_deltas_sent(now, received.sender, &first_batch.deltas);
+            self.paths.record_deltas_sent(now, received.sender, &first_batch.deltas);
         }
         self.flow_control.record_delivery(peer_id, is_peer_lagging);
         self.round_budget.extra_datagrams =
@@ -584,9 +577,10 @@ impl Gossiper {
         let now = received.now;
         let exchange =
             self.pending_exchanges.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
-        self.address_book.remember_addresses(self.routes().dedup_without_self(refusal.others));
+        self.paths.address_book.remember_addresses(self.routes().dedup_without_self(refusal.others));
         // Two peers must refuse the generation, unless only one can be asked.
         let required_refusals = self
+            .paths
             .address_book
             .neighbour_count()
             .unwrap_or_else(|| self.routes().count_known_addresses(exchange.peer_address))

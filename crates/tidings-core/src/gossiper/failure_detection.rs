@@ -27,8 +27,8 @@ mod tests;
 impl Gossiper {
     /// Returns a read-only view of the failure detector at `now`.
     pub(super) fn detection_rules(&self, now: Moment) -> DetectionRules<'_> {
-        let Self { config, cluster, address_book: contacts, detector, .. } = self;
-        DetectionRules { now, config, cluster, contacts, detector }
+        let Self { config, cluster, paths, detector, .. } = self;
+        DetectionRules { now, config, cluster, contacts: &paths.address_book, detector }
     }
 
     /// Returns the handler that updates the failure detector during a call.
@@ -36,8 +36,8 @@ impl Gossiper {
         FailureDetection {
             now,
             config: &self.config,
-            contacts: &self.address_book,
-            smoothed_rtt: self.rtt_estimator.smoothed_rtt(),
+            contacts: &self.paths.address_book,
+            smoothed_rtt: self.paths.rtt_estimator.smoothed_rtt(),
             rng: &mut self.rng,
             cluster: &mut self.cluster,
             detector: &mut self.detector,
@@ -148,17 +148,17 @@ impl Gossiper {
         self.schedule.backup_round = None;
         if self.has_joined() && !self.cluster.live_members().is_empty() {
             // The addresses remembered from an earlier incarnation are no longer needed.
-            self.address_book.clear_remembered_addresses();
+            self.paths.address_book.clear_remembered_addresses();
         }
-        self.address_book.record_seed_answer(exchange.peer_address, now.moment);
+        self.paths.address_book.record_seed_answer(exchange.peer_address, now.moment);
         if exchange.expected_peer != Some(id) {
             // Another node is at that address now.
             self.record_failed_probe(now, exchange);
         }
         self.on_lagging_owner_answer(now, id);
         self.address_tracker().on_address_answered(id, exchange.peer_address);
-        self.rtt_estimator.congestion.on_exchange_answered(exchange.sent_at);
-        self.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
+        self.paths.rtt_estimator.congestion.on_exchange_answered(exchange.sent_at);
+        self.paths.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
         if !self.awaits_state_to_recover(id, sender.head.generation) {
             self.detection_handler(now).on_probe_answered(id, exchange);
         }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use super::Gossiper;
-use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::transfer::fetch_planner::{FetchPlanner, SOURCE_LIFETIME_INTERVALS};
 use crate::protocol::transfer::scheduler::{Action, Subject};
 use crate::types::node_name::NodeId;
@@ -25,15 +24,8 @@ impl Gossiper {
         FetchPlanner {
             config: &self.config,
             cluster: &self.cluster,
-            rtt_estimator: &self.rtt_estimator,
-            routes: RouteTable {
-                now: self.schedule.now,
-                config: &self.config,
-                cluster: &self.cluster,
-                address_book: &self.address_book,
-                overridden_addresses: &self.overridden_addresses,
-                path_mtus: &self.path_mtus,
-            },
+            rtt_estimator: &self.paths.rtt_estimator,
+            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             has_joined: self.has_joined(),
             needs: &mut self.needs,
             scheduler: &mut self.scheduler,
@@ -69,7 +61,7 @@ impl Gossiper {
             change.generation > self.cluster.digest_entry(change.id).generation
                 && self.needs.subjects_to_fetch().all(|subject| subject != Subject::Owner(change.id))
                 && may_be_running(change.id)
-                && self.address_book.can_gossip_with(change.id)
+                && self.paths.address_book.can_gossip_with(change.id)
         });
         if let Some(address) = unfetched.and_then(|change| self.routes().sendable_address(change.id))
             && self.rng.random_below(self.cluster.live_members().len().max(1)) < ASKERS_PER_ROUND
@@ -85,8 +77,8 @@ impl Gossiper {
         let mut addresses: BTreeSet<_> =
             routes.gossip_partners().iter().filter_map(|&id| routes.sendable_address(id)).collect();
         if !self.has_joined() {
-            addresses.extend(self.address_book.usable_seeds());
-            addresses.extend(self.address_book.remembered_addresses());
+            addresses.extend(self.paths.address_book.usable_seeds());
+            addresses.extend(self.paths.address_book.remembered_addresses());
         }
         for source in self.needs.sources(subject) {
             addresses.remove(&source.address);

@@ -7,7 +7,6 @@ mod tests;
 
 use super::Gossiper;
 use crate::protocol::health::handler::HealthNoticeHandler;
-use crate::protocol::peers::route_table::RouteTable;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::wire::health_notice::{HealthNotice, NoticeBody};
@@ -24,17 +23,10 @@ impl Gossiper {
             now: self.schedule.now,
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
+            address_book: &self.paths.address_book,
             local_health: &self.detector.local_health,
-            rtt_estimator: &self.rtt_estimator,
-            routes: RouteTable {
-                now: self.schedule.now,
-                config: &self.config,
-                cluster: &self.cluster,
-                address_book: &self.address_book,
-                overridden_addresses: &self.overridden_addresses,
-                path_mtus: &self.path_mtus,
-            },
+            rtt_estimator: &self.paths.rtt_estimator,
+            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             has_joined: self.has_joined(),
             health: &mut self.health,
             needs: &mut self.needs,
@@ -103,7 +95,7 @@ impl Gossiper {
         }
         // The rumor targets are fixed, and might all be of an earlier release.
         let mut targets = self.rumor_handler().rumor_targets();
-        let partners = self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
+        let partners = self.paths.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
         let random_partner = self.rng.pick(&partners).filter(|id| !targets.contains(id));
         targets.extend(random_partner);
         for target in targets {

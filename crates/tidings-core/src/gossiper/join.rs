@@ -41,7 +41,7 @@ impl Gossiper {
             JoinStage::Contacted
         } else if self.has_joined() {
             JoinStage::Synced
-        } else if is_lone_founder(&self.join_progress, &self.address_book) {
+        } else if is_lone_founder(&self.join_progress, &self.paths.address_book) {
             JoinStage::Alone
         } else {
             JoinStage::Joining
@@ -74,7 +74,7 @@ impl Gossiper {
         JoinTracker {
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
+            address_book: &self.paths.address_book,
             needs: &mut self.needs,
             scheduler: &self.scheduler,
             needs_deep_digest: self.needs_deep_digest,
@@ -110,7 +110,8 @@ impl Gossiper {
     /// round has already `contacted`.
     pub(super) fn search_for_joined_node(&mut self, now: Time, contacted: &[Option<SocketAddr>]) {
         let Some(round) = self.join_progress.begin_round(now.moment, &self.config) else { return };
-        let seeds = [self.address_book.usable_seeds(), self.address_book.remembered_addresses()].concat();
+        let seeds =
+            [self.paths.address_book.usable_seeds(), self.paths.address_book.remembered_addresses()].concat();
         let count = seeds_per_round(seeds.len());
         // Each new node starts at a different seed, so that together they cover a long list quickly.
         let offset = usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * count;
@@ -135,7 +136,7 @@ impl Gossiper {
             owner: &self.owner,
             name_check: &mut self.name_check,
             name_claims: &mut self.name_claims,
-            address_book: &mut self.address_book,
+            address_book: &mut self.paths.address_book,
             address_validator: &mut self.address_validator,
             next_round_at: &mut self.schedule.next_exchange_at,
             rng: &mut self.rng,

@@ -11,7 +11,6 @@ use std::time::Duration;
 use super::Gossiper;
 use crate::protocol::lifecycle::leave_handler::LeaveHandler;
 use crate::protocol::lifecycle::leave_state::LeaveState;
-use crate::protocol::peers::route_table::RouteTable;
 use crate::state::event::EventKind;
 use crate::state::owner::StateChange;
 use crate::state::phi_accrual::MIN_PROBE_SPACING;
@@ -34,15 +33,8 @@ impl Gossiper {
         LeaveHandler {
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
-            routes: RouteTable {
-                now: self.schedule.now,
-                config: &self.config,
-                cluster: &self.cluster,
-                address_book: &self.address_book,
-                overridden_addresses: &self.overridden_addresses,
-                path_mtus: &self.path_mtus,
-            },
+            address_book: &self.paths.address_book,
+            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             leave_state: &mut self.leave_state,
             rng: &mut self.rng,
         }
@@ -127,7 +119,7 @@ impl Gossiper {
         if leave.next_announce_at > now.moment {
             return;
         }
-        let delay = self.rtt_estimator.smoothed_rtt().unwrap_or_default().max(leave.retry_delay);
+        let delay = self.paths.rtt_estimator.smoothed_rtt().unwrap_or_default().max(leave.retry_delay);
         leave.next_announce_at = now.moment + delay;
         leave.retry_delay = leave.retry_delay * 3 / 2;
         let targets = self.leave_handler().choose_leave_targets();

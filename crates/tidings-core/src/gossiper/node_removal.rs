@@ -165,9 +165,7 @@ impl Gossiper {
         self.detector.forget_node(id);
         self.health.forget_node(id);
         self.programs.forget_node(id, unfinished_topics);
-        self.rtt_estimator.forget_node(id);
-        self.address_book.forget_node(id);
-        self.path_mtus.forget_node(id);
+        self.paths.forget_node(id);
         let local_id = self.cluster.local_id();
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
     }

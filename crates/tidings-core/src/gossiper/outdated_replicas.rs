@@ -28,14 +28,14 @@ impl Gossiper {
         MissingUpdates {
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
+            address_book: &self.paths.address_book,
             needs: &self.needs,
             health: &self.health,
             detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.address_book,
+                contacts: &self.paths.address_book,
                 detector: &self.detector,
             },
         }
@@ -52,7 +52,9 @@ impl Gossiper {
                 | ReplicaLag::CatchingUp { .. }
                 | ReplicaLag::Superseded { .. } => false,
             };
-            is_overdue && self.address_book.can_gossip_with(id) && !self.missing_updates().is_link_one_way(id)
+            is_overdue
+                && self.paths.address_book.can_gossip_with(id)
+                && !self.missing_updates().is_link_one_way(id)
         };
         let overdue_owners =
             self.needs.doubted_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
@@ -60,7 +62,7 @@ impl Gossiper {
         let quiet_rejected_owners = self.needs.owners_with_rejections().filter(|&id| {
             let rules = self.detection_rules(now.moment);
             rules.is_unsuspected(id)
-                && self.address_book.can_gossip_with(id)
+                && self.paths.address_book.can_gossip_with(id)
                 && rules.silence_phi(id) >= REJECTED_OWNER_PROBE_PHI
         });
         let probe_targets: Vec<_> =
@@ -98,7 +100,7 @@ impl Gossiper {
                 continue;
             }
             self.needs.record_lag(held, now.moment);
-            let is_unanswered = self.address_book.wrong_address_hints(peer).missed_answers > 0;
+            let is_unanswered = self.paths.address_book.wrong_address_hints(peer).missed_answers > 0;
             if (is_unanswered || self.needs.is_doubted(held.id)) && !self.has_health_up_to(&held) {
                 self.needs.on_missing_version(held, now.moment);
             }
@@ -138,7 +140,7 @@ impl Gossiper {
     /// Returns whether a later incarnation of `peer` sends from another address. An earlier process may still
     /// answer at the known address, but lacks the new state.
     fn has_restarted_elsewhere(&self, peer: NodeId) -> bool {
-        let observed_address = self.address_book.wrong_address_hints(peer).observed_address;
+        let observed_address = self.paths.address_book.wrong_address_hints(peer).observed_address;
         observed_address
             .is_some_and(|(_, generation)| generation > self.cluster.digest_entry(peer).generation)
     }

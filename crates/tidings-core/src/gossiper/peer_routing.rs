@@ -11,31 +11,24 @@ impl Gossiper {
         AddressTracker {
             config: &self.config,
             cluster: &mut self.cluster,
-            address_book: &mut self.address_book,
-            overridden_addresses: &mut self.overridden_addresses,
+            address_book: &mut self.paths.address_book,
+            overridden_addresses: &mut self.paths.overridden_addresses,
         }
     }
 
     /// Returns a read-only view of the routes to other nodes.
     pub(super) fn routes(&self) -> RouteTable<'_> {
-        RouteTable {
-            now: self.schedule.now,
-            config: &self.config,
-            cluster: &self.cluster,
-            address_book: &self.address_book,
-            overridden_addresses: &self.overridden_addresses,
-            path_mtus: &self.path_mtus,
-        }
+        self.paths.routes(self.schedule.now, &self.config, &self.cluster)
     }
 
     /// Sends a SYN to the advertised address of one peer that is currently reached at its observed source
     /// address instead. This tests whether the advertised address works again. A missing response does not
     /// count as a failed probe of any node.
     pub(super) fn retry_advertised_address(&mut self, now: Time) {
-        if self.address_book.has_neighbours() {
+        if self.paths.address_book.has_neighbours() {
             return; // Only the configured addresses may be contacted.
         }
-        if let Some(address) = self.overridden_addresses.next_address_to_retry(&self.cluster) {
+        if let Some(address) = self.paths.overridden_addresses.next_address_to_retry(&self.cluster) {
             self.send_syn(now, address, None, None, self.config.datagram.min(512));
         }
     }

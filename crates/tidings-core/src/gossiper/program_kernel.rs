@@ -208,7 +208,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
 
     /// Returns the smoothed round-trip time to peers, or `None` before the first measurement.
     pub(crate) fn smoothed_rtt(&self) -> Option<Duration> {
-        self.gossiper.rtt_estimator.smoothed_rtt()
+        self.gossiper.paths.rtt_estimator.smoothed_rtt()
     }
 
     /// Sends each of `bodies` as a datagram along `route`.

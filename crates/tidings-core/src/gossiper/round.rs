@@ -15,7 +15,6 @@ use crate::protocol::exchange::heartbeat_relay::HeartbeatRelay;
 use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::partner_chooser::PartnerChooser;
-use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::rumor::NewNodeCounts;
 use crate::state::cluster::digest_sketch::Sketch;
 use crate::types::config::Mode;
@@ -33,20 +32,13 @@ impl Gossiper {
         PartnerChooser {
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
-            routes: RouteTable {
-                now: self.schedule.now,
-                config: &self.config,
-                cluster: &self.cluster,
-                address_book: &self.address_book,
-                overridden_addresses: &self.overridden_addresses,
-                path_mtus: &self.path_mtus,
-            },
+            address_book: &self.paths.address_book,
+            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.address_book,
+                contacts: &self.paths.address_book,
                 detector: &self.detector,
             },
             round_targets: &mut self.round_targets,
@@ -59,7 +51,7 @@ impl Gossiper {
         HeartbeatRelay {
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
+            address_book: &self.paths.address_book,
             detector: &self.detector,
             heartbeat_cursor: &mut self.heartbeat_cursor,
             short_heartbeat_cursor: &mut self.short_heartbeat_cursor,
@@ -79,14 +71,14 @@ impl Gossiper {
         let slot = self.schedule.exchange_index_in_round;
         self.schedule.exchange_index_in_round = (slot + 1) % self.config.fanout;
         if slot == 0 {
-            let smoothed_rtt = self.rtt_estimator.smoothed_rtt().unwrap_or_default();
+            let smoothed_rtt = self.paths.rtt_estimator.smoothed_rtt().unwrap_or_default();
             self.detector.local_health.begin_round(lateness, smoothed_rtt, self.config.interval);
             self.rumors.set_backoff_level(self.detector.local_health.backoff_level());
             self.begin_round(now);
         } else if slot < self.routes().gossip_partners().len() {
             let random_partner = self
                 .rng
-                .pick(&self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live))
+                .pick(&self.paths.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live))
                 .copied();
             if let Some(id) = random_partner {
                 let partner = self.partner_chooser().replace_partner_if_suspected(id);
@@ -104,7 +96,7 @@ impl Gossiper {
     /// with an unreachable node and a seed.
     fn begin_round(&mut self, now: Time) {
         self.bump_heartbeat(now);
-        self.address_book.expire_self_address_blocks(now.moment);
+        self.paths.address_book.expire_self_address_blocks(now.moment);
         self.cluster.begin_round();
         self.programs.topics.begin_round(self.cluster.round());
         self.forget_expired_nodes(now);
@@ -114,7 +106,7 @@ impl Gossiper {
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
-        self.rtt_estimator.congestion.begin_round(self.scheduler.take_fetched_bytes());
+        self.paths.rtt_estimator.congestion.begin_round(self.scheduler.take_fetched_bytes());
         self.streams.expire(&self.cluster, now.moment);
         if self.streams.uploads.has_waiting_peers() {
             // These datagrams would send further copies over the busy uplink.
@@ -269,11 +261,11 @@ impl Gossiper {
         syn.rejected = rejected_entries;
         self.advance_digest_window(syn.window.as_ref());
         let times_out_at =
-            Some(now.moment + self.rtt_estimator.response_timeout(peer_id, self.config.interval));
+            Some(now.moment + self.paths.rtt_estimator.response_timeout(peer_id, self.config.interval));
         let own_generation = self.cluster.own_endpoint().generation();
         let expected_peer = peer_id.filter(|_| is_live);
         if is_live {
-            self.rtt_estimator.congestion.on_exchange_started(now.moment);
+            self.paths.rtt_estimator.congestion.on_exchange_started(now.moment);
         }
         let summary = syn.summary;
         let last_listed_owner = syn.lines.last().map(|digest_entry| digest_entry.id);

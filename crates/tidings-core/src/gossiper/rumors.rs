@@ -4,7 +4,6 @@ use super::Gossiper;
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
 use crate::protocol::failure::detection_rules::DetectionRules;
-use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::rumor::handler::{RumorHandler, direct_push, max_digest_entries, payload_capacity};
 use crate::protocol::rumor::{OfferingPeer, RumorClass};
 use crate::types::delta::Delta;
@@ -22,22 +21,15 @@ impl Gossiper {
         RumorHandler {
             config: &self.config,
             cluster: &self.cluster,
-            address_book: &self.address_book,
+            address_book: &self.paths.address_book,
             detector: &self.detector,
-            rtt_estimator: &self.rtt_estimator,
-            routes: RouteTable {
-                now: self.schedule.now,
-                config: &self.config,
-                cluster: &self.cluster,
-                address_book: &self.address_book,
-                overridden_addresses: &self.overridden_addresses,
-                path_mtus: &self.path_mtus,
-            },
+            rtt_estimator: &self.paths.rtt_estimator,
+            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.address_book,
+                contacts: &self.paths.address_book,
                 detector: &self.detector,
             },
             has_caught_up: self.has_caught_up,
@@ -148,7 +140,7 @@ impl Gossiper {
             self.count_drop("rumor_budget");
             return;
         }
-        self.record_deltas_sent(now, sender, &batch.deltas);
+        self.paths.record_deltas_sent(now, sender, &batch.deltas);
         for delta in &batch.deltas {
             self.rumors.record_informed_peer(delta.owner, sender.id);
         }

@@ -187,8 +187,9 @@ impl Gossiper {
             return Ok(());
         }
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id)).min(1_200);
-        self.path_mtus.on_piece_request(sender, fetch, datagram_size, now.moment);
-        let max_piece_bytes = datagram_size.min(self.path_mtus.max_datagram_size(sender.id, now.moment))
+        self.paths.path_mtus.on_piece_request(sender, fetch, datagram_size, now.moment);
+        let max_piece_bytes = datagram_size
+            .min(self.paths.path_mtus.max_datagram_size(sender.id, now.moment))
             - size::MESSAGE_OVERHEAD
             - size::PIECE_OVERHEAD;
         let mut cache = std::mem::take(&mut self.streams.encoded_deltas);

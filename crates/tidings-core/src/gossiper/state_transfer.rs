@@ -45,7 +45,7 @@ impl Gossiper {
         TransferHandler {
             config: &self.config,
             cluster: &self.cluster,
-            rtt_estimator: &self.rtt_estimator,
+            rtt_estimator: &self.paths.rtt_estimator,
             allows_compression: self.extended_config.compression,
             accepts_chunks: !self.driver_drops_sections,
             streams: &mut self.streams,

@@ -206,7 +206,7 @@ impl Gossiper {
     /// Returns the number of seed addresses, not counting those that lead to this node.
     #[must_use]
     pub fn seed_count(&self) -> usize {
-        self.address_book.usable_seeds().len()
+        self.paths.address_book.usable_seeds().len()
     }
 
     /// Returns whether a node has ever responded at the address `seed`, or a live node is known to have that
@@ -215,27 +215,27 @@ impl Gossiper {
     pub fn has_seed_answered(&self, seed: SocketAddr) -> bool {
         let is_at_seed =
             |id: &NodeId| self.cluster.endpoint(*id).is_some_and(|endpoint| endpoint.address() == seed);
-        self.address_book.seed_answered_at(seed).is_some()
+        self.paths.address_book.seed_answered_at(seed).is_some()
             || self.cluster.live_members().iter().any(is_at_seed)
     }
 
     /// Returns how long ago a node last responded at the address `seed`, or `None` if none ever has.
     #[must_use]
     pub fn time_since_seed_answered(&self, seed: SocketAddr, now: Moment) -> Option<Duration> {
-        self.address_book.seed_answered_at(seed).map(|answered_at| now.since(answered_at))
+        self.paths.address_book.seed_answered_at(seed).map(|answered_at| now.since(answered_at))
     }
 
     /// Returns whether `seed` is this node's own address, or has recently led back to this node.
     #[must_use]
     pub fn is_self_seed(&self, seed: SocketAddr) -> bool {
-        seed == self.address() || self.address_book.is_blocked_self_address(seed)
+        seed == self.address() || self.paths.address_book.is_blocked_self_address(seed)
     }
 
     /// Returns the nodes whose path MTU is below the configured datagram size, each with the largest size in
     /// bytes that reaches it.
     #[must_use]
     pub fn reduced_path_mtus(&self, now: Moment) -> Vec<(NodeName, usize)> {
-        let reduced_mtus = self.path_mtus.reduced_mtus(self.config.datagram, now);
+        let reduced_mtus = self.paths.path_mtus.reduced_mtus(self.config.datagram, now);
         reduced_mtus
             .filter_map(|(id, size)| Some((self.cluster.endpoint(id)?.name().clone(), size)))
             .collect()

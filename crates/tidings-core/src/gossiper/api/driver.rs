@@ -19,12 +19,9 @@ use crate::protocol::health::state::HealthState;
 use crate::protocol::lifecycle::join_progress::JoinProgress;
 use crate::protocol::lifecycle::name_claims::NameClaims;
 use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
-use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::partner_selection::RoundTargets;
-use crate::protocol::peers::path_mtu::PathMtus;
-use crate::protocol::peers::rtt::RttEstimator;
 use crate::protocol::rumor::Rumors;
 use crate::protocol::transfer::needs::Needs;
 use crate::protocol::transfer::scheduler::Scheduler;
@@ -105,9 +102,7 @@ impl Gossiper {
             tombstone_collector: TombstoneCollector::default(),
             detector: DetectorState::new(now.moment, &config),
             pending_exchanges: PendingExchanges::default(),
-            rtt_estimator: RttEstimator::default(),
-            path_mtus: PathMtus::default(),
-            address_book: AddressBook::default(),
+            paths: Paths::default(),
             rumors: Rumors::new(&config, &extended_config),
             health: HealthState::default(),
             programs: ProgramStates {
@@ -124,7 +119,6 @@ impl Gossiper {
             join_progress: JoinProgress::default(),
             needs: Needs::default(),
             scheduler: Scheduler::default(),
-            overridden_addresses: OverriddenAddresses::default(),
             name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
             name_claims: NameClaims::default(),
             schedule: RoundSchedule::new(now, &config, &mut rng),
@@ -151,7 +145,7 @@ impl Gossiper {
     pub fn handle_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
         self.begin_call(now);
         let seeds = self.routes().dedup_without_self(seeds);
-        if self.address_book.set_seeds(seeds, now.moment) {
+        if self.paths.address_book.set_seeds(seeds, now.moment) {
             self.start_round_if_alone(now);
         }
         self.end_call(now);
@@ -306,7 +300,7 @@ impl Gossiper {
     pub fn handle_neighbours(&mut self, now: Time, neighbours: Vec<SocketAddr>) {
         self.begin_call(now);
         let neighbours = self.routes().dedup_without_self(neighbours);
-        if self.address_book.set_neighbours(&neighbours, now.moment) {
+        if self.paths.address_book.set_neighbours(&neighbours, now.moment) {
             self.start_round_if_alone(now);
         }
         self.end_call(now);

@@ -83,7 +83,7 @@ impl Gossiper {
     pub fn handle_address_changed(&mut self, now: Time, name: &NodeName, address: SocketAddr) {
         self.begin_call(now);
         self.cluster.set_address(name.id(), address);
-        self.overridden_addresses.remove(name.id());
+        self.paths.overridden_addresses.remove(name.id());
         if *name == *self.name() {
             self.start_round_if_alone(now);
         } else {
@@ -118,7 +118,7 @@ impl Gossiper {
     /// different node.
     #[must_use]
     pub fn poll_self_seed(&mut self) -> Option<SocketAddr> {
-        self.address_book.pop_unreported_seed_pointing_to_self()
+        self.paths.address_book.pop_unreported_seed_pointing_to_self()
     }
 
     /// Reports that the driver now sends to `seed` from a different source port. Call it after
@@ -126,7 +126,7 @@ impl Gossiper {
     /// another node, so the seed is tried again.
     pub fn handle_seed_source_port_changed(&mut self, now: Time, seed: SocketAddr) {
         self.begin_call(now);
-        self.address_book.unblock_self_address(seed, now.moment);
+        self.paths.address_book.unblock_self_address(seed, now.moment);
         self.start_round_if_alone(now);
         self.end_call(now);
     }

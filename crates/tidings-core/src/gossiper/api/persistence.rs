@@ -123,6 +123,6 @@ impl Gossiper {
     /// node has joined and knows a live node.
     pub fn handle_remembered_peers(&mut self, addresses: Vec<SocketAddr>) {
         let peer_addresses = self.routes().dedup_without_self(addresses);
-        self.address_book.remember_addresses(peer_addresses);
+        self.paths.address_book.remember_addresses(peer_addresses);
     }
 }

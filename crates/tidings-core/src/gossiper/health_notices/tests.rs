@@ -265,7 +265,7 @@ fn node_behind_a_long_queue_serves_few_listings_and_continues_those() {
     }
     assert_eq!(served_peers(&mut network, None), [1, 2, 3, 4, 5]);
 
-    let congestion = &mut network.nodes[OWNER].rtt_estimator.congestion;
+    let congestion = &mut network.nodes[OWNER].paths.rtt_estimator.congestion;
     for peer in 1..4 {
         congestion.record_sample(name(peer).id(), Duration::from_secs(1));
         congestion.begin_round(None);

@@ -119,12 +119,17 @@ impl Gossiper {
     /// Returns whether the reassembled `delta` introduces an incarnation that this node can probe.
     fn should_probe_owner_first(&self, delta: &Delta) -> bool {
         let is_routable = |introduction: &Introduction| {
-            self.address_book.is_routable(&self.cluster, self.config.reach, delta.owner, introduction.address)
+            self.paths.address_book.is_routable(
+                &self.cluster,
+                self.config.reach,
+                delta.owner,
+                introduction.address,
+            )
         };
         delta.introduction.as_ref().is_some_and(is_routable)
             && delta.generation > self.cluster.digest_entry(delta.owner).generation
             && delta.owner != self.cluster.local_id()
-            && !self.address_book.has_neighbours()
+            && !self.paths.address_book.has_neighbours()
     }
 
     /// Probes the owners of the held deltas, and applies the deltas that need not wait any longer.

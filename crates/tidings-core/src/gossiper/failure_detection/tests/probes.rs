@@ -122,7 +122,7 @@ fn round_with_a_one_way_peer_also_reaches_a_peer_that_responds() {
     for _ in 0..12 {
         observer.node.address_tracker().on_address_failed(deaf_peer, address);
     }
-    observer.node.rtt_estimator.record_sample(other_peer, millis(1), SECOND);
+    observer.node.paths.rtt_estimator.record_sample(other_peer, millis(1), SECOND);
     let mut deaf_peer_rounds = 0;
     for _ in 0..20 {
         observer.wait(millis(750));

@@ -16,7 +16,7 @@ fn node_with_neighbours_counts_all_reporters_but_itself_only_once() {
     let mut observer = Observer::with_peers(40);
     let peers = observer.peers.clone();
     let address = observer.node.cluster.endpoint(peers[39]).unwrap().address();
-    observer.node.address_book.set_neighbours(&[address], observer.now.moment);
+    observer.node.paths.address_book.set_neighbours(&[address], observer.now.moment);
     observer.fail_probes(&peers[..1], 8);
     observer.hear_all_except(&peers[..1]);
     observer.report(peers[0], &[observer.node.cluster.local_id(), peers[1], peers[2]], 2 * SECOND);

@@ -24,9 +24,7 @@ mod program_dispatch;
 pub(crate) mod program_kernel;
 mod round;
 mod rumors;
-mod serving;
 mod state_transfer;
-mod topic_backlog;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -45,9 +43,7 @@ use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::rumor::{NewNodeCounts, Rumors};
-use crate::protocol::transfer::needs::Needs;
-use crate::protocol::transfer::scheduler::Scheduler;
-use crate::protocol::transfer::tcp_streams::Streams;
+use crate::protocol::transfer::Transfers;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox::Outbox;
@@ -130,11 +126,9 @@ pub struct Gossiper {
     programs: ProgramStates,
     flow_control: FlowControl,
     address_validator: AddressValidator,
-    streams: Streams,
     watches: WatchConnections,
     join_progress: JoinProgress,
-    needs: Needs,
-    scheduler: Scheduler,
+    transfers: Transfers,
     name_check: NameConflictDetector,
     name_claims: NameClaims,
     schedule: RoundSchedule,
@@ -160,8 +154,6 @@ pub struct Gossiper {
     /// The position, among all nodes, of the node whose short (compactly encoded) heartbeat is relayed next.
     short_heartbeat_cursor: usize,
     round_targets: RoundTargets,
-    /// Whether the driver has used a method that drops optional sections. Chunks need them in both directions.
-    driver_drops_sections: bool,
     outbox: Outbox,
 }
 

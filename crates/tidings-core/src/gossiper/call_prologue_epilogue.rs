@@ -24,7 +24,7 @@ impl Gossiper {
         if !self.is_active() {
             return;
         }
-        self.mark_reconnected_replicas_stale(now);
+        self.lag_tracker().mark_reconnected_replicas_stale(now);
         self.schedule_fetches(now);
         self.refute_generation_claims(now);
         self.program_kernel(now).process_request_changes();

@@ -26,7 +26,7 @@ impl Gossiper {
         } else if (matches!(body, Body::Rumor(_)) || self.address_validator.is_validated(from, now.moment))
             && self.paths.rtt_estimator.congestion.try_notify(sender.id)
         {
-            self.send_transfer_section(from, TransferSection::Congested);
+            self.outbox.send_transfer_section(&self.cluster, from, TransferSection::Congested);
         }
     }
 

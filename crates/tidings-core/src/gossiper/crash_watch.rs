@@ -23,7 +23,7 @@ impl Gossiper {
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
             watches: &mut self.watches,
-            streams: &mut self.streams,
+            streams: &mut self.transfers.streams,
             outbox: &mut self.outbox,
         }
     }

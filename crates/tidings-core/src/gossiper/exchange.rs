@@ -93,7 +93,11 @@ impl Gossiper {
             Body::Help(evidence) => self.receive_indirect_probe_request(received, evidence),
             Body::Report(evidence) => self.receive_probe_report(received, evidence),
             Body::FetchPieces(fetch) => {
-                self.receive_fetch_pieces(received, &fetch, transfer.and_then(TransferSection::as_request))?;
+                self.fetch_server().receive_fetch_pieces(
+                    received,
+                    &fetch,
+                    transfer.and_then(TransferSection::as_request),
+                )?;
             }
             Body::Piece(piece) => self.receive_piece(received, &piece)?,
             Body::Reply(_) | Body::Receipt(_) => self.dispatch_program_message(received, body)?,
@@ -103,16 +107,18 @@ impl Gossiper {
             Body::Check(_) | Body::Seen(_) => return Err(RejectedMessageError::Unsolicited),
         }
         match transfer {
-            Some(&TransferSection::Progress(progress)) => self.receive_progress(received, progress),
+            Some(&TransferSection::Progress(progress)) => {
+                self.fetch_server().receive_progress(received, progress)
+            }
             // A wait starts a search for other sources, which a stranger must not be able to cause.
             Some(&TransferSection::Wait { fetch, delay })
                 if self.address_validator.is_validated(from, now.moment) =>
             {
-                self.receive_wait(now, sender.id, fetch, delay);
+                self.transfers.receive_wait(&mut self.rng, now, sender.id, fetch, delay);
             }
             Some(_) | None => {}
         }
-        self.compare_replica_with_owner(now, sender_digest_entry(sender));
+        self.lag_tracker().compare_replica_with_owner(now, sender_digest_entry(sender));
         Ok(())
     }
 
@@ -189,7 +195,7 @@ impl Gossiper {
         self.merge_failure_evidence(now, sender.id, &syn.evidence);
         self.check_own_digest_entry(now, &syn.lines);
         let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
-        self.record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
+        self.lag_tracker().record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
         self.on_reported_over_limit_updates(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
@@ -235,8 +241,8 @@ impl Gossiper {
             now.moment,
             limits,
         );
-        if self.streams.uploads.has_waiting_peers() {
-            self.refer_backlogs_to_fetches(&mut ack.deltas, &mut ack.large);
+        if self.transfers.streams.uploads.has_waiting_peers() {
+            self.fetch_server().refer_backlogs_to_fetches(&mut ack.deltas, &mut ack.large);
         }
         if (is_truncated || !ack.large.is_empty()) && max_bytes < datagram_size {
             ack.cookie = Some(self.address_validator.cookie(from, now.moment));
@@ -326,13 +332,16 @@ impl Gossiper {
         };
         let is_missing = |digest_entry: &&DigestEntry| {
             let is_skipped = digest_entry.id == self.cluster.local_id()
-                || self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment);
+                || self
+                    .transfers
+                    .streams
+                    .is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment);
             !is_skipped
                 && self.cluster.compare_digest_entry(digest_entry) == Ordering::Less
                 && !(is_validated && is_large(digest_entry))
         };
         let missing_entries: Vec<DigestEntry> = listed_entries.filter(is_missing).copied().collect();
-        self.record_newer_peer_versions(now, sender.id, &missing_entries);
+        self.lag_tracker().record_newer_peer_versions(now, sender.id, &missing_entries);
         self.compare_summaries(sender.id, push.summary);
         if has_gap || !missing_entries.is_empty() {
             for digest_entry in &missing_entries {
@@ -383,12 +392,12 @@ impl Gossiper {
         self.merge_failure_evidence(now, sender.id, &ack.evidence);
         self.check_own_digest_entry(now, &ack.lines);
         self.check_own_digest_entry(now, &ack.large);
-        self.record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
+        self.lag_tracker().record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.has_caught_up |= !self.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
-        self.needs.on_rejected_owner_response(&sender_digest_entry(sender));
+        self.transfers.needs.on_rejected_owner_response(&sender_digest_entry(sender));
         if !self.needs_deep_digest {
             self.deep_digest_attempts = 0;
         }
@@ -402,7 +411,7 @@ impl Gossiper {
         self.raise_expected_cluster_size(now, &ack.deltas, &ack.lines, ack.has_much);
         let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
-        self.on_reported_missing_versions(now, &ack.outdated);
+        self.lag_tracker().on_reported_missing_versions(now, &ack.outdated);
         for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
             self.schedule_pull_if_behind(digest_entry);
         }
@@ -411,7 +420,7 @@ impl Gossiper {
         let from = exchange.peer_address;
         self.fetch_planner().request_fetches(now, from, sender.id, &large_owners, Bulk::Oversized);
         if ack.cookie.is_none() {
-            self.fetch_declined_deltas(now, from, sender.id, &ack.deltas);
+            self.fetch_planner().fetch_declined_deltas(now, from, sender.id, &ack.deltas);
         }
         if ack.has_much || needs_everything {
             self.fetch_planner().request_full_fetch(now, from, sender);
@@ -443,9 +452,10 @@ impl Gossiper {
     ) {
         let &DatagramMetadata { now, sender, .. } = received;
         // Further exchanges would only duplicate a fetch of everything, so the scheduler decides first.
-        let is_initial_fetch_running = !self.has_joined() && self.scheduler.is_fetching(Subject::Everything);
+        let is_initial_fetch_running =
+            !self.has_joined() && self.transfers.scheduler.is_fetching(Subject::Everything);
         self.schedule_fetches(now);
-        let has_started_fetch = self.scheduler.is_fetching(Subject::Everything);
+        let has_started_fetch = self.transfers.scheduler.is_fetching(Subject::Everything);
         let is_incomplete = self.needs_deep_digest || (self.config.mode != Mode::PushPull && is_behind);
         let has_more = (ack.cookie.is_some() && !is_initial_fetch_running)
             || (is_incomplete && !ack.deltas.is_empty() && !has_started_fetch);
@@ -461,7 +471,7 @@ impl Gossiper {
         } else if self.needs_deep_digest
             && self.join_progress.sync_peer(sender.id).is_some()
             && ack.newcomer.is_none()
-            && self.scheduler.is_idle()
+            && self.transfers.scheduler.is_idle()
         {
             // Otherwise the join would have to wait for further rounds.
             self.fetch_planner().request_full_fetch(now, exchange.peer_address, sender);
@@ -472,30 +482,31 @@ impl Gossiper {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         self.on_direct_contact(now, sender);
         let owner = batch.deltas.first().map(|delta| delta.owner);
-        let is_offered = owner.is_some_and(|id| self.needs.is_update_awaited_from_rumor(id, exchange_id));
+        let is_offered =
+            owner.is_some_and(|id| self.transfers.needs.is_update_awaited_from_rumor(id, exchange_id));
         self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.has_caught_up);
         // Only a direct push belongs to no exchange.
         let is_rumor = is_offered || exchange_id == 0;
         let arrival_path = if is_rumor { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
         for digest_entry in &batch.large {
-            self.needs.stop_awaiting_update(digest_entry.id);
+            self.transfers.needs.stop_awaiting_update(digest_entry.id);
         }
-        let backlogs = self.remaining_topic_backlogs(received, &batch.deltas);
+        let backlogs = self.fetch_planner().remaining_topic_backlogs(received, &batch.deltas);
         if self.address_validator.is_validated(from, now.moment) {
             let has_much = batch.has_much
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
             self.fetch_planner().request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
             self.fetch_planner().request_fetches(now, from, sender.id, &batch.large, Bulk::Oversized);
-            self.fetch_declined_deltas(now, from, sender.id, &batch.deltas);
+            self.fetch_planner().fetch_declined_deltas(now, from, sender.id, &batch.deltas);
             if has_much {
                 self.fetch_planner().request_full_fetch(now, from, sender);
             }
         } else if self.round_budget.repair_pulls > 0
             && backlogs.iter().chain(&batch.large).any(|entry| {
                 self.fetch_planner().should_fetch(now, entry)
-                    && !self.scheduler.is_fetching(Subject::Owner(entry.id))
+                    && !self.transfers.scheduler.is_fetching(Subject::Owner(entry.id))
             })
             && self.address_validator.try_charge_rate_limit(from, 4, now.moment)
         {

@@ -118,7 +118,7 @@ impl Gossiper {
     ) -> bool {
         let is_newer = self.detection_handler(now).on_heartbeat(id, heartbeat_state, authored_at);
         if is_newer.is_none() && self.cluster.on_forgotten_node_heartbeat(id, heartbeat_state, authored_at) {
-            self.streams.on_owner_updated(id);
+            self.transfers.streams.on_owner_updated(id);
         }
         is_newer.unwrap_or(false)
     }

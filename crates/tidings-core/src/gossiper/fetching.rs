@@ -27,9 +27,9 @@ impl Gossiper {
             rtt_estimator: &self.paths.rtt_estimator,
             routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             has_joined: self.has_joined(),
-            needs: &mut self.needs,
-            scheduler: &mut self.scheduler,
-            streams: &mut self.streams,
+            address_validator: &self.address_validator,
+            transfers: &mut self.transfers,
+            outbox: &mut self.outbox,
         }
     }
 
@@ -41,7 +41,11 @@ impl Gossiper {
                 Action::Close(fetch) => self.transfer_handler().close_fetch(now, fetch),
                 Action::FindSources(subject) => self.find_sources(now, subject),
                 Action::Report(address, progress) => {
-                    self.send_transfer_section(address, TransferSection::Progress(progress));
+                    self.outbox.send_transfer_section(
+                        &self.cluster,
+                        address,
+                        TransferSection::Progress(progress),
+                    );
                 }
             }
         }
@@ -59,7 +63,11 @@ impl Gossiper {
         };
         let unfetched = self.health.changes_ahead_of(&self.cluster).find(|change| {
             change.generation > self.cluster.digest_entry(change.id).generation
-                && self.needs.subjects_to_fetch().all(|subject| subject != Subject::Owner(change.id))
+                && self
+                    .transfers
+                    .needs
+                    .subjects_to_fetch()
+                    .all(|subject| subject != Subject::Owner(change.id))
                 && may_be_running(change.id)
                 && self.paths.address_book.can_gossip_with(change.id)
         });
@@ -80,7 +88,7 @@ impl Gossiper {
             addresses.extend(self.paths.address_book.usable_seeds());
             addresses.extend(self.paths.address_book.remembered_addresses());
         }
-        for source in self.needs.sources(subject) {
+        for source in self.transfers.needs.sources(subject) {
             addresses.remove(&source.address);
         }
         let mut addresses = Vec::from_iter(addresses);

@@ -29,7 +29,7 @@ impl Gossiper {
             routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
             has_joined: self.has_joined(),
             health: &mut self.health,
-            needs: &mut self.needs,
+            needs: &mut self.transfers.needs,
             address_validator: &mut self.address_validator,
             outbox: &mut self.outbox,
         }

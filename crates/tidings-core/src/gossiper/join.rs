@@ -12,9 +12,6 @@ use crate::protocol::failure::detection_rules::ISOLATION_TIMEOUT_INTERVALS;
 use crate::protocol::lifecycle::join_progress::{JoinStage, seeds_per_round};
 use crate::protocol::lifecycle::join_tracker::{JoinTracker, is_lone_founder};
 use crate::protocol::lifecycle::name_checker::NameChecker;
-use crate::protocol::transfer::needs::fetches::Bulk;
-use crate::types::delta::Delta;
-use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
@@ -64,7 +61,7 @@ impl Gossiper {
         let rules = self.detection_rules(now);
         let is_doubted = |id: &NodeId| {
             self.cluster.member_state(*id) == Some(MemberState::Live)
-                && (rules.outage(*id).is_some() || self.needs.is_doubted(*id))
+                && (rules.outage(*id).is_some() || self.transfers.needs.is_doubted(*id))
         };
         now.since(self.detector.woke_at) < within && self.detector.may_have_run_until.keys().any(is_doubted)
     }
@@ -75,34 +72,11 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
-            needs: &mut self.needs,
-            scheduler: &self.scheduler,
+            needs: &mut self.transfers.needs,
+            scheduler: &self.transfers.scheduler,
             needs_deep_digest: self.needs_deep_digest,
             join_progress: &mut self.join_progress,
         }
-    }
-
-    /// Returns whether this joining node has to fetch the whole of a `delta` that a datagram has brought in part.
-    /// Applying the part would make the join depend on a sender that may be slow (rule J1).
-    pub(super) fn declines_truncated_delta(&self, delta: &Delta) -> bool {
-        delta.through < delta.max
-            && !self.has_joined()
-            && !self.driver_drops_sections
-            && !self.needs.has_partial_state(delta.owner)
-    }
-
-    /// Requests the [declined](Self::declines_truncated_delta) `deltas` from the peer at the validated `address`.
-    pub(super) fn fetch_declined_deltas(
-        &mut self,
-        now: Time,
-        address: SocketAddr,
-        peer: NodeId,
-        deltas: &[Delta],
-    ) {
-        let declined = deltas.iter().filter(|delta| self.declines_truncated_delta(delta));
-        let offered: Vec<_> =
-            declined.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }).collect();
-        self.fetch_planner().request_fetches(now, address, peer, &offered, Bulk::Oversized);
     }
 
     /// Contacts several seeds per round until a node that has already joined responds. Regular rounds would

@@ -37,7 +37,7 @@ impl Gossiper {
         if self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config) {
             return;
         }
-        self.streams.held_deltas.on_direct_contact(sender, now.moment);
+        self.transfers.streams.held_deltas.on_direct_contact(sender, now.moment);
         let is_newer_heartbeat = self.on_heartbeat(now, sender.id, sender.head, now.moment);
         if !is_newer_heartbeat {
             self.detection_handler(now).on_direct_contact(sender.id, sender.head);
@@ -142,13 +142,18 @@ impl Gossiper {
                 }
                 self.on_own_version_reported(delta.generation, delta.through);
             } else {
-                if arrival_path != ArrivalPath::Stream && self.declines_truncated_delta(delta) {
-                    self.needs.stop_awaiting_update(delta.owner);
+                if arrival_path != ArrivalPath::Stream && self.fetch_planner().declines_truncated_delta(delta)
+                {
+                    self.transfers.needs.stop_awaiting_update(delta.owner);
                 } else {
                     self.apply_remote_delta(now, from, delta, &mut summary);
                 }
                 self.programs.queries.count_traced_write_copies(delta, arrival_path);
-                self.record_newer_peer_versions(now, from, [&DigestEntry { max: delta.max, ..digest_entry }]);
+                self.lag_tracker().record_newer_peer_versions(
+                    now,
+                    from,
+                    [&DigestEntry { max: delta.max, ..digest_entry }],
+                );
             }
         }
         summary
@@ -211,7 +216,7 @@ impl Gossiper {
             delta.introduction.as_ref().is_some_and(|introduction| introduction.is_unreachable);
         let changes = match result {
             MergeResult::Unchanged if delta.digest_entry().certificate_heartbeat().is_some() => {
-                self.needs.stop_awaiting_update(id);
+                self.transfers.needs.stop_awaiting_update(id);
                 self.on_death_certificate_for_known_node(now, from, delta);
                 return;
             }
@@ -239,7 +244,7 @@ impl Gossiper {
                 }
                 self.address_tracker().reset_addresses_on_restart(id);
                 if let Some(address) = self.routes().stream_address(id) {
-                    self.streams.on_peer_restarted(address);
+                    self.transfers.streams.on_peer_restarted(address);
                 }
                 self.detection_handler(now).evaluate_restarted_node(id, is_unreachable);
                 self.notify_programs_of_incarnation(id, delta.max);
@@ -254,10 +259,12 @@ impl Gossiper {
                 return;
             }
         };
-        self.streams.on_owner_updated(id);
+        self.transfers.streams.on_owner_updated(id);
         self.rejection_tracker().on_progress(now, id);
         if delta.through < delta.max && !self.has_joined() {
-            self.needs.on_partial_state(DigestEntry { max: delta.max, ..delta.digest_entry() }, now.moment);
+            self.transfers
+                .needs
+                .on_partial_state(DigestEntry { max: delta.max, ..delta.digest_entry() }, now.moment);
         }
         summary.has_updates = true;
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);

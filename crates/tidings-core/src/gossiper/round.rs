@@ -106,9 +106,9 @@ impl Gossiper {
             NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
-        self.paths.rtt_estimator.congestion.begin_round(self.scheduler.take_fetched_bytes());
-        self.streams.expire(&self.cluster, now.moment);
-        if self.streams.uploads.has_waiting_peers() {
+        self.paths.rtt_estimator.congestion.begin_round(self.transfers.scheduler.take_fetched_bytes());
+        self.transfers.streams.expire(&self.cluster, now.moment);
+        if self.transfers.streams.uploads.has_waiting_peers() {
             // These datagrams would send further copies over the busy uplink.
             self.round_budget.extra_datagrams = 0;
         }
@@ -130,7 +130,7 @@ impl Gossiper {
         self.search_for_joined_node(now, &addresses);
         self.retry_advertised_address(now);
         self.fetch_planner().expire_needs(now);
-        self.postpone_rejections_during_fetches(now);
+        self.rejection_tracker().postpone_rejections_during_fetches(now);
         self.probe_lagging_owners(now);
         self.maintain_watches(now);
     }
@@ -165,7 +165,7 @@ impl Gossiper {
         // A push gets no response, but only a response shows whether the peer has joined or holds updates
         // that others reject.
         let needs_response =
-            !self.is_generation_accepted() || !self.has_joined() || self.needs.has_rejections();
+            !self.is_generation_accepted() || !self.has_joined() || self.transfers.needs.has_rejections();
         match self.config.mode {
             Mode::Push if !needs_response => {
                 self.send_push(now, address, None, self.routes().max_datagram_bytes(peer_id));

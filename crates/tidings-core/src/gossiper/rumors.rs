@@ -12,8 +12,6 @@ use crate::types::version::Version;
 use crate::wire::message::{Body, DeltaBatch, Rumor};
 use crate::wire::size;
 use crate::wire::transport::DatagramMetadata;
-/// The longest backlog of keys that a peer may pull in datagrams, in bytes.
-const MAX_PULLED_BYTES: usize = 16 << 10;
 
 impl Gossiper {
     /// Returns the handler that queues, sends and pulls rumors.
@@ -35,7 +33,7 @@ impl Gossiper {
             has_caught_up: self.has_caught_up,
             new_node_counts: &mut self.schedule.new_node_counts,
             rumors: &mut self.rumors,
-            needs: &mut self.needs,
+            needs: &mut self.transfers.needs,
             address_validator: &mut self.address_validator,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
@@ -89,7 +87,7 @@ impl Gossiper {
             &offered,
         );
         if class == RumorClass::Topics {
-            self.fetch_topic_backlogs(received, &offered);
+            self.fetch_planner().fetch_topic_backlogs(received, &offered);
         }
         already_known.truncate(max_digest_entries(self.config.datagram));
         let digest_bytes: usize = already_known.iter().map(size::digest_entry_len).sum();
@@ -121,8 +119,10 @@ impl Gossiper {
         let (mut batch, _) =
             digest::build_delta_batch(&self.cluster, digest_entries, now.moment, max_bytes, datagram_size);
         // A peer that asks again without having started a fetch may be waiting for a stream that has stalled.
-        if !self.rumors.is_peer_fetching(sender.id, now.moment) || self.streams.uploads.knows(sender.id) {
-            self.refer_backlogs_to_fetches(&mut batch.deltas, &mut batch.large);
+        if !self.rumors.is_peer_fetching(sender.id, now.moment)
+            || self.transfers.streams.uploads.knows(sender.id)
+        {
+            self.fetch_server().refer_backlogs_to_fetches(&mut batch.deltas, &mut batch.large);
         }
         if batch == DeltaBatch::default() {
             return;
@@ -145,19 +145,5 @@ impl Gossiper {
             self.rumors.record_informed_peer(delta.owner, sender.id);
         }
         self.send_datagram(from, offer_token, Body::Ack2(batch));
-    }
-
-    /// Lists owners as large instead of sending the beginning of a long backlog of keys. Unlike fetches, pulls
-    /// and exchanges do not adapt to a slow uplink.
-    pub(super) fn refer_backlogs_to_fetches(&self, deltas: &mut Vec<Delta>, large: &mut Vec<DigestEntry>) {
-        let has_backlog = |delta: &mut Delta| {
-            delta.through < delta.max
-                && !delta.entries.iter().any(|(key, _)| key.is_topic_or_query_key())
-                && large.iter().all(|entry| entry.id != delta.owner)
-                && self.cluster.estimate_missing_bytes(&delta.digest_entry(), MAX_PULLED_BYTES)
-                    > MAX_PULLED_BYTES
-        };
-        let backlogs: Vec<_> = deltas.extract_if(.., has_backlog).collect();
-        large.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
     }
 }

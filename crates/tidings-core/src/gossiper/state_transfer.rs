@@ -3,11 +3,10 @@
 //! A node opens a stream (TCP) and sends a FETCH if it lacks a large part of one owner's state, or much of
 //! the cluster's state. The peer responds with frames of deltas and ends with an empty frame. Where streams
 //! do not work, for example behind a firewall, the node instead fetches each delta in datagram-sized pieces.
-//! `fetching.rs` decides what to fetch, and from whom, and `serving.rs` has the responding side.
+//! This module applies what arrives. `protocol::transfer` decides what to fetch, and has the responding side.
 
 mod pieces;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
@@ -16,29 +15,41 @@ use crate::protocol::digest::is_replica_behind;
 use crate::protocol::transfer::handler::TransferHandler;
 use crate::protocol::transfer::needs::rejections::RejectionCause;
 use crate::protocol::transfer::over_limit_deltas::{AppendOutcome, OverLimitDeltas};
-use crate::protocol::transfer::scheduler::{FetchEnd, Route, Subject};
+use crate::protocol::transfer::scheduler::{FetchEnd, Subject};
+use crate::protocol::transfer::serving::FetchServer;
 use crate::protocol::transfer::shadows::ChunkOutcome;
-use crate::protocol::transfer::tcp_streams::OutboundStream;
-use crate::protocol::transfer::uploads::{MAX_WAIT, MIN_WAIT};
-use crate::state::event::EventKind;
-use crate::state::outbox;
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::delta_chunk::DeltaChunk;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::{NodeId, NodeName};
-use crate::types::snapshot::MemberState;
+use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
-use crate::wire::envelope::{Envelope, NetworkAction};
+use crate::wire::envelope::Envelope;
 use crate::wire::message::{Body, DeltaBatch, Sender};
-use crate::wire::transfer_section::{FetchId, TransferSection};
+use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{RejectedMessageError, StreamEnd, StreamId};
 
 /// How long a message on a stream may take before the heartbeats that it relays are aged by that time.
 const SLOW_MESSAGE_TIME: Duration = Duration::from_secs(10);
 
 impl Gossiper {
+    /// Returns the handler that responds to the fetches of peers.
+    pub(super) fn fetch_server(&mut self) -> FetchServer<'_> {
+        FetchServer {
+            now: self.schedule.now,
+            config: &self.config,
+            cluster: &self.cluster,
+            allows_compression: self.extended_config.compression,
+            streams: &mut self.transfers.streams,
+            paths: &mut self.paths,
+            flow_control: &mut self.flow_control,
+            address_validator: &mut self.address_validator,
+            rng: &mut self.rng,
+            outbox: &mut self.outbox,
+        }
+    }
+
     /// Returns the handler that opens streams, and requests deltas in datagram-sized pieces where
     /// no stream works.
     pub(super) fn transfer_handler(&mut self) -> TransferHandler<'_> {
@@ -47,9 +58,9 @@ impl Gossiper {
             cluster: &self.cluster,
             rtt_estimator: &self.paths.rtt_estimator,
             allows_compression: self.extended_config.compression,
-            accepts_chunks: !self.driver_drops_sections,
-            streams: &mut self.streams,
-            needs: &self.needs,
+            accepts_chunks: !self.transfers.driver_drops_sections,
+            streams: &mut self.transfers.streams,
+            needs: &self.transfers.needs,
             join_progress: &self.join_progress,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
@@ -84,10 +95,10 @@ impl Gossiper {
             return Err(error);
         }
         let expects_request =
-            self.streams.inbound.get(&stream).is_some_and(|inbound| inbound.response.is_none());
-        let expects_response = self.streams.outbound.contains_key(&stream);
+            self.transfers.streams.inbound.get(&stream).is_some_and(|inbound| inbound.response.is_none());
+        let expects_response = self.transfers.streams.outbound.contains_key(&stream);
         if expects_request && let Body::Fetch(fetch) = body {
-            self.receive_fetch(now, stream, fetch, &envelope);
+            self.fetch_server().receive_fetch(now, stream, fetch, &envelope);
         } else if matches!(body, Body::Watch | Body::Unwatch) && !expects_response {
             if expects_request && *body == Body::Watch && self.is_crash_watch_active() {
                 self.watch_handler().accept(stream, sender);
@@ -120,11 +131,11 @@ impl Gossiper {
         batch: &DeltaBatch,
         section: Option<TransferSection>,
     ) {
-        let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
+        let Some(outbound) = self.transfers.streams.outbound.get_mut(&stream) else { return };
         let fetch = outbound.fetch.id;
         let peer = outbound.fetch.route.peer;
         let delay = outbound.on_message(now.moment);
-        self.scheduler.on_bytes(fetch, outbound.count_message(len), now.moment);
+        self.transfers.scheduler.on_bytes(fetch, outbound.count_message(len), now.moment);
         let mut last_owner = batch.deltas.last().map(|delta| delta.owner);
         let outcome = match section {
             Some(TransferSection::Chunk(chunk)) => {
@@ -133,7 +144,7 @@ impl Gossiper {
             }
             Some(TransferSection::Wait { delay, .. }) => {
                 self.transfer_handler().close_stream(stream);
-                return self.receive_wait(now, peer, fetch, delay);
+                return self.transfers.receive_wait(&mut self.rng, now, peer, fetch, delay);
             }
             Some(TransferSection::Request(_) | TransferSection::Progress(_) | TransferSection::Congested)
             | None => None,
@@ -152,11 +163,11 @@ impl Gossiper {
             .filter(|digest_entry| self.cluster.compare_digest_entry(digest_entry).is_gt())
             .map(|digest_entry| digest_entry.id);
         let updated_owners: Vec<_> = updated_owners.collect();
-        let Some(outbound) = self.streams.outbound.get_mut(&stream) else { return };
+        let Some(outbound) = self.transfers.streams.outbound.get_mut(&stream) else { return };
         outbound.is_filling_shadow = outcome == Some(ChunkOutcome::Staged);
         if outbound.over_limit_deltas.is_none() {
             let has_updates = outbound.is_filling_shadow || !updated_owners.is_empty();
-            self.scheduler.on_applied(fetch, has_updates, now.moment);
+            self.transfers.scheduler.on_applied(fetch, has_updates, now.moment);
         }
         outbound.updated_owners.extend(updated_owners);
         let subjects = &outbound.fetch.subjects;
@@ -165,15 +176,15 @@ impl Gossiper {
         // The rest of a rejected owner could take minutes. The next stream leaves it out.
         let has_met_oversized_owner = (is_owner_too_large || outbound.over_limit_deltas.is_some())
             && !outbound.is_refetch
-            && last_owner.is_some_and(|owner| self.needs.is_oversized(owner));
+            && last_owner.is_some_and(|owner| self.transfers.needs.is_oversized(owner));
         if deltas.is_empty() && outcome.is_none() || is_only_owner_too_large {
             let Some(outbound) = self.transfer_handler().close_stream(stream) else { return };
-            self.streams.record_success(outbound.fetch.route.address);
+            self.transfers.streams.record_success(outbound.fetch.route.address);
             self.fetch_planner().on_fetch_complete(now, fetch, &outbound.updated_owners);
             self.join_tracker().on_stream_complete(&outbound, sender);
         } else if has_met_oversized_owner || outbound.is_over_byte_or_time_limit(now.moment) {
             self.transfer_handler().close_stream(stream);
-            self.scheduler.on_end(fetch, FetchEnd::Interrupted, now.moment);
+            self.transfers.scheduler.on_end(fetch, FetchEnd::Interrupted, now.moment);
         }
     }
 
@@ -187,7 +198,8 @@ impl Gossiper {
         deltas: &[Delta],
         delay: Duration,
     ) -> bool {
-        let opened_at = self.streams.outbound.get(&stream).map_or(now.moment, |outbound| outbound.opened_at);
+        let opened_at =
+            self.transfers.streams.outbound.get(&stream).map_or(now.moment, |outbound| outbound.opened_at);
         let is_slow = delay > SLOW_MESSAGE_TIME;
         // After a long delay, an old heartbeat may be due to that delay, and not to a cluster that is larger
         // than known so far.
@@ -196,7 +208,7 @@ impl Gossiper {
         for delta in deltas {
             // An owner may have crashed while its heartbeat was in transit. So may the sender, whose kernel
             // keeps sending. Without other signs of life of the sender, however, the stream has to count as one.
-            let aged_delta = if self.is_restart_of_monitored_node(delta) {
+            let aged_delta = if self.transfer_handler().is_restart_of_monitored_node(delta) {
                 Some(with_older_heartbeat(delta, now.moment.since(opened_at)))
             } else {
                 (is_slow && delta.owner != from).then(|| with_older_heartbeat(delta, delay))
@@ -205,13 +217,6 @@ impl Gossiper {
                 self.apply_fetched_delta(now, stream, from, aged_delta.as_ref().unwrap_or(delta));
         }
         is_within_limits
-    }
-
-    /// Returns whether `delta` brings a later incarnation of a node that is live or unreachable. That
-    /// incarnation's datagrams have counted as signs of life during the transfer.
-    fn is_restart_of_monitored_node(&self, delta: &Delta) -> bool {
-        matches!(self.cluster.member_state(delta.owner), Some(MemberState::Live | MemberState::Unreachable))
-            && delta.generation > self.cluster.digest_entry(delta.owner).generation
     }
 
     /// Closes a stream on which an unacceptable message has arrived.
@@ -223,43 +228,23 @@ impl Gossiper {
 
     /// Ends the transfers that have timed out, requests overdue pieces again, and advances the held deltas.
     pub(super) fn expire_transfers(&mut self, now: Time) {
-        if self.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
+        if self.transfers.streams.next_deadline().is_none_or(|deadline| deadline > now.moment) {
             return;
         }
-        for stream in self.streams.timed_out_streams(now.moment) {
+        for stream in self.transfers.streams.timed_out_streams(now.moment) {
             if let Some(outbound) = self.transfer_handler().close_stream(stream) {
-                self.on_stream_failed(now, &outbound, StreamEnd::Stalled);
+                self.fetch_planner().on_stream_failed(now, &outbound, StreamEnd::Stalled);
             }
         }
-        for fetch in self.streams.reassembler.take_failed_fetches(now.moment) {
+        for fetch in self.transfers.streams.reassembler.take_failed_fetches(now.moment) {
             self.fetch_planner().on_fetch_failed(now, fetch);
         }
         let timeout = self.transfer_handler().piece_timeout();
-        for request in self.streams.reassembler.poll_retries(now.moment, timeout) {
+        for request in self.transfers.streams.reassembler.poll_retries(now.moment, timeout) {
             self.transfer_handler().request_pieces(request);
         }
         // Nothing is known about the path to the owner of a held delta, which may be much slower.
         self.advance_held_deltas(now, timeout.max(self.config.interval / 4));
-    }
-
-    /// Records the failure of an outbound stream. If streams to that address now count as blocked, the peer
-    /// remains a source, from which the scheduler fetches in pieces.
-    pub(super) fn on_stream_failed(&mut self, now: Time, outbound: &OutboundStream, end: StreamEnd) {
-        let fetch = &outbound.fetch;
-        let Route { peer, address, .. } = fetch.route;
-        self.count_drop("stream_failed");
-        if end == StreamEnd::Broken
-            && outbound.is_filling_shadow
-            && !self.streams.shadows.span_a_restart_of(peer)
-        {
-            // Another source might have to start again, but so does an owner that keeps restarting.
-            self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
-        } else if self.streams.record_failure(address, end, now.moment) {
-            self.emit_event(now, peer, EventKind::StreamFailed { address, end });
-            self.scheduler.on_end(fetch.id, FetchEnd::Interrupted, now.moment);
-        } else {
-            self.fetch_planner().on_fetch_failed(now, fetch.id);
-        }
     }
 
     /// Applies a delta from `stream`. A delta that exceeds this node's size limits may be held back and
@@ -267,8 +252,12 @@ impl Gossiper {
     /// exceeds the limits whatever follows.
     fn apply_fetched_delta(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
         let limits = StateSize { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
-        let backlog =
-            self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.over_limit_deltas.take());
+        let backlog = self
+            .transfers
+            .streams
+            .outbound
+            .get_mut(&stream)
+            .and_then(|outbound| outbound.over_limit_deltas.take());
         let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
         let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
             Some(AppendOutcome::TooLarge) => return false,
@@ -283,7 +272,7 @@ impl Gossiper {
                     .then(|| OverLimitDeltas::new(delta.clone()))
             }
         };
-        if let Some(outbound) = self.streams.outbound.get_mut(&stream) {
+        if let Some(outbound) = self.transfers.streams.outbound.get_mut(&stream) {
             outbound.over_limit_deltas = backlog;
         }
         true
@@ -297,43 +286,15 @@ impl Gossiper {
         }
         let offered = DigestEntry { max: delta.max, ..delta.digest_entry() };
         let name = delta.introduction.as_ref().map(|introduction| introduction.name.clone());
-        let outcome = self.streams.shadows.add_chunk(chunk, now.moment);
+        let outcome = self.transfers.streams.shadows.add_chunk(chunk, now.moment);
         if let ChunkOutcome::Complete(delta) = &outcome {
-            self.doubt_overtaken_transfer(now, &delta.digest_entry());
+            self.lag_tracker().doubt_overtaken_transfer(now, &delta.digest_entry());
         } else if let ChunkOutcome::TooLarge(size) = outcome {
             let has_too_many_keys = size.keys > 2 * self.config.max_keys;
             let cause = if has_too_many_keys { RejectionCause::Keys } else { RejectionCause::Bytes };
-            self.refuse_large_owner(now, offered, name, cause);
+            self.rejection_tracker().refuse_large_owner(now, offered, name, cause);
         }
         outcome
-    }
-
-    fn refuse_large_owner(
-        &mut self,
-        now: Time,
-        offered: DigestEntry,
-        name: Option<NodeName>,
-        cause: RejectionCause,
-    ) {
-        self.rejection_tracker().record_rejection(now, offered, name, cause);
-        self.needs.on_refused_update(offered.id);
-        self.count_drop("too_large");
-    }
-
-    /// Handles the request of `peer` to end `fetch`. The wait varies, so that the waiting peers take turns.
-    pub(super) fn receive_wait(&mut self, now: Time, peer: NodeId, fetch: FetchId, delay: Duration) {
-        let delay = delay.clamp(MIN_WAIT, MAX_WAIT);
-        let until = now.moment + (delay - self.rng.random_fraction_of(delay / 4));
-        for subject in self.scheduler.postpone(fetch, peer, until, now.moment) {
-            self.needs.refresh_source(subject, peer, now.moment);
-        }
-    }
-
-    /// Sends `section` in a datagram, on an empty ACK2 that earlier releases ignore.
-    pub(super) fn send_transfer_section(&mut self, to: SocketAddr, section: TransferSection) {
-        let message = outbox::build_message(&self.cluster, 0, Body::Ack2(DeltaBatch::default()));
-        let envelope = Envelope { transfer: Some(Box::new(section)), ..message.into() };
-        self.outbox.transmits.push_back(NetworkAction::Datagram { to, envelope });
     }
 }
 

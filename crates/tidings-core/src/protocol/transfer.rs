@@ -6,10 +6,23 @@
 //! delta go from a source's `pinned_replicas` into the receiver's `shadows`, and `uploads` decides whom a
 //! source serves first.
 
+use std::time::Duration;
+
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::scheduler::Scheduler;
+use crate::protocol::transfer::tcp_streams::Streams;
+use crate::protocol::transfer::uploads::{MAX_WAIT, MIN_WAIT};
+use crate::types::config::Config;
+use crate::types::node_name::NodeId;
+use crate::types::rng::Rng;
+use crate::types::time::{Moment, Time};
+use crate::wire::transfer_section::FetchId;
+
 pub(crate) mod delta_pieces;
 pub(crate) mod fetch_planner;
 pub(crate) mod handler;
 pub(crate) mod held_deltas;
+pub(crate) mod lag_tracker;
 mod lru_list;
 pub(crate) mod missing_updates;
 pub(crate) mod needs;
@@ -18,6 +31,52 @@ mod piece_pacing;
 pub(crate) mod pinned_replicas;
 pub(crate) mod rejection_tracker;
 pub(crate) mod scheduler;
+pub(crate) mod serving;
 pub(crate) mod shadows;
 pub(crate) mod tcp_streams;
 pub(crate) mod uploads;
+
+/// The state that this node knows it lacks, and the transfers that bring it or serve it to peers.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    pub needs: Needs,
+    pub scheduler: Scheduler,
+    pub streams: Streams,
+    /// Whether the driver has used a method that drops optional sections. Chunks need them in both directions.
+    pub driver_drops_sections: bool,
+}
+
+impl Transfers {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            needs: Needs::default(),
+            scheduler: Scheduler::default(),
+            streams: Streams::new(config),
+            driver_drops_sections: false,
+        }
+    }
+
+    /// Returns when the next transfer times out, or the next fetch or pull is due.
+    pub(crate) fn next_deadline(&self) -> Option<Moment> {
+        [self.streams.next_deadline(), self.scheduler.next_deadline(), self.needs.next_pull_at()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Handles the request of `peer` to end `fetch`. The wait varies, so that the waiting peers take turns.
+    pub(crate) fn receive_wait(
+        &mut self,
+        rng: &mut Rng,
+        now: Time,
+        peer: NodeId,
+        fetch: FetchId,
+        delay: Duration,
+    ) {
+        let delay = delay.clamp(MIN_WAIT, MAX_WAIT);
+        let until = now.moment + (delay - rng.random_fraction_of(delay / 4));
+        for subject in self.scheduler.postpone(fetch, peer, until, now.moment) {
+            self.needs.refresh_source(subject, peer, now.moment);
+        }
+    }
+}

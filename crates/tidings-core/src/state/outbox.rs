@@ -12,7 +12,8 @@ use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, WallClock};
 use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::health_notice::HealthNotice;
-use crate::wire::message::{Body, Message, Sender};
+use crate::wire::message::{Body, DeltaBatch, Message, Sender};
+use crate::wire::transfer_section::TransferSection;
 
 /// The output that waits for the driver to poll it, and the follow-up work to do at the end of the current
 /// call into the core.
@@ -92,6 +93,18 @@ impl Outbox {
     /// Increments the number of messages, or parts of messages, that were dropped for `reason`.
     pub(crate) fn count_dropped_message(&mut self, reason: &'static str) {
         *self.dropped_messages_by_reason.entry(reason).or_default() += 1;
+    }
+
+    /// Sends `section` in a datagram, on an empty ACK2 that earlier releases ignore.
+    pub(crate) fn send_transfer_section(
+        &mut self,
+        cluster: &Cluster,
+        to: SocketAddr,
+        section: TransferSection,
+    ) {
+        let message = build_message(cluster, 0, Body::Ack2(DeltaBatch::default()));
+        let envelope = Envelope { transfer: Some(Box::new(section)), ..message.into() };
+        self.transmits.push_back(NetworkAction::Datagram { to, envelope });
     }
 }
 

@@ -126,7 +126,7 @@ impl Gossiper {
     /// This node's copies of their keys are out of date.
     #[must_use]
     pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
-        let rejections = self.needs.active_rejections(&self.cluster, self.schedule.now);
+        let rejections = self.transfers.needs.active_rejections(&self.cluster, self.schedule.now);
         let mut owners: Vec<_> = rejections.map(|(owner, _)| owner.clone()).collect();
         owners.sort_by(|left, right| left.name.cmp(&right.name));
         owners
@@ -136,7 +136,7 @@ impl Gossiper {
     /// that its updates are taking to arrive. [Rejected owners](Self::rejected_owners) are not included.
     #[must_use]
     pub fn lag_by_owner(&self, now: Moment) -> BTreeMap<NodeName, Duration> {
-        let lags = self.needs.lags(&self.cluster, now);
+        let lags = self.transfers.needs.lags(&self.cluster, now);
         lags.filter_map(|(id, lag)| Some((self.cluster.endpoint(id)?.name().clone(), lag))).collect()
     }
 
@@ -245,7 +245,7 @@ impl Gossiper {
     /// these addresses is fetched in datagram-sized pieces instead.
     #[must_use]
     pub fn blocked_streams(&self, now: Moment) -> Vec<(SocketAddr, StreamEnd)> {
-        self.streams.blocked_addresses(now).collect()
+        self.transfers.streams.blocked_addresses(now).collect()
     }
 
     fn hash_contents(&self) -> u64 {

@@ -23,9 +23,7 @@ use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::rumor::Rumors;
-use crate::protocol::transfer::needs::Needs;
-use crate::protocol::transfer::scheduler::Scheduler;
-use crate::protocol::transfer::tcp_streams::Streams;
+use crate::protocol::transfer::Transfers;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
 use crate::state::event::Event;
@@ -114,11 +112,9 @@ impl Gossiper {
             },
             flow_control: FlowControl::new(&config),
             address_validator: AddressValidator::new(&mut rng, config.max_nodes, config.interval),
-            streams: Streams::new(&config),
             watches: WatchConnections::default(),
             join_progress: JoinProgress::default(),
-            needs: Needs::default(),
-            scheduler: Scheduler::default(),
+            transfers: Transfers::new(&config),
             name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
             name_claims: NameClaims::default(),
             schedule: RoundSchedule::new(now, &config, &mut rng),
@@ -132,7 +128,6 @@ impl Gossiper {
             heartbeat_cursor: 0,
             short_heartbeat_cursor: 0,
             round_targets: RoundTargets::default(),
-            driver_drops_sections: false,
             outbox: Outbox::default(),
             config,
             extended_config,
@@ -175,7 +170,9 @@ impl Gossiper {
         mut envelope: Envelope,
     ) -> Result<(), RejectedMessageError> {
         self.begin_call(now);
-        envelope.transfer.take_if(|section| self.driver_drops_sections && section.as_request().is_some());
+        envelope
+            .transfer
+            .take_if(|section| self.transfers.driver_drops_sections && section.as_request().is_some());
         let result = match source {
             MessageSource::Datagram { from, len } => {
                 let Message { sender, exchange: exchange_id, body } = envelope.message;
@@ -208,7 +205,7 @@ impl Gossiper {
         source: MessageSource,
         message: Message,
     ) -> Result<(), RejectedMessageError> {
-        self.driver_drops_sections = true;
+        self.transfers.driver_drops_sections = true;
         self.handle_envelope(now, source, message.into())
     }
 
@@ -246,7 +243,7 @@ impl Gossiper {
     /// message. To its peers, a driver that uses this method looks like a release that has no such sections.
     #[must_use]
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.driver_drops_sections = true;
+        self.transfers.driver_drops_sections = true;
         let is_notice = |action: &NetworkAction| matches!(action, NetworkAction::Datagram { envelope, .. } if envelope.is_only_a_carrier());
         std::iter::from_fn(|| self.poll_network_action())
             .find(|action| !is_notice(action))
@@ -275,11 +272,9 @@ impl Gossiper {
             self.detector.probe_queue.next_due_at(),
             self.detector.broadcast_due_at(),
             save_retry_at,
-            self.health.next_deadline(self.needs.has_health_polls(), self.schedule.now),
+            self.health.next_deadline(self.transfers.needs.has_health_polls(), self.schedule.now),
             self.next_leave_deadline(),
-            self.streams.next_deadline(),
-            self.scheduler.next_deadline(),
-            self.needs.next_pull_at(),
+            self.transfers.next_deadline(),
             self.programs.requests.next_expiry(),
             self.shared_state()
                 .filter(|_| self.leave_state.is_none())

@@ -21,7 +21,7 @@ impl Gossiper {
     /// `None` if the driver must close the stream, because too many are open or this node is not running.
     pub fn handle_stream(&mut self, now: Time) -> Option<StreamId> {
         self.begin_call(now);
-        let accepted = if self.is_active() { self.streams.accept(now.moment) } else { None };
+        let accepted = if self.is_active() { self.transfers.streams.accept(now.moment) } else { None };
         if accepted.is_none() {
             self.count_drop("stream_refused");
         }
@@ -33,8 +33,8 @@ impl Gossiper {
     /// one.
     pub fn handle_stream_written(&mut self, now: Time, stream: StreamId) {
         self.begin_call(now);
-        self.streams.record_progress(stream, now.moment);
-        self.serve_next_frame(now, stream);
+        self.transfers.streams.record_progress(stream, now.moment);
+        self.fetch_server().serve_next_frame(now, stream);
         self.end_call(now);
     }
 
@@ -45,9 +45,9 @@ impl Gossiper {
     /// frames, and a stream has stalled if one frame takes more than ten seconds.
     pub fn handle_stream_bytes(&mut self, now: Time, stream: StreamId, len: usize) {
         self.begin_call(now);
-        if let Some(outbound) = self.streams.outbound.get_mut(&stream) {
+        if let Some(outbound) = self.transfers.streams.outbound.get_mut(&stream) {
             outbound.on_bytes(len, now.moment);
-            self.scheduler.on_bytes(outbound.fetch.id, len, now.moment);
+            self.transfers.scheduler.on_bytes(outbound.fetch.id, len, now.moment);
         }
         self.end_call(now);
     }
@@ -61,9 +61,9 @@ impl Gossiper {
     /// Reports that `stream` was closed by the peer or has failed, with `end` as the reason.
     pub fn handle_stream_closed(&mut self, now: Time, stream: StreamId, end: StreamEnd) {
         self.begin_call(now);
-        self.streams.inbound.remove(&stream);
-        if let Some(outbound) = self.streams.outbound.remove(&stream) {
-            self.on_stream_failed(now, &outbound, outbound.failure_cause(end, now.moment));
+        self.transfers.streams.inbound.remove(&stream);
+        if let Some(outbound) = self.transfers.streams.outbound.remove(&stream) {
+            self.fetch_planner().on_stream_failed(now, &outbound, outbound.failure_cause(end, now.moment));
         }
         self.on_watch_closed(now, stream);
         self.end_call(now);

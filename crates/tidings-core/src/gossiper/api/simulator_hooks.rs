@@ -64,10 +64,9 @@ impl Gossiper {
     #[must_use]
     pub fn is_rumor_delivery(&self, message: &Message) -> bool {
         if let Body::Ack2(batch) = &message.body {
-            return batch
-                .deltas
-                .first()
-                .is_some_and(|delta| self.needs.is_update_awaited_from_rumor(delta.owner, message.exchange));
+            return batch.deltas.first().is_some_and(|delta| {
+                self.transfers.needs.is_update_awaited_from_rumor(delta.owner, message.exchange)
+            });
         }
         matches!(message.body, Body::Rumor(_))
     }
@@ -131,8 +130,8 @@ impl Gossiper {
             acquitted: self.detector.troubled.refuted().len(),
             recent: self.cluster.recent_changes().len(),
             certificates: self.cluster.death_certificates().len(),
-            fetching: self.streams.outbound.len(),
-            serving: self.streams.inbound.len(),
+            fetching: self.transfers.streams.outbound.len(),
+            serving: self.transfers.streams.inbound.len(),
             queued: self.outbox.transmits.len()
                 + self.outbox.events.len()
                 + self.programs.requests.unpolled_count()
@@ -140,7 +139,7 @@ impl Gossiper {
             requests: self.programs.requests.len(),
             queries: self.programs.queries.len(),
             hot: self.rumors.hot_count(),
-            wanted: self.needs.pull_count(),
+            wanted: self.transfers.needs.pull_count(),
         }
     }
     /// Lets this node share identical node records with all gossipers in this process that use the same

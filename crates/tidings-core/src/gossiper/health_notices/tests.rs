@@ -80,7 +80,12 @@ fn nothing_is_sent_or_kept_unless_a_node_lags() {
     assert!(!std::mem::take(&mut network.notices).is_empty());
     network.run(35_000);
     assert!(network.notices.is_empty());
-    assert!(network.nodes.iter().all(|node| node.health.owners.is_empty() && !node.needs.has_health_polls()));
+    assert!(
+        network
+            .nodes
+            .iter()
+            .all(|node| node.health.owners.is_empty() && !node.transfers.needs.has_health_polls())
+    );
 }
 
 #[test]

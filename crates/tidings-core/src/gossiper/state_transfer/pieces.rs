@@ -10,7 +10,7 @@ use crate::protocol::transfer::delta_pieces::ReassemblyOutcome;
 use crate::protocol::transfer::held_deltas::{HeldDelta, presume_unreachable, refresh_heartbeat};
 use crate::protocol::transfer::needs::rejections::RejectionCause;
 use crate::protocol::transfer::shadows::ChunkOutcome;
-use crate::types::delta::{Delta, Introduction};
+use crate::types::delta::Delta;
 use crate::types::delta_chunk::DeltaChunk;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::time::Time;
@@ -26,11 +26,11 @@ impl Gossiper {
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         let timeout = self.transfer_handler().piece_timeout();
-        let fetch = self.streams.reassembler.find_fetch(from, exchange_id, piece);
+        let fetch = self.transfers.streams.reassembler.find_fetch(from, exchange_id, piece);
         let fetch = fetch.ok_or(RejectedMessageError::Unsolicited)?;
-        let outcome = self.streams.reassembler.on_piece(fetch, piece, now.moment, timeout);
+        let outcome = self.transfers.streams.reassembler.on_piece(fetch, piece, now.moment, timeout);
         if !matches!(outcome, ReassemblyOutcome::Ignored) {
-            self.scheduler.on_bytes(fetch, piece.bytes.len(), now.moment);
+            self.transfers.scheduler.on_bytes(fetch, piece.bytes.len(), now.moment);
         }
         match outcome {
             ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),
@@ -48,7 +48,7 @@ impl Gossiper {
                 }
             }
             ReassemblyOutcome::TooLong(missing, name) => {
-                self.refuse_large_owner(now, missing, name, RejectionCause::Bytes);
+                self.rejection_tracker().refuse_large_owner(now, missing, name, RejectionCause::Bytes);
                 self.fetch_planner().on_fetch_complete(now, fetch, &BTreeSet::new());
             }
             ReassemblyOutcome::Invalid(reason) => {
@@ -74,11 +74,11 @@ impl Gossiper {
             ChunkOutcome::Complete(delta) => self.on_reassembled_delta(received, fetch, requested, *delta),
             ChunkOutcome::Gap => self.fetch_planner().on_fetch_failed(now, fetch),
             outcome @ (ChunkOutcome::Staged | ChunkOutcome::Redundant) if is_needed => {
-                self.scheduler.on_applied(fetch, outcome == ChunkOutcome::Staged, now.moment);
+                self.transfers.scheduler.on_applied(fetch, outcome == ChunkOutcome::Staged, now.moment);
                 self.transfer_handler().fetch_in_pieces(now, fetch, from, requested.id, end);
             }
             ChunkOutcome::Staged | ChunkOutcome::Redundant | ChunkOutcome::TooLarge(_) => {
-                self.complete_piecewise_fetch(now, fetch, requested);
+                self.fetch_planner().complete_piecewise_fetch(now, fetch, requested);
             }
         }
     }
@@ -92,55 +92,35 @@ impl Gossiper {
         mut delta: Delta,
     ) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
-        if !refresh_heartbeat(&mut delta, sender) && self.should_probe_owner_first(&delta) {
+        if !refresh_heartbeat(&mut delta, sender) && self.fetch_planner().should_probe_owner_first(&delta) {
             presume_unreachable(&mut delta);
-            if self.streams.held_deltas.can_hold(delta.owner) {
-                self.streams.held_deltas.hold(delta, fetch, sender.id, now.moment);
+            if self.transfers.streams.held_deltas.can_hold(delta.owner) {
+                self.transfers.streams.held_deltas.hold(delta, fetch, sender.id, now.moment);
                 return;
             }
         }
         let held_by_peer = DigestEntry { max: delta.max, ..delta.digest_entry() };
         let summary = self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[delta]);
-        self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
+        self.transfers.scheduler.on_applied(fetch, summary.has_updates, now.moment);
         let has_advanced = self.cluster.compare_digest_entry(&requested).is_gt();
         if has_advanced && self.fetch_planner().should_fetch(now, &held_by_peer) {
             self.transfer_handler().fetch_in_pieces(now, fetch, from, requested.id, None);
         } else {
-            self.complete_piecewise_fetch(now, fetch, requested);
+            self.fetch_planner().complete_piecewise_fetch(now, fetch, requested);
         }
-    }
-
-    fn complete_piecewise_fetch(&mut self, now: Time, fetch: FetchId, requested: DigestEntry) {
-        let has_advanced = self.cluster.compare_digest_entry(&requested).is_gt();
-        let updated_owners = BTreeSet::from_iter(has_advanced.then_some(requested.id));
-        self.fetch_planner().on_fetch_complete(now, fetch, &updated_owners);
-    }
-
-    /// Returns whether the reassembled `delta` introduces an incarnation that this node can probe.
-    fn should_probe_owner_first(&self, delta: &Delta) -> bool {
-        let is_routable = |introduction: &Introduction| {
-            self.paths.address_book.is_routable(
-                &self.cluster,
-                self.config.reach,
-                delta.owner,
-                introduction.address,
-            )
-        };
-        delta.introduction.as_ref().is_some_and(is_routable)
-            && delta.generation > self.cluster.digest_entry(delta.owner).generation
-            && delta.owner != self.cluster.local_id()
-            && !self.paths.address_book.has_neighbours()
     }
 
     /// Probes the owners of the held deltas, and applies the deltas that need not wait any longer.
     pub(super) fn advance_held_deltas(&mut self, now: Time, probe_timeout: Duration) {
-        for address in self.streams.held_deltas.poll_probes(now.moment, probe_timeout) {
+        for address in self.transfers.streams.held_deltas.poll_probes(now.moment, probe_timeout) {
             self.send_syn(now, address, None, None, self.config.datagram.min(512));
         }
-        for HeldDelta { delta, fetch, peer, .. } in self.streams.held_deltas.take_released(now.moment) {
+        for HeldDelta { delta, fetch, peer, .. } in
+            self.transfers.streams.held_deltas.take_released(now.moment)
+        {
             let digest_entry = delta.digest_entry();
             let summary = self.apply_deltas(now, peer, ArrivalPath::Stream, &[delta]);
-            self.scheduler.on_applied(fetch, summary.has_updates, now.moment);
+            self.transfers.scheduler.on_applied(fetch, summary.has_updates, now.moment);
             let has_arrived = self.cluster.compare_digest_entry(&digest_entry).is_ge();
             self.fetch_planner().on_fetch_complete(
                 now,

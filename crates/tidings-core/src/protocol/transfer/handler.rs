@@ -13,10 +13,12 @@ use crate::protocol::transfer::tcp_streams::{OutboundStream, Streams};
 use crate::state::cluster::Cluster;
 use crate::state::outbox::{self, Outbox};
 use crate::types::config::Config;
+use crate::types::delta::Delta;
 use crate::types::delta_chunk::{ChunkCursor, ChunkRequest};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
+use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::types::version::Version;
 use crate::wire::envelope::{Envelope, NetworkAction};
@@ -146,5 +148,12 @@ impl TransferHandler<'_> {
         let body = Body::FetchPieces(request.message_body);
         let envelope = self.build_request(request.exchange_id, body, request.transfer);
         self.outbox.transmits.push_back(NetworkAction::Datagram { to: request.peer_address, envelope });
+    }
+
+    /// Returns whether `delta` brings a later incarnation of a node that is live or unreachable. That
+    /// incarnation's datagrams have counted as signs of life during the transfer.
+    pub(crate) fn is_restart_of_monitored_node(&self, delta: &Delta) -> bool {
+        matches!(self.cluster.member_state(delta.owner), Some(MemberState::Live | MemberState::Unreachable))
+            && delta.generation > self.cluster.digest_entry(delta.owner).generation
     }
 }

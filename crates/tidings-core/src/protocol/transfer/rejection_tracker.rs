@@ -4,9 +4,11 @@
 //! This node's copy of such an owner stays out of date. This module records the cause for diagnostics.
 
 use crate::protocol::digest::is_replica_behind;
-use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::Transfers;
 use crate::protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
+use crate::protocol::transfer::scheduler::Subject;
 use crate::state::cluster::Cluster;
+use crate::state::outbox::Outbox;
 use crate::types::config::Config;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
@@ -25,14 +27,15 @@ pub(crate) const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
 pub(crate) struct RejectionTracker<'a> {
     pub config: &'a Config,
     pub cluster: &'a Cluster,
-    pub needs: &'a mut Needs,
+    pub transfers: &'a mut Transfers,
+    pub outbox: &'a mut Outbox,
 }
 
 impl RejectionTracker<'_> {
     /// Records that this node refused to apply `delta` for `reason`. Returns whether that was because the
     /// delta exceeds this node's limits.
     pub(crate) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
-        self.needs.on_refused_update(delta.owner);
+        self.transfers.needs.on_refused_update(delta.owner);
         let cause = match reason {
             "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
             "too_large" if self.key_count_after_delta(delta) > 2 * self.config.max_keys => {
@@ -49,7 +52,7 @@ impl RejectionTracker<'_> {
     /// Records that an update of `owner` was applied, or is being fetched.
     pub(crate) fn on_progress(&mut self, now: Time, owner: NodeId) {
         let effective_since = now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval;
-        self.needs.postpone_peer_rejection(owner, now.moment, effective_since);
+        self.transfers.needs.postpone_peer_rejection(owner, now.moment, effective_since);
     }
 
     /// Returns how many keys the replica of `delta`'s owner would have after applying the delta.
@@ -74,12 +77,35 @@ impl RejectionTracker<'_> {
         if let Some(name) = name
             && is_replica_behind(self.cluster, now, &missing)
         {
-            self.needs.record_local_rejection(
+            self.transfers.needs.record_local_rejection(
                 self.cluster,
                 RejectedOwner { name, cause },
                 missing,
                 now.moment,
             );
         }
+    }
+
+    /// Keeps the owners whose updates are being fetched from being listed as rejected by peers. On a slow link,
+    /// even one message of a transfer can take longer than this node waits for a rejected update.
+    pub(crate) fn postpone_rejections_during_fetches(&mut self, now: Time) {
+        for owner in Vec::from_iter(self.transfers.needs.owners_with_rejections()) {
+            let sources = self.transfers.needs.sources(Subject::Owner(owner));
+            if sources.iter().any(|source| self.transfers.scheduler.is_fetching_from(source.peer)) {
+                self.on_progress(now, owner);
+            }
+        }
+    }
+
+    pub(crate) fn refuse_large_owner(
+        &mut self,
+        now: Time,
+        offered: DigestEntry,
+        name: Option<NodeName>,
+        cause: RejectionCause,
+    ) {
+        self.record_rejection(now, offered, name, cause);
+        self.transfers.needs.on_refused_update(offered.id);
+        self.outbox.count_dropped_message("too_large");
     }
 }

@@ -1,14 +1,21 @@
-//! Responds to fetches, on streams and in pieces. `state_transfer.rs` has the receiving side.
+//! Responds to fetches, on streams and in pieces.
 
 use std::time::Duration;
 
-use super::Gossiper;
 use crate::protocol::digest;
-use crate::protocol::transfer::tcp_streams::PendingResponse;
+use crate::protocol::peers::Paths;
+use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::transfer::tcp_streams::{PendingResponse, Streams};
+use crate::state::cluster::Cluster;
 use crate::state::outbox;
+use crate::state::outbox::Outbox;
+use crate::state::owner::flow_control::FlowControl;
+use crate::types::config::Config;
+use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
-use crate::types::time::Time;
+use crate::types::rng::Rng;
+use crate::types::time::{Moment, Time};
 use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::message::{Body, DeltaBatch, Fetch, FetchPieces};
 use crate::wire::size::{self, MAX_FRAME_BYTES};
@@ -17,29 +24,44 @@ use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamId};
 
 /// The bytes of small versions that travel as one delta in pieces.
 const PIECEWISE_BATCH_BYTES: usize = 32 << 10;
+
 /// The number of entries at the start of a backlog that are searched for a publication.
 const PUBLICATION_LOOKAHEAD: usize = 4;
+
 /// The minimum age reported for the heartbeat in a delta that is sent in datagram-sized pieces. It keeps a
 /// slow transfer from making a crashed node look alive. The age is capped at half the time after which nodes
 /// are forgotten.
 const PIECEWISE_MIN_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
 
-impl Gossiper {
+/// The longest backlog of keys that a peer may pull in datagrams, in bytes.
+const MAX_PULLED_BYTES: usize = 16 << 10;
+
+/// Builds and sends the responses to the fetches of peers.
+pub(crate) struct FetchServer<'a> {
+    pub now: Moment,
+    pub config: &'a Config,
+    pub cluster: &'a Cluster,
+    pub allows_compression: bool,
+    pub streams: &'a mut Streams,
+    pub paths: &'a mut Paths,
+    pub flow_control: &'a mut FlowControl,
+    pub address_validator: &'a mut AddressValidator,
+    pub rng: &'a mut Rng,
+    pub outbox: &'a mut Outbox,
+}
+
+impl FetchServer<'_> {
     /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
     /// is no evidence that its sender is running.
-    pub(super) fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, envelope: &Envelope) {
-        let peer_lacks = digest::find_outdated_peer_entries(
-            &self.cluster,
-            &fetch.lines,
-            fetch.window.as_ref(),
-            &mut self.rng,
-        );
+    pub(crate) fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, envelope: &Envelope) {
+        let peer_lacks =
+            digest::find_outdated_peer_entries(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
         if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
             inbound.response = Some(PendingResponse {
                 peer: envelope.message.sender.id,
                 peer_lacks: peer_lacks.into(),
                 request: envelope.transfer.as_deref().and_then(TransferSection::as_request).cloned(),
-                is_compressed: envelope.accepts_compression && self.extended_config.compression,
+                is_compressed: envelope.accepts_compression && self.allows_compression,
                 wait: None,
             });
         }
@@ -48,7 +70,7 @@ impl Gossiper {
 
     /// Sends the next frame on the inbound `stream`. A frame without data ends the response and closes the
     /// stream.
-    pub(super) fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
+    pub(crate) fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
         let Some(mut inbound) = self.streams.inbound.remove(&stream) else { return };
         if let Some(response) = &mut inbound.response {
             let envelope = self.build_frame(now, response);
@@ -84,7 +106,7 @@ impl Gossiper {
                 continue;
             }
             let Some(part) = self.next_part(now, &peer_entry, request, remaining_bytes) else { continue };
-            response.advance(&self.cluster, peer_entry, &part);
+            response.advance(self.cluster, peer_entry, &part);
             remaining_bytes = remaining_bytes.saturating_sub(size::delta_len(part.delta()));
             match part {
                 TransferPart::Delta(delta) => deltas.push(delta),
@@ -95,7 +117,7 @@ impl Gossiper {
             section.clone_from(&response.wait);
         }
         let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
-        let envelope = Envelope::from(outbox::build_message(&self.cluster, 0, body));
+        let envelope = Envelope::from(outbox::build_message(self.cluster, 0, body));
         Envelope { is_compressed: response.is_compressed, transfer: section.map(Box::new), ..envelope }
     }
 
@@ -126,7 +148,7 @@ impl Gossiper {
         };
         self.streams
             .pinned_replicas
-            .next_chunk(&self.cluster, peer_entry, &request.chunks, now.moment, MAX_FRAME_BYTES)
+            .next_chunk(self.cluster, peer_entry, &request.chunks, now.moment, MAX_FRAME_BYTES)
             .map(TransferPart::Chunk)
     }
 
@@ -159,18 +181,22 @@ impl Gossiper {
         Some(TransferSection::Wait { fetch, delay })
     }
 
-    pub(super) fn receive_progress(&mut self, received: &DatagramMetadata, progress: Progress) {
+    pub(crate) fn receive_progress(&mut self, received: &DatagramMetadata, progress: Progress) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         if let Some(delay) = self.streams.uploads.on_progress(sender.id, progress, now.moment)
             && self.address_validator.try_charge_rate_limit(from, 1, now.moment)
         {
-            self.send_transfer_section(from, TransferSection::Wait { fetch: progress.fetch, delay });
+            self.outbox.send_transfer_section(
+                self.cluster,
+                from,
+                TransferSection::Wait { fetch: progress.fetch, delay },
+            );
         }
     }
 
     /// Sends the requested pieces (datagram-sized fragments) of a large delta. The response is much larger
     /// than the request, so only a validated address gets it.
-    pub(super) fn receive_fetch_pieces(
+    pub(crate) fn receive_fetch_pieces(
         &mut self,
         received: &DatagramMetadata,
         fetch: &FetchPieces,
@@ -183,10 +209,14 @@ impl Gossiper {
         if fetch.offset == 0
             && let Some(wait) = self.admit_upload(now, sender.id, &fetch.line, request)
         {
-            self.send_transfer_section(from, wait);
+            self.outbox.send_transfer_section(self.cluster, from, wait);
             return Ok(());
         }
-        let datagram_size = self.routes().max_datagram_bytes(Some(sender.id)).min(1_200);
+        let datagram_size = self
+            .paths
+            .routes(self.now, self.config, self.cluster)
+            .max_datagram_bytes(Some(sender.id))
+            .min(1_200);
         self.paths.path_mtus.on_piece_request(sender, fetch, datagram_size, now.moment);
         let max_piece_bytes = datagram_size
             .min(self.paths.path_mtus.max_datagram_size(sender.id, now.moment))
@@ -199,7 +229,7 @@ impl Gossiper {
         });
         self.streams.encoded_deltas = cache;
         for piece in pieces {
-            self.send_datagram(from, exchange_id, Body::Piece(piece));
+            self.outbox.send_datagram(self.cluster, from, exchange_id, Body::Piece(piece));
         }
         Ok(())
     }
@@ -225,5 +255,19 @@ impl Gossiper {
             }
         }
         Some(part)
+    }
+
+    /// Lists owners as large instead of sending the beginning of a long backlog of keys. Unlike fetches, pulls
+    /// and exchanges do not adapt to a slow uplink.
+    pub(crate) fn refer_backlogs_to_fetches(&self, deltas: &mut Vec<Delta>, large: &mut Vec<DigestEntry>) {
+        let has_backlog = |delta: &mut Delta| {
+            delta.through < delta.max
+                && !delta.entries.iter().any(|(key, _)| key.is_topic_or_query_key())
+                && large.iter().all(|entry| entry.id != delta.owner)
+                && self.cluster.estimate_missing_bytes(&delta.digest_entry(), MAX_PULLED_BYTES)
+                    > MAX_PULLED_BYTES
+        };
+        let backlogs: Vec<_> = deltas.extract_if(.., has_backlog).collect();
+        large.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
     }
 }

@@ -30,7 +30,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::programs::ProgramStates;
-use crate::protocol::exchange::pending::PendingExchanges;
+use crate::protocol::exchange::Exchanges;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
@@ -119,7 +119,6 @@ pub struct Gossiper {
     owner: LocalOwner,
     tombstone_collector: TombstoneCollector,
     detector: DetectorState,
-    pending_exchanges: PendingExchanges,
     paths: Paths,
     rumors: Rumors,
     health: HealthState,
@@ -135,24 +134,7 @@ pub struct Gossiper {
     round_budget: RoundBudget,
     leave_state: Option<LeaveState>,
     socket_backlog: SocketBacklog,
-    /// Whether this node may differ from its peers on owners that are not in its list of recent changes. If
-    /// so, the next SYN carries a deep digest: a sketch of all digest entries, or a window (an id range) of
-    /// the full digest.
-    needs_deep_digest: bool,
-    /// The number of consecutive SYNs sent while a deep digest (one that covers more than the recent changes)
-    /// was needed. The count selects between a sketch and a digest window, and wraps to zero after a small
-    /// sketch, a large sketch and three windows have been tried.
-    deep_digest_attempts: u8,
-    /// Whether an exchange has ever shown this node all its differences from a peer. From then on, this node
-    /// treats each update that it receives as new to the cluster, and not as part of its initial sync.
-    has_caught_up: bool,
-    /// The first node id of the next digest window. A window is the id range of the full digest that one
-    /// message carries.
-    digest_window_start: NodeId,
-    /// The position, among the live nodes, of the node whose heartbeat is relayed next.
-    heartbeat_cursor: usize,
-    /// The position, among all nodes, of the node whose short (compactly encoded) heartbeat is relayed next.
-    short_heartbeat_cursor: usize,
+    exchanges: Exchanges,
     round_targets: RoundTargets,
     outbox: Outbox,
 }

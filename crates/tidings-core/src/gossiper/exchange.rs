@@ -69,7 +69,7 @@ impl Gossiper {
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         let answered_exchange =
-            self.pending_exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
+            self.exchanges.pending.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
         self.socket_backlog.check_datagram(now.moment, answered_exchange, &self.config)?;
         let cost = rate_limit_cost(&body);
         if cost > 0 && !self.address_validator.try_charge_rate_limit(from, cost, now.moment) {
@@ -144,7 +144,7 @@ impl Gossiper {
     /// name.
     fn reject_own_name_message(&mut self, received: &DatagramMetadata, body: &Body) -> RejectedMessageError {
         let &DatagramMetadata { now, source_address: from, .. } = received;
-        let Some(exchange) = self.pending_exchanges.remove(received.exchange_id) else {
+        let Some(exchange) = self.exchanges.pending.remove(received.exchange_id) else {
             if !self.address_validator.try_charge_rate_limit(from, 4, now.moment) {
                 return RejectedMessageError::Flood;
             }
@@ -161,15 +161,6 @@ impl Gossiper {
         // The address now belongs to this node, so the node that was expected there did not respond.
         self.record_failed_probe(now, &exchange);
         RejectedMessageError::Echo
-    }
-
-    /// Returns the maximum size of the response to `received`, in bytes.
-    pub(super) fn max_reply_bytes(&self, received: &DatagramMetadata) -> usize {
-        self.address_validator.max_response_bytes(
-            received.source_address,
-            received.datagram_len,
-            received.now.moment,
-        )
     }
 
     fn piggyback_for_ack(&mut self, now: Time, sender: Sender, syn: &Syn) -> digest::LivenessPiggyback {
@@ -199,7 +190,7 @@ impl Gossiper {
         self.on_reported_over_limit_updates(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
-            self.maintain_sketch();
+            digest::maintain_sketch(&mut self.cluster, &self.config);
         }
         let mut piggyback = self.piggyback_for_ack(now, sender, syn);
         let is_validated = self.address_validator.is_validated(from, now.moment);
@@ -209,7 +200,8 @@ impl Gossiper {
         }
         let sender_entry = sender_digest_entry(sender);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
-        let reply_allowance = if is_validated { usize::MAX } else { self.max_reply_bytes(received) };
+        let reply_allowance =
+            if is_validated { usize::MAX } else { self.address_validator.max_reply_bytes(received) };
         // A node that knows no peer and has never had a response cannot tell whether no node is running or
         // none accepts its generation (rule G3: a clock that is ahead).
         let is_alone = self.cluster.live_members().is_empty() && !self.is_generation_accepted();
@@ -269,19 +261,12 @@ impl Gossiper {
         }
     }
 
-    /// Returns whether this node holds a death certificate for the owner of `digest_entry`, and the
-    /// certificate is newer than the entry.
-    pub(super) fn has_forgotten(&self, digest_entry: &DigestEntry) -> bool {
-        self.cluster.death_certificates().get(digest_entry.id).is_some()
-            && self.cluster.compare_digest_entry(digest_entry) == Ordering::Greater
-    }
-
     /// Compares the summary (state hash) of peer `id` with this node's summary, and records the result.
     /// Returns whether the summaries are equal.
     fn compare_summaries(&mut self, id: NodeId, peer_summary: Summary) -> bool {
         let is_in_sync = peer_summary == self.cluster.summary();
         self.cluster.record_summary_comparison(id, is_in_sync);
-        self.has_caught_up |= is_in_sync;
+        self.exchanges.has_caught_up |= is_in_sync;
         self.join_progress.is_unsynced_founder &= !is_in_sync;
         self.join_progress.has_matched_long_running_peer |= is_in_sync && self.has_run_for_forget_after(id);
         is_in_sync
@@ -308,14 +293,14 @@ impl Gossiper {
         self.merge_failure_evidence(now, sender.id, &push.evidence);
         self.check_own_digest_entry(now, &push.lines);
         self.check_own_digest_entry(now, &push.large);
-        self.raise_expected_cluster_size(now, &push.deltas, &[], !self.has_caught_up);
+        self.raise_expected_cluster_size(now, &push.deltas, &[], !self.exchanges.has_caught_up);
         let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &push.deltas);
         let is_validated = self.address_validator.is_validated(from, now.moment);
         let sender_entry = sender_digest_entry(sender);
-        let reply_allowance = self.config.datagram.min(self.max_reply_bytes(received));
+        let reply_allowance = self.config.datagram.min(self.address_validator.max_reply_bytes(received));
         let is_sender_superseded = self.cluster.digest_entry(sender.id).generation > sender_entry.generation
-            || self.has_forgotten(&sender_entry);
+            || self.cluster.has_forgotten(&sender_entry);
         if is_sender_superseded
             && self.round_budget.repair_pulls > 0
             && reply_allowance >= size::MESSAGE_OVERHEAD
@@ -345,7 +330,7 @@ impl Gossiper {
         self.compare_summaries(sender.id, push.summary);
         if has_gap || !missing_entries.is_empty() {
             for digest_entry in &missing_entries {
-                self.schedule_pull_if_behind(digest_entry);
+                self.exchanges.schedule_pull_if_behind(&mut self.cluster, digest_entry);
             }
             self.send_repair_syn(
                 now,
@@ -367,7 +352,7 @@ impl Gossiper {
         ack: &mut Ack,
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, sender, .. } = received;
-        let pending_exchange = self.pending_exchanges.remove(received.exchange_id);
+        let pending_exchange = self.exchanges.pending.remove(received.exchange_id);
         assert!(
             !planted!(PanicsOnUnsolicitedAck) || pending_exchange.is_some(),
             "a response that matches no pending request"
@@ -395,11 +380,11 @@ impl Gossiper {
         self.lag_tracker().record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
-        self.has_caught_up |= !self.needs_deep_digest;
+        self.exchanges.has_caught_up |= !self.exchanges.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
         self.transfers.needs.on_rejected_owner_response(&sender_digest_entry(sender));
-        if !self.needs_deep_digest {
-            self.deep_digest_attempts = 0;
+        if !self.exchanges.needs_deep_digest {
+            self.exchanges.deep_digest_attempts = 0;
         }
         if self.config.mode == Mode::PushPull || self.leave_state.is_some() {
             // The deltas may also show that the sender is behind: on later writes, or on a node that has been
@@ -413,7 +398,7 @@ impl Gossiper {
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
         self.lag_tracker().on_reported_missing_versions(now, &ack.outdated);
         for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
-            self.schedule_pull_if_behind(digest_entry);
+            self.exchanges.schedule_pull_if_behind(&mut self.cluster, digest_entry);
         }
         self.leave_handler().check_leave_confirmation(&sender_digest_entry(sender), &exchange, ack);
         let large_owners = self.missing_updates().owners_to_stream(ack);
@@ -430,7 +415,7 @@ impl Gossiper {
         let is_still_missing =
             |digest_entry: &DigestEntry| self.cluster.compare_digest_entry(digest_entry) == Ordering::Less;
         let is_behind = has_gap || ack.lines.iter().any(is_still_missing);
-        if !is_behind && !self.needs_deep_digest && !ack.has_much {
+        if !is_behind && !self.exchanges.needs_deep_digest && !ack.has_much {
             self.schedule.last_caught_up_at = now.moment;
             if ack.large.is_empty() && !needs_everything {
                 self.join_progress.is_unsynced_founder &=
@@ -456,7 +441,8 @@ impl Gossiper {
             !self.has_joined() && self.transfers.scheduler.is_fetching(Subject::Everything);
         self.schedule_fetches(now);
         let has_started_fetch = self.transfers.scheduler.is_fetching(Subject::Everything);
-        let is_incomplete = self.needs_deep_digest || (self.config.mode != Mode::PushPull && is_behind);
+        let is_incomplete =
+            self.exchanges.needs_deep_digest || (self.config.mode != Mode::PushPull && is_behind);
         let has_more = (ack.cookie.is_some() && !is_initial_fetch_running)
             || (is_incomplete && !ack.deltas.is_empty() && !has_started_fetch);
         if has_more && self.round_budget.repeat_exchanges > 0 {
@@ -468,7 +454,7 @@ impl Gossiper {
                 ack.cookie,
                 self.config.datagram,
             );
-        } else if self.needs_deep_digest
+        } else if self.exchanges.needs_deep_digest
             && self.join_progress.sync_peer(sender.id).is_some()
             && ack.newcomer.is_none()
             && self.transfers.scheduler.is_idle()
@@ -484,7 +470,7 @@ impl Gossiper {
         let owner = batch.deltas.first().map(|delta| delta.owner);
         let is_offered =
             owner.is_some_and(|id| self.transfers.needs.is_update_awaited_from_rumor(id, exchange_id));
-        self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.has_caught_up);
+        self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.exchanges.has_caught_up);
         // Only a direct push belongs to no exchange.
         let is_rumor = is_offered || exchange_id == 0;
         let arrival_path = if is_rumor { ArrivalPath::Rumor } else { ArrivalPath::Round };
@@ -512,7 +498,7 @@ impl Gossiper {
         {
             // The response to this repair will validate the sender's address. The repair is charged to that
             // address like a request from it.
-            let reply_allowance = self.max_reply_bytes(received);
+            let reply_allowance = self.address_validator.max_reply_bytes(received);
             self.send_repair_syn(now, from, sender.id, self.config.datagram.min(reply_allowance));
         }
     }
@@ -533,13 +519,13 @@ impl Gossiper {
         // Matching the summary of this node's SYN is enough: anything that has changed since is recent, so
         // the next SYN lists it.
         if is_in_sync || ack.summary == exchange.summary {
-            self.needs_deep_digest = false;
+            self.exchanges.needs_deep_digest = false;
             return Vec::new();
         }
         let last_listed_owner = exchange.last_owner_in_syn.filter(|_| self.config.mode == Mode::PushPull);
         let unlisted_entries =
             digest::infer_unlisted_differences(&self.cluster, sender, ack, last_listed_owner);
-        self.needs_deep_digest = unlisted_entries.is_none();
+        self.exchanges.needs_deep_digest = unlisted_entries.is_none();
         unlisted_entries.unwrap_or_default()
     }
 
@@ -587,7 +573,7 @@ impl Gossiper {
     ) -> Result<(), RejectedMessageError> {
         let now = received.now;
         let exchange =
-            self.pending_exchanges.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
+            self.exchanges.pending.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
         self.paths.address_book.remember_addresses(self.routes().dedup_without_self(refusal.others));
         // Two peers must refuse the generation, unless only one can be asked.
         let required_refusals = self
@@ -609,20 +595,6 @@ impl Gossiper {
         );
         self.stage_generation(now, plausible_generation);
         Ok(())
-    }
-
-    /// Makes the next exchange pull an owner's updates, if `peer_entry` is newer than this node's replica of
-    /// that owner.
-    pub(super) fn schedule_pull_if_behind(&mut self, peer_entry: &DigestEntry) {
-        if self.cluster.compare_digest_entry(peer_entry) != Ordering::Less
-            || peer_entry.id == self.cluster.local_id()
-        {
-            return;
-        }
-        match self.cluster.digest_entry(peer_entry.id).known_revision() {
-            Some((_, max_version)) => self.cluster.mark_changed(peer_entry.id, max_version),
-            None => self.needs_deep_digest = true,
-        }
     }
 }
 

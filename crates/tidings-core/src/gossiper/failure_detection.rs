@@ -61,7 +61,7 @@ impl Gossiper {
         let max_delay = max_timer_delay(self.config.interval);
         if time_since_last_call > max_delay && self.is_active() {
             let due_at =
-                self.pending_exchanges.next_timeout().map_or(next_exchange_at, |at| at.min(next_exchange_at));
+                self.exchanges.pending.next_timeout().map_or(next_exchange_at, |at| at.min(next_exchange_at));
             if now.moment.since(due_at) > max_delay {
                 self.detector.local_stalls.on_stall(now.moment);
             }
@@ -86,7 +86,7 @@ impl Gossiper {
         }
         // This comes first, so that the failed probe of a crashed node starts no indirect probes.
         self.detection_handler(now).convict_crashed_nodes();
-        let timed_out = self.pending_exchanges.mark_timed_out(now.moment);
+        let timed_out = self.exchanges.pending.mark_timed_out(now.moment);
         self.detector.local_health.record_missed_answers(timed_out.len());
         for exchange in timed_out {
             self.record_failed_probe(now, &exchange);
@@ -99,7 +99,7 @@ impl Gossiper {
     pub(super) fn next_judgement_at(&self) -> Option<Moment> {
         self.detector.local_stalls.draining_until().or_else(|| {
             let deadlines = [
-                self.pending_exchanges.next_timeout(),
+                self.exchanges.pending.next_timeout(),
                 self.detector.crash_checks.next_deadline(),
                 self.schedule.backup_round.map(|round| round.due_at),
             ];
@@ -193,7 +193,7 @@ impl Gossiper {
     /// request may use.
     pub(super) fn receive_indirect_probe_request(&mut self, received: &DatagramMetadata, evidence: Evidence) {
         let &DatagramMetadata { now, sender, .. } = received;
-        let reply_allowance = self.max_reply_bytes(received);
+        let reply_allowance = self.address_validator.max_reply_bytes(received);
         let suspect_id = evidence.head.id;
         let first_failure_age = evidence.since;
         self.on_direct_contact(now, sender);

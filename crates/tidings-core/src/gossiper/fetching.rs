@@ -93,11 +93,11 @@ impl Gossiper {
         }
         let mut addresses = Vec::from_iter(addresses);
         self.rng.shuffle(&mut addresses);
-        let regular_window_start = self.digest_window_start;
+        let regular_window_start = self.exchanges.digest_window_start;
         for address in addresses.into_iter().take(PEERS_PER_SEARCH) {
-            self.digest_window_start = subject.owner().unwrap_or(NodeId(0));
+            self.exchanges.digest_window_start = subject.owner().unwrap_or(NodeId(0));
             self.begin_exchange(now, address, None);
         }
-        self.digest_window_start = regular_window_start;
+        self.exchanges.digest_window_start = regular_window_start;
     }
 }

@@ -74,7 +74,7 @@ impl Gossiper {
             address_book: &self.paths.address_book,
             needs: &mut self.transfers.needs,
             scheduler: &self.transfers.scheduler,
-            needs_deep_digest: self.needs_deep_digest,
+            needs_deep_digest: self.exchanges.needs_deep_digest,
             join_progress: &mut self.join_progress,
         }
     }

@@ -228,7 +228,7 @@ impl Gossiper {
             }
             MergeResult::VersionGap => {
                 summary.has_version_gap = true;
-                self.schedule_pull(id);
+                self.exchanges.schedule_pull(&mut self.cluster, id);
                 return;
             }
             MergeResult::NewNode(changes) => {
@@ -276,13 +276,6 @@ impl Gossiper {
         }
         if has_departed && !planted!(KeepsEphemeralKeysAfterLeave) {
             self.drop_ephemeral_keys(now, id);
-        }
-    }
-
-    fn schedule_pull(&mut self, id: NodeId) {
-        match self.cluster.digest_entry(id).known_revision() {
-            Some((_, max_version)) => self.cluster.mark_changed(id, max_version),
-            None => self.needs_deep_digest = true,
         }
     }
 }

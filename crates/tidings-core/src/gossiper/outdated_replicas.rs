@@ -127,7 +127,7 @@ impl Gossiper {
                 *digest_entry,
                 now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval,
             );
-            self.schedule_pull_if_behind(digest_entry);
+            self.exchanges.schedule_pull_if_behind(&mut self.cluster, digest_entry);
             self.outbox.nodes_awaiting_writes.insert(digest_entry.id);
         }
     }

@@ -10,21 +10,19 @@ use std::time::Duration;
 
 use super::{Gossiper, RoundBudget};
 use crate::protocol::digest::sender_digest_entry;
-use crate::protocol::digest::{self, DigestScope, LivenessPiggyback, SynOptions};
+use crate::protocol::digest::{self, LivenessPiggyback, SynOptions};
 use crate::protocol::exchange::heartbeat_relay::HeartbeatRelay;
 use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::partner_chooser::PartnerChooser;
 use crate::protocol::rumor::NewNodeCounts;
-use crate::state::cluster::digest_sketch::Sketch;
 use crate::types::config::Mode;
 use crate::types::counter_plausibility;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::types::version::Heartbeat;
-use crate::wire::message::{Body, Cookie, DigestWindow, Sender};
-use crate::wire::size;
+use crate::wire::message::{Body, Cookie, Sender};
 
 impl Gossiper {
     /// Returns the handler that chooses gossip partners.
@@ -53,8 +51,8 @@ impl Gossiper {
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
             detector: &self.detector,
-            heartbeat_cursor: &mut self.heartbeat_cursor,
-            short_heartbeat_cursor: &mut self.short_heartbeat_cursor,
+            heartbeat_cursor: &mut self.exchanges.heartbeat_cursor,
+            short_heartbeat_cursor: &mut self.exchanges.short_heartbeat_cursor,
             rng: &mut self.rng,
         }
     }
@@ -115,7 +113,7 @@ impl Gossiper {
         self.detector.begin_round(self.cluster.endpoints().len());
         self.detection_handler(now).expire_evidence();
         self.collect_tombstones_if_due(now);
-        self.pending_exchanges.expire(now.moment, self.config.exchange_lifetime());
+        self.exchanges.pending.expire(now.moment, self.config.exchange_lifetime());
         self.program_kernel(now).answer_deferred_requests();
         self.probe_quiet_nodes(now);
         self.detection_handler(now).probe_unreachable_after_recovery();
@@ -205,22 +203,14 @@ impl Gossiper {
         let push = digest::build_push(
             &self.cluster,
             piggyback,
-            self.digest_window_start,
+            self.exchanges.digest_window_start,
             superseded,
             now.moment,
             max_bytes,
             self.config.datagram,
         );
-        self.advance_digest_window(push.window.as_ref());
+        self.exchanges.advance_digest_window(push.window.as_ref());
         self.send_datagram(to, 0, Body::Push(push));
-    }
-
-    /// Makes the next digest window (the id range of the full digest that one message carries) start just
-    /// after `window`.
-    fn advance_digest_window(&mut self, window: Option<&DigestWindow>) {
-        if let Some(window) = window {
-            self.digest_window_start = NodeId(window.last.0.wrapping_add(1));
-        }
     }
 
     pub(super) fn begin_exchange(&mut self, now: Time, to: SocketAddr, peer_id: Option<NodeId>) {
@@ -247,7 +237,7 @@ impl Gossiper {
         let mut piggyback =
             if is_idle { self.evidence_piggyback(now) } else { self.liveness_piggyback(now, None) };
         piggyback.write_quota = self.flow_control.own_quota();
-        let digest_scope = self.choose_digest_scope(is_live);
+        let digest_scope = self.exchanges.choose_digest_scope(&mut self.cluster, &self.config, is_live);
         // A leaving node needs a full exchange, to learn whether the peer lacks its departure.
         let is_pull = self.config.mode != Mode::PushPull && self.leave_state.is_none();
         let (rejected_entries, remaining_bytes) =
@@ -259,7 +249,7 @@ impl Gossiper {
             remaining_bytes,
         );
         syn.rejected = rejected_entries;
-        self.advance_digest_window(syn.window.as_ref());
+        self.exchanges.advance_digest_window(syn.window.as_ref());
         let times_out_at =
             Some(now.moment + self.paths.rtt_estimator.response_timeout(peer_id, self.config.interval));
         let own_generation = self.cluster.own_endpoint().generation();
@@ -282,50 +272,8 @@ impl Gossiper {
             last_owner_in_syn: last_listed_owner,
             lists_all_recent_departures: includes_departures,
         };
-        let exchange_id = self.pending_exchanges.insert(&mut self.rng, exchange);
+        let exchange_id = self.exchanges.pending.insert(&mut self.rng, exchange);
         self.send_datagram(to, exchange_id, Body::Syn(syn));
-    }
-
-    /// Chooses the kind of digest for the next SYN. A partner that is not live always gets a window (an id
-    /// range) of the full digest.
-    ///
-    /// With live partners, a SYN first lists only the recently changed owners. If these do not explain why
-    /// the two nodes' digests differ, a small sketch (an invertible Bloom lookup table) follows. That
-    /// suffices in the common case of few differences. Next comes a sketch that fills a datagram. Larger
-    /// differences are covered window by window, with sketches in between.
-    fn choose_digest_scope(&mut self, is_live: bool) -> DigestScope {
-        if !is_live {
-            return DigestScope::Window(self.digest_window_start);
-        }
-        if !self.needs_deep_digest {
-            return DigestScope::RecentChanges;
-        }
-        // While many owners are changing, fingerprints resolve most differences but some always remain, so
-        // deep digests are sent less often.
-        let syns_per_deep_digest = if digest::syn_uses_fingerprints(&self.cluster, self.config.datagram) {
-            SYNS_PER_DEEP_DIGEST_WHEN_BUSY
-        } else {
-            1
-        };
-        let attempts = self.deep_digest_attempts;
-        self.deep_digest_attempts = (attempts + 1) % (5 * syns_per_deep_digest);
-        if !(attempts + 1).is_multiple_of(syns_per_deep_digest) {
-            return DigestScope::RecentChanges;
-        }
-        let max_cells = match attempts / syns_per_deep_digest {
-            0 => SMALL_SKETCH_CELLS,
-            1 => Sketch::MAX_CELLS,
-            _ if planted!(ReliesOnStaleSketch) => Sketch::MAX_CELLS,
-            _ => return DigestScope::Window(self.digest_window_start),
-        };
-        self.maintain_sketch();
-        DigestScope::Sketch(max_cells)
-    }
-
-    /// Makes the cluster state maintain a sketch (an invertible Bloom lookup table of its digest entries)
-    /// that is large enough to fill a datagram.
-    pub(super) fn maintain_sketch(&mut self) {
-        self.cluster.enable_sketch(self.config.datagram / size::MIN_SKETCH_CELL_LEN);
     }
 
     pub(super) fn send_datagram(&mut self, to: SocketAddr, exchange_id: u32, body: Body) {
@@ -366,10 +314,3 @@ impl Gossiper {
         }
     }
 }
-
-/// While many owners are changing, only one in this many SYNs carries a deep digest (a sketch, or a window of
-/// the full digest). The other SYNs describe only the recent changes.
-const SYNS_PER_DEEP_DIGEST_WHEN_BUSY: u8 = 4;
-/// The number of cells in the small sketch (an invertible Bloom lookup table), which usually suffices for ten
-/// differing owners. Each such owner contributes two digest entries, one from each node.
-const SMALL_SKETCH_CELLS: usize = 40;

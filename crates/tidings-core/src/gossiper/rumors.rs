@@ -30,7 +30,7 @@ impl Gossiper {
                 contacts: &self.paths.address_book,
                 detector: &self.detector,
             },
-            has_caught_up: self.has_caught_up,
+            has_caught_up: self.exchanges.has_caught_up,
             new_node_counts: &mut self.schedule.new_node_counts,
             rumors: &mut self.rumors,
             needs: &mut self.transfers.needs,
@@ -59,7 +59,7 @@ impl Gossiper {
         let delivered: Vec<DigestEntry> = rumor.deltas.iter().map(digest_entry_of).collect();
         let is_known = |digest_entry: &&DigestEntry| self.cluster.compare_digest_entry(digest_entry).is_ge();
         let mut already_known: Vec<DigestEntry> = delivered.iter().filter(is_known).copied().collect();
-        self.raise_expected_cluster_size(now, &rumor.deltas, &[], !self.has_caught_up);
+        self.raise_expected_cluster_size(now, &rumor.deltas, &[], !self.exchanges.has_caught_up);
         self.apply_deltas(now, sender.id, ArrivalPath::Rumor, &rumor.deltas);
         let sender_entry = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
         let mut offered: Vec<DigestEntry> =
@@ -113,7 +113,7 @@ impl Gossiper {
         self.on_direct_contact(now, sender);
         self.check_own_digest_entry(now, digest_entries);
         self.rumor_handler().record_push_receipt(sender.id, digest_entries);
-        let reply_allowance = self.max_reply_bytes(received);
+        let reply_allowance = self.address_validator.max_reply_bytes(received);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
         let max_bytes = payload_capacity(datagram_size.min(reply_allowance));
         let (mut batch, _) =

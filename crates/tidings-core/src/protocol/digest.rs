@@ -13,6 +13,7 @@ pub(crate) mod unreachable_xor_sums;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::digest_sketch::Sketch;
 use crate::state::cluster::recent_changes::RecentChange;
+use crate::types::config::Config;
 use crate::types::counter_plausibility;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
 use crate::types::digest_summary::Summary;
@@ -567,6 +568,12 @@ pub(crate) fn is_replica_behind(cluster: &Cluster, now: Time, digest_entry: &Dig
         && digest_entry.certificate_heartbeat().is_none()
         && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
         && cluster.compare_digest_entry(digest_entry).is_lt()
+}
+
+/// Makes the cluster state maintain a sketch (an invertible Bloom lookup table of its digest entries)
+/// that is large enough to fill a datagram.
+pub(crate) fn maintain_sketch(cluster: &mut Cluster, config: &Config) {
+    cluster.enable_sketch(config.datagram / size::MIN_SKETCH_CELL_LEN);
 }
 
 #[cfg(test)]

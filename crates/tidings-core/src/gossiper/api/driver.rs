@@ -11,7 +11,7 @@ use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
-use crate::protocol::exchange::pending::PendingExchanges;
+use crate::protocol::exchange::Exchanges;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
@@ -36,7 +36,6 @@ use crate::state::replica::Replica;
 use crate::types::change_request_policy::RequestPolicy;
 use crate::types::config::extended::ExtendedConfig;
 use crate::types::config::{Config, ConfigError};
-use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
@@ -99,7 +98,6 @@ impl Gossiper {
             owner: LocalOwner::new(config.durable, &saved),
             tombstone_collector: TombstoneCollector::default(),
             detector: DetectorState::new(now.moment, &config),
-            pending_exchanges: PendingExchanges::default(),
             paths: Paths::default(),
             rumors: Rumors::new(&config, &extended_config),
             health: HealthState::default(),
@@ -121,12 +119,7 @@ impl Gossiper {
             round_budget: RoundBudget { extra_datagrams: 0, ..RoundBudget::FULL },
             leave_state: None,
             socket_backlog: SocketBacklog::default(),
-            needs_deep_digest: true,
-            has_caught_up: false,
-            deep_digest_attempts: 0,
-            digest_window_start: NodeId(rng.next_u64()),
-            heartbeat_cursor: 0,
-            short_heartbeat_cursor: 0,
+            exchanges: Exchanges::new(&mut rng),
             round_targets: RoundTargets::default(),
             outbox: Outbox::default(),
             config,

@@ -73,7 +73,7 @@ impl Gossiper {
     /// does not count as a failed probe of any node.
     pub fn handle_send_failed(&mut self, now: Time, to: SocketAddr) {
         self.begin_call(now);
-        self.pending_exchanges.on_send_failure(to);
+        self.exchanges.pending.on_send_failure(to);
         self.detector.recent_contacts.record_send_failure(now.moment);
         self.end_call(now);
     }

@@ -121,9 +121,10 @@ impl Gossiper {
     #[must_use]
     pub fn bookkeeping_stats(&self, now: Moment) -> BookkeepingStats {
         BookkeepingStats {
-            exchanges: self.pending_exchanges.len(),
+            exchanges: self.exchanges.pending.len(),
             oldest_exchange: self
-                .pending_exchanges
+                .exchanges
+                .pending
                 .oldest_sent_at()
                 .map_or(Duration::ZERO, |sent_at| now.since(sent_at)),
             accused: self.detector.troubled.suspected().len(),
@@ -177,10 +178,10 @@ impl Gossiper {
         self.cluster.preload_members(members, now.moment, &heartbeat_history);
         // All nodes have the same list of live nodes, so a random start makes them relay different
         // heartbeats.
-        self.heartbeat_cursor = self.rng.random_below(self.cluster.live_members().len().max(1));
-        self.short_heartbeat_cursor = self.heartbeat_cursor;
-        self.needs_deep_digest = false;
-        self.has_caught_up = true;
+        self.exchanges.heartbeat_cursor = self.rng.random_below(self.cluster.live_members().len().max(1));
+        self.exchanges.short_heartbeat_cursor = self.exchanges.heartbeat_cursor;
+        self.exchanges.needs_deep_digest = false;
+        self.exchanges.has_caught_up = true;
         self.join_progress.mark_joined();
         self.end_call(now);
     }

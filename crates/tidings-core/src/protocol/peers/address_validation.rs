@@ -14,6 +14,7 @@ use sha2::{Digest as _, Sha256};
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::wire::message::Cookie;
+use crate::wire::transport::DatagramMetadata;
 
 /// The time for which an address stays validated. This is also the length of a cookie epoch, so a cookie is
 /// valid for at least this long.
@@ -152,6 +153,11 @@ impl AddressValidator {
         let total_cost = self.request_cost_by_source.entry(address_key).or_default();
         *total_cost = total_cost.saturating_add(cost);
         *total_cost <= MAX_REQUEST_COST_PER_WINDOW
+    }
+
+    /// Returns the maximum size of the response to `received`, in bytes.
+    pub(crate) fn max_reply_bytes(&self, received: &DatagramMetadata) -> usize {
+        self.max_response_bytes(received.source_address, received.datagram_len, received.now.moment)
     }
 }
 

@@ -200,6 +200,13 @@ impl Cluster {
             }
         })
     }
+
+    /// Returns whether this node holds a death certificate for the owner of `digest_entry`, and the
+    /// certificate is newer than the entry.
+    pub(crate) fn has_forgotten(&self, digest_entry: &DigestEntry) -> bool {
+        self.death_certificates().get(digest_entry.id).is_some()
+            && self.compare_digest_entry(digest_entry) == Ordering::Greater
+    }
 }
 
 #[cfg(test)]

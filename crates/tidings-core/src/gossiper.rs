@@ -27,10 +27,10 @@ mod rumors;
 mod state_transfer;
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use crate::programs::ProgramStates;
 use crate::protocol::exchange::Exchanges;
+use crate::protocol::exchange::rounds::Rounds;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
@@ -41,8 +41,7 @@ use crate::protocol::lifecycle::name_claims::NameClaims;
 use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
 use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::partner_selection::RoundTargets;
-use crate::protocol::rumor::{NewNodeCounts, Rumors};
+use crate::protocol::rumor::Rumors;
 use crate::protocol::transfer::Transfers;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
@@ -54,7 +53,7 @@ use crate::types::config::Config;
 use crate::types::config::extended::ExtendedConfig;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
-use crate::types::time::{Moment, Time, WallClock};
+use crate::types::time::Time;
 
 /// The name, address and saved state with which a node starts.
 #[derive(Debug, Clone)]
@@ -130,91 +129,14 @@ pub struct Gossiper {
     transfers: Transfers,
     name_check: NameConflictDetector,
     name_claims: NameClaims,
-    schedule: RoundSchedule,
-    round_budget: RoundBudget,
+    rounds: Rounds,
     leave_state: Option<LeaveState>,
     socket_backlog: SocketBacklog,
     exchanges: Exchanges,
-    round_targets: RoundTargets,
     outbox: Outbox,
 }
 
-/// The node's clock readings, and the timing of its gossip rounds.
-#[derive(Debug)]
-struct RoundSchedule {
-    /// The latest monotonic time that the driver passed in.
-    now: Moment,
-    /// The wall clock reading of the driver's most recent call.
-    wall: WallClock,
-    /// When the next gossip exchange starts.
-    next_exchange_at: Moment,
-    /// The index of the next exchange within the current round. A round has `fanout` exchanges.
-    exchange_index_in_round: usize,
-    /// The delay between this node's first contact with a peer and its first regular round, or `None` once
-    /// the delay has been applied. The delay is random, so that nodes that start together do not gossip in
-    /// lockstep.
-    first_round_delay: Option<Duration>,
-    backup_round: Option<BackupRound>,
-    /// The last time that this node finished an exchange holding every update that the peer had.
-    last_caught_up_at: Moment,
-    new_node_counts: NewNodeCounts,
-    /// The number of repairs so far. A repair is an extra pull, sent when a message reveals that this node
-    /// lacks some state.
-    repair_count: u64,
-}
-
-impl RoundSchedule {
-    /// Creates the schedule of a node that starts at `now`. The first exchange is due immediately.
-    fn new(now: Time, config: &Config, rng: &mut Rng) -> Self {
-        Self {
-            now: now.moment,
-            wall: now.wall,
-            next_exchange_at: now.moment,
-            exchange_index_in_round: 0,
-            first_round_delay: Some(rng.random_fraction_of(config.interval)),
-            backup_round: None,
-            last_caught_up_at: now.moment,
-            new_node_counts: NewNodeCounts::default(),
-            repair_count: 0,
-        }
-    }
-}
-
-/// The further exchanges that a round starts unless it gets a response first.
-#[derive(Debug, Clone, Copy)]
-struct BackupRound {
-    due_at: Moment,
-    /// The round's regular partner.
-    partner: NodeId,
-}
-
-/// The extra traffic that this node may still send in the current round, on top of its regular exchanges.
-#[derive(Debug, Clone, Copy)]
-struct RoundBudget {
-    /// How many more times the node may immediately repeat an exchange that could not carry all updates.
-    repeat_exchanges: u32,
-    /// How many more extra pulls the node may send when a message reveals that it lacks some state.
-    repair_pulls: u32,
-    /// How many more datagrams the node may send for deltas that do not fit into an exchange's own datagram.
-    extra_datagrams: usize,
-}
-
-impl RoundBudget {
-    /// The allowance of extra exchanges, pulls and datagrams at the start of each gossip round.
-    const FULL: Self = Self { repeat_exchanges: 4, repair_pulls: 4, extra_datagrams: 8 };
-}
-
 impl Gossiper {
-    /// Starts a round immediately if no live node is known. Callers use this when there are new addresses to
-    /// try.
-    fn start_round_if_alone(&mut self, now: Time) {
-        if self.cluster.live_members().is_empty() {
-            self.schedule.next_exchange_at = now.moment;
-            self.schedule.exchange_index_in_round = 0;
-            self.schedule.first_round_delay = Some(self.rng.random_fraction_of(self.config.interval));
-        }
-    }
-
     /// Returns whether this node takes part in the protocol: it has started and has not left.
     fn is_active(&self) -> bool {
         self.has_started() && !self.has_left()
@@ -222,12 +144,6 @@ impl Gossiper {
 
     fn emit_event(&mut self, now: Time, id: NodeId, kind: EventKind) {
         self.outbox.emit_event(&self.cluster, now.wall, id, kind);
-    }
-
-    /// Records the driver's time. The monotonic clock never moves backwards.
-    fn advance_clock(&mut self, now: Time) {
-        self.schedule.now = self.schedule.now.max(now.moment);
-        self.schedule.wall = now.wall;
     }
 
     fn count_drop(&mut self, reason: &'static str) {

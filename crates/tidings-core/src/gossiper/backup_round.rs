@@ -3,7 +3,8 @@
 //! Lookups take such a round as a sign that the local node is cut off, which must not happen merely because the
 //! round's partner is dead or cannot receive.
 
-use super::{BackupRound, Gossiper};
+use super::Gossiper;
+use crate::protocol::exchange::rounds::BackupRound;
 use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
 use crate::types::config::Mode;
 use crate::types::node_name::NodeId;
@@ -30,7 +31,7 @@ impl Gossiper {
 
     /// Gossips with the responding peers that were heard from last, if the round is still without a response.
     pub(super) fn start_backup_round_if_due(&mut self, now: Time) {
-        let Some(round) = self.schedule.backup_round.take_if(|round| round.due_at <= now.moment) else {
+        let Some(round) = self.rounds.backup_round.take_if(|round| round.due_at <= now.moment) else {
             return;
         };
         let mut peers = self.routes().gossip_partners().into_owned();

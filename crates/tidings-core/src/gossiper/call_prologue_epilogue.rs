@@ -50,11 +50,11 @@ impl Gossiper {
     /// of a request. Stops when the round's budget of extra exchanges is used up.
     fn gossip_with_nodes_awaiting_writes(&mut self, now: Time) {
         for id in drain_ids(&mut self.outbox.nodes_awaiting_writes) {
-            if self.round_budget.repeat_exchanges > 0
+            if self.rounds.budget.repeat_exchanges > 0
                 && self.is_active()
                 && self.routes().gossip_partners().contains(&id)
             {
-                self.round_budget.repeat_exchanges -= 1;
+                self.rounds.budget.repeat_exchanges -= 1;
                 self.gossip_with(now, id);
             }
         }

@@ -1,7 +1,6 @@
 //! Sends and receives the notices with which a node on a full link asks its peers to send less.
 
 use super::Gossiper;
-use crate::types::node_name::NodeId;
 use crate::wire::message::Body;
 use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::DatagramMetadata;
@@ -27,15 +26,6 @@ impl Gossiper {
             && self.paths.rtt_estimator.congestion.try_notify(sender.id)
         {
             self.outbox.send_transfer_section(&self.cluster, from, TransferSection::Congested);
-        }
-    }
-
-    /// Returns how many datagrams an exchange with `peer` may take beyond the usual ones.
-    pub(super) fn extra_datagrams_for(&self, peer: NodeId) -> usize {
-        if self.paths.rtt_estimator.congestion.is_path_congested(peer) {
-            0
-        } else {
-            self.round_budget.extra_datagrams
         }
     }
 }

@@ -36,7 +36,7 @@ impl Gossiper {
     fn may_open_watch(&self) -> bool {
         self.is_crash_watch_active()
             && self.detector.local_health.backoff_level() == 0
-            && self.schedule.new_node_counts.last_round <= MAX_NEW_NODES_WHILE_CONNECTING
+            && self.rounds.new_node_counts.last_round <= MAX_NEW_NODES_WHILE_CONNECTING
     }
 
     /// Adapts the watch connections to the current members. Runs once per round.

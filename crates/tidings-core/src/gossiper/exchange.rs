@@ -9,12 +9,13 @@
 use std::cmp::Ordering;
 use std::net::SocketAddr;
 
+use super::Gossiper;
 use super::merge::MergeSummary;
-use super::{Gossiper, RoundBudget};
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest::sender_digest_entry;
 use crate::protocol::digest::{self, AckSizeLimits, SynResponse};
 use crate::protocol::exchange::pending::PendingExchange;
+use crate::protocol::exchange::rounds::RoundBudget;
 use crate::protocol::transfer::needs::fetches::Bulk;
 use crate::protocol::transfer::scheduler::Subject;
 use crate::protocol::transfer::tcp_streams::FetchScope;
@@ -209,7 +210,8 @@ impl Gossiper {
         let may_send_syn = syn.is_pull || is_alone;
         let syn_allowance = if may_send_syn { reply_allowance / 3 } else { 0 };
         let max_bytes = datagram_size.min(reply_allowance - syn_allowance);
-        let max_preceding_datagrams = if is_validated { self.extra_datagrams_for(sender.id) } else { 0 };
+        let max_preceding_datagrams =
+            if is_validated { self.rounds.extra_datagrams_for(&self.paths, sender.id) } else { 0 };
         let (outdated, max_ack_bytes) =
             self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
         let (health_notice, max_ack_bytes) = self.health_notice_handler().notice_for_ack(max_ack_bytes);
@@ -249,7 +251,7 @@ impl Gossiper {
         }
         let first_deltas = preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas);
         self.paths.record_deltas_sent(now, sender, first_deltas);
-        self.round_budget.extra_datagrams -= preceding_batches.len();
+        self.rounds.budget.extra_datagrams -= preceding_batches.len();
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
         }
@@ -275,11 +277,11 @@ impl Gossiper {
     /// Sends an extra SYN, outside the regular rounds, after a message has revealed that this node lacks some
     /// state. Does nothing if the round's budget for such SYNs is used up or `max_bytes` is too small.
     fn send_repair_syn(&mut self, now: Time, from: SocketAddr, id: NodeId, max_bytes: usize) {
-        if self.round_budget.repair_pulls == 0 || max_bytes < size::MESSAGE_OVERHEAD {
+        if self.rounds.budget.repair_pulls == 0 || max_bytes < size::MESSAGE_OVERHEAD {
             return;
         }
-        self.round_budget.repair_pulls -= 1;
-        self.schedule.repair_count += 1;
+        self.rounds.budget.repair_pulls -= 1;
+        self.rounds.repair_count += 1;
         // If `from` is not the known address of `id`, a missing response must not make `id` suspected.
         let is_known_address = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.address() == from);
         let expected_peer = is_known_address.then_some(id);
@@ -302,12 +304,12 @@ impl Gossiper {
         let is_sender_superseded = self.cluster.digest_entry(sender.id).generation > sender_entry.generation
             || self.cluster.has_forgotten(&sender_entry);
         if is_sender_superseded
-            && self.round_budget.repair_pulls > 0
+            && self.rounds.budget.repair_pulls > 0
             && reply_allowance >= size::MESSAGE_OVERHEAD
         {
             // No other node may know the sender's address, so only this one can tell the sender that it has
             // been superseded.
-            self.round_budget.repair_pulls -= 1;
+            self.rounds.budget.repair_pulls -= 1;
             self.send_push(now, from, Some(sender), reply_allowance);
         }
         let listed_entries =
@@ -339,7 +341,7 @@ impl Gossiper {
                 if is_sender_superseded { 0 } else { reply_allowance },
             );
         } else if self.config.mode == Mode::Push {
-            self.schedule.last_caught_up_at = now.moment;
+            self.rounds.last_caught_up_at = now.moment;
         }
         if is_validated {
             self.fetch_planner().request_fetches(now, from, sender.id, &push.large, Bulk::Oversized);
@@ -416,7 +418,7 @@ impl Gossiper {
             |digest_entry: &DigestEntry| self.cluster.compare_digest_entry(digest_entry) == Ordering::Less;
         let is_behind = has_gap || ack.lines.iter().any(is_still_missing);
         if !is_behind && !self.exchanges.needs_deep_digest && !ack.has_much {
-            self.schedule.last_caught_up_at = now.moment;
+            self.rounds.last_caught_up_at = now.moment;
             if ack.large.is_empty() && !needs_everything {
                 self.join_progress.is_unsynced_founder &=
                     ack.deltas.iter().any(|delta| delta.through < delta.max);
@@ -445,8 +447,8 @@ impl Gossiper {
             self.exchanges.needs_deep_digest || (self.config.mode != Mode::PushPull && is_behind);
         let has_more = (ack.cookie.is_some() && !is_initial_fetch_running)
             || (is_incomplete && !ack.deltas.is_empty() && !has_started_fetch);
-        if has_more && self.round_budget.repeat_exchanges > 0 {
-            self.round_budget.repeat_exchanges -= 1;
+        if has_more && self.rounds.budget.repeat_exchanges > 0 {
+            self.rounds.budget.repeat_exchanges -= 1;
             self.send_syn(
                 now,
                 exchange.peer_address,
@@ -489,7 +491,7 @@ impl Gossiper {
             if has_much {
                 self.fetch_planner().request_full_fetch(now, from, sender);
             }
-        } else if self.round_budget.repair_pulls > 0
+        } else if self.rounds.budget.repair_pulls > 0
             && backlogs.iter().chain(&batch.large).any(|entry| {
                 self.fetch_planner().should_fetch(now, entry)
                     && !self.transfers.scheduler.is_fetching(Subject::Owner(entry.id))
@@ -548,7 +550,7 @@ impl Gossiper {
         let datagram_budget = if is_confirming_leave {
             RoundBudget::FULL.extra_datagrams
         } else {
-            self.extra_datagrams_for(peer_id)
+            self.rounds.extra_datagrams_for(&self.paths, peer_id)
         };
         let extra_datagrams =
             if self.address_validator.is_validated(to, now.moment) { datagram_budget } else { 0 };
@@ -559,8 +561,8 @@ impl Gossiper {
             self.paths.record_deltas_sent(now, received.sender, &first_batch.deltas);
         }
         self.flow_control.record_delivery(peer_id, is_peer_lagging);
-        self.round_budget.extra_datagrams =
-            self.round_budget.extra_datagrams.saturating_sub(batches.len().saturating_sub(1));
+        self.rounds.budget.extra_datagrams =
+            self.rounds.budget.extra_datagrams.saturating_sub(batches.len().saturating_sub(1));
         for batch in batches {
             self.send_datagram(to, exchange_id, Body::Ack2(batch));
         }

@@ -48,16 +48,16 @@ impl Gossiper {
     /// Advances the clock, and detects that this process did not run. A call that comes well after a timer was due
     /// shows a stall, and one that comes long after the next exchange was due shows a pause.
     pub(super) fn detect_local_pause(&mut self, now: Time) {
-        let time_since_last_call = now.moment.since(self.schedule.now);
+        let time_since_last_call = now.moment.since(self.rounds.now);
         // This is the only sign that a virtual machine was restored. It proves nothing, because clocks are also set.
-        if now.wall.since(self.schedule.wall) > time_since_last_call + self.config.sleep_threshold() {
+        if now.wall.since(self.rounds.wall) > time_since_last_call + self.config.sleep_threshold() {
             self.detection_handler(now).probe_live_nodes();
         }
-        self.advance_clock(now);
+        self.rounds.advance_clock(now);
         if planted!(IgnoresLocalPause) {
             return;
         }
-        let next_exchange_at = self.schedule.next_exchange_at;
+        let next_exchange_at = self.rounds.next_exchange_at;
         let max_delay = max_timer_delay(self.config.interval);
         if time_since_last_call > max_delay && self.is_active() {
             let due_at =
@@ -68,7 +68,7 @@ impl Gossiper {
         }
         let pause = now.moment.since(next_exchange_at);
         if pause > self.config.pause_detection_threshold() {
-            self.schedule.next_exchange_at = now.moment;
+            self.rounds.next_exchange_at = now.moment;
             self.leave_handler().extend_leave_deadline(pause);
             self.socket_backlog.on_resume(now.moment, time_since_last_call, &self.config);
             self.detection_handler(now).on_resume_after_pause(pause, time_since_last_call);
@@ -101,7 +101,7 @@ impl Gossiper {
             let deadlines = [
                 self.exchanges.pending.next_timeout(),
                 self.detector.crash_checks.next_deadline(),
-                self.schedule.backup_round.map(|round| round.due_at),
+                self.rounds.backup_round.map(|round| round.due_at),
             ];
             deadlines.into_iter().flatten().min()
         })
@@ -145,7 +145,7 @@ impl Gossiper {
     /// Records that `sender` responded to `exchange`, and updates its address, round-trip time and suspicion.
     pub(super) fn on_exchange_answered(&mut self, now: Time, sender: Sender, exchange: &PendingExchange) {
         let id = sender.id;
-        self.schedule.backup_round = None;
+        self.rounds.backup_round = None;
         if self.has_joined() && !self.cluster.live_members().is_empty() {
             // The addresses remembered from an earlier incarnation are no longer needed.
             self.paths.address_book.clear_remembered_addresses();
@@ -202,9 +202,9 @@ impl Gossiper {
             return;
         }
         let unknown_suspect = DigestEntry::unknown(suspect_id);
-        if self.cluster.digest_entry(suspect_id) == unknown_suspect && self.round_budget.repair_pulls > 0 {
+        if self.cluster.digest_entry(suspect_id) == unknown_suspect && self.rounds.budget.repair_pulls > 0 {
             // The verdict may wait for this node's probes, and rounds are slow to repair while most peers are dead.
-            self.round_budget.repair_pulls -= 1;
+            self.rounds.budget.repair_pulls -= 1;
             self.send_datagram(received.source_address, 0, Body::Ask(vec![unknown_suspect]));
         }
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));

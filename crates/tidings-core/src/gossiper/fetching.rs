@@ -25,7 +25,7 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             rtt_estimator: &self.paths.rtt_estimator,
-            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
+            routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
             has_joined: self.has_joined(),
             address_validator: &self.address_validator,
             transfers: &mut self.transfers,

@@ -20,13 +20,13 @@ impl Gossiper {
     /// Returns the handler that sends and receives health notices, and updates the views.
     pub(super) fn health_notice_handler(&mut self) -> HealthNoticeHandler<'_> {
         HealthNoticeHandler {
-            now: self.schedule.now,
+            now: self.rounds.now,
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
             local_health: &self.detector.local_health,
             rtt_estimator: &self.paths.rtt_estimator,
-            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
+            routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
             has_joined: self.has_joined(),
             health: &mut self.health,
             needs: &mut self.transfers.needs,

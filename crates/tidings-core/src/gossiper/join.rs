@@ -112,7 +112,7 @@ impl Gossiper {
             name_claims: &mut self.name_claims,
             address_book: &mut self.paths.address_book,
             address_validator: &mut self.address_validator,
-            next_round_at: &mut self.schedule.next_exchange_at,
+            next_round_at: &mut self.rounds.next_exchange_at,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
         }

@@ -34,7 +34,7 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
-            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
+            routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
             leave_state: &mut self.leave_state,
             rng: &mut self.rng,
         }

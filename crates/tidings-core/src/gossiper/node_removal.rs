@@ -218,11 +218,11 @@ impl Gossiper {
     /// higher than its current one. This happens after that node's clock went back. The node must then
     /// restart above the forgotten generation, and may have no other gossip partner to learn that from.
     fn send_death_certificate_to_its_node(&mut self, id: NodeId, certificate: &DeathCertificate) {
-        if self.round_budget.repair_pulls == 0 {
+        if self.rounds.budget.repair_pulls == 0 {
             return;
         }
         let Some(address) = self.routes().address_to_try(id) else { return };
-        self.round_budget.repair_pulls -= 1;
+        self.rounds.budget.repair_pulls -= 1;
         let digest_entries = vec![DigestEntry::for_certificate(id, certificate.head)];
         let push = Push { summary: self.cluster.summary(), lines: digest_entries, ..Push::default() };
         self.send_datagram(address, 0, Body::Push(push));

@@ -25,7 +25,7 @@ impl Gossiper {
         LagTracker {
             config: &self.config,
             cluster: &self.cluster,
-            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
+            routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
             address_validator: &self.address_validator,
             health: &self.health,
             socket_backlog: &self.socket_backlog,
@@ -45,7 +45,7 @@ impl Gossiper {
             needs: &self.transfers.needs,
             health: &self.health,
             detection_rules: DetectionRules {
-                now: self.schedule.now,
+                now: self.rounds.now,
                 config: &self.config,
                 cluster: &self.cluster,
                 contacts: &self.paths.address_book,

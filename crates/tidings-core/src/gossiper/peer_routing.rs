@@ -18,7 +18,7 @@ impl Gossiper {
 
     /// Returns a read-only view of the routes to other nodes.
     pub(super) fn routes(&self) -> RouteTable<'_> {
-        self.paths.routes(self.schedule.now, &self.config, &self.cluster)
+        self.paths.routes(self.rounds.now, &self.config, &self.cluster)
     }
 
     /// Sends a SYN to the advertised address of one peer that is currently reached at its observed source

@@ -87,7 +87,7 @@ impl Gossiper {
     /// access to the node.
     pub(crate) fn program_context<P: ProgramState>(&mut self) -> ProgramContext<'_, P> {
         ProgramContext {
-            now: self.schedule.now,
+            now: self.rounds.now,
             config: &self.config,
             rng: &mut self.rng,
             cluster: &self.cluster,

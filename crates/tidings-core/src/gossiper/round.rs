@@ -6,13 +6,13 @@
 //! such as expiry.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use super::{Gossiper, RoundBudget};
+use super::Gossiper;
 use crate::protocol::digest::sender_digest_entry;
 use crate::protocol::digest::{self, LivenessPiggyback, SynOptions};
 use crate::protocol::exchange::heartbeat_relay::HeartbeatRelay;
 use crate::protocol::exchange::pending::PendingExchange;
+use crate::protocol::exchange::rounds::RoundBudget;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::partner_chooser::PartnerChooser;
 use crate::protocol::rumor::NewNodeCounts;
@@ -31,15 +31,15 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
-            routes: self.paths.routes(self.schedule.now, &self.config, &self.cluster),
+            routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
             detection_rules: DetectionRules {
-                now: self.schedule.now,
+                now: self.rounds.now,
                 config: &self.config,
                 cluster: &self.cluster,
                 contacts: &self.paths.address_book,
                 detector: &self.detector,
             },
-            round_targets: &mut self.round_targets,
+            round_targets: &mut self.rounds.targets,
             rng: &mut self.rng,
         }
     }
@@ -60,14 +60,8 @@ impl Gossiper {
     /// Starts the next scheduled exchange. Each gossip interval has `fanout` evenly spaced slots, and the
     /// first slot begins a new round.
     pub(super) fn start_scheduled_exchange(&mut self, now: Time) {
-        let slot_duration = self.delay_between_exchanges();
-        let lateness = now.moment.since(self.schedule.next_exchange_at);
-        self.schedule.next_exchange_at = match self.schedule.first_round_delay.take() {
-            Some(first_round_delay) => now.moment + first_round_delay,
-            None => self.schedule.next_exchange_at + slot_duration,
-        };
-        let slot = self.schedule.exchange_index_in_round;
-        self.schedule.exchange_index_in_round = (slot + 1) % self.config.fanout;
+        let lateness = now.moment.since(self.rounds.next_exchange_at);
+        let slot = self.rounds.take_slot(now.moment, &self.config);
         if slot == 0 {
             let smoothed_rtt = self.paths.rtt_estimator.smoothed_rtt().unwrap_or_default();
             self.detector.local_health.begin_round(lateness, smoothed_rtt, self.config.interval);
@@ -85,11 +79,6 @@ impl Gossiper {
         }
     }
 
-    fn delay_between_exchanges(&self) -> Duration {
-        self.config.interval
-            / u32::try_from(self.config.fanout).expect("the validated fanout fits into a u32")
-    }
-
     /// Begins a round: increments the heartbeat, expires old state, and gossips with a live node and possibly
     /// with an unreachable node and a seed.
     fn begin_round(&mut self, now: Time) {
@@ -100,15 +89,15 @@ impl Gossiper {
         self.forget_expired_nodes(now);
         self.request_last_heartbeats(now);
         self.detector.update_heartbeat_rate(&self.config);
-        self.schedule.new_node_counts =
-            NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
+        self.rounds.new_node_counts =
+            NewNodeCounts { this_round: 0, last_round: self.rounds.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
-        self.round_budget = RoundBudget::FULL;
+        self.rounds.budget = RoundBudget::FULL;
         self.paths.rtt_estimator.congestion.begin_round(self.transfers.scheduler.take_fetched_bytes());
         self.transfers.streams.expire(&self.cluster, now.moment);
         if self.transfers.streams.uploads.has_waiting_peers() {
             // These datagrams would send further copies over the busy uplink.
-            self.round_budget.extra_datagrams = 0;
+            self.rounds.budget.extra_datagrams = 0;
         }
         self.detector.begin_round(self.cluster.endpoints().len());
         self.detection_handler(now).expire_evidence();
@@ -118,7 +107,7 @@ impl Gossiper {
         self.probe_quiet_nodes(now);
         self.detection_handler(now).probe_unreachable_after_recovery();
         let (partner_ids, addresses) = self.partner_chooser().choose_partners();
-        self.schedule.backup_round = partner_ids[0].and_then(|id| self.plan_backup_round(now.moment, id));
+        self.rounds.backup_round = partner_ids[0].and_then(|id| self.plan_backup_round(now.moment, id));
         for id in partner_ids.into_iter().flatten() {
             self.gossip_with(now, id);
         }

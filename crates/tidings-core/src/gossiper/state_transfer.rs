@@ -37,7 +37,7 @@ impl Gossiper {
     /// Returns the handler that responds to the fetches of peers.
     pub(super) fn fetch_server(&mut self) -> FetchServer<'_> {
         FetchServer {
-            now: self.schedule.now,
+            now: self.rounds.now,
             config: &self.config,
             cluster: &self.cluster,
             allows_compression: self.extended_config.compression,

@@ -14,6 +14,7 @@ use crate::wire::message::DigestWindow;
 
 pub(crate) mod heartbeat_relay;
 pub(crate) mod pending;
+pub(crate) mod rounds;
 
 /// While many owners are changing, only one in this many SYNs carries a deep digest (a sketch, or a window of
 /// the full digest). The other SYNs describe only the recent changes.

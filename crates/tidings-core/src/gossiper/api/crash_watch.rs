@@ -33,7 +33,7 @@ impl Gossiper {
     /// unreachable and the crash watch was the reason.
     #[must_use]
     pub fn crash_evidence(&self, name: &NodeName) -> Option<&CrashEvidence> {
-        self.detection_rules(self.schedule.now).outage(name.id())?.crash.as_ref()
+        self.detection_rules(self.rounds.now).outage(name.id())?.crash.as_ref()
     }
 
     /// Returns the live nodes to which this node has an established watch connection, sorted by name.

@@ -65,7 +65,7 @@ impl Gossiper {
         if self.routes().gossip_partners().is_empty() {
             Duration::ZERO
         } else {
-            now.since(self.schedule.last_caught_up_at)
+            now.since(self.rounds.last_caught_up_at)
         }
     }
 
@@ -118,7 +118,7 @@ impl Gossiper {
     /// node may be `name` itself. Returns `None` if `name` has not recovered recently.
     #[must_use]
     pub fn recovery_reporter(&self, name: &NodeName) -> Option<NodeName> {
-        let reporter_id = self.detection_rules(self.schedule.now).recent_recovery(name.id())?.reporter;
+        let reporter_id = self.detection_rules(self.rounds.now).recent_recovery(name.id())?.reporter;
         Some(self.cluster.endpoint(reporter_id)?.name().clone())
     }
 
@@ -126,7 +126,7 @@ impl Gossiper {
     /// This node's copies of their keys are out of date.
     #[must_use]
     pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
-        let rejections = self.transfers.needs.active_rejections(&self.cluster, self.schedule.now);
+        let rejections = self.transfers.needs.active_rejections(&self.cluster, self.rounds.now);
         let mut owners: Vec<_> = rejections.map(|(owner, _)| owner.clone()).collect();
         owners.sort_by(|left, right| left.name.cmp(&right.name));
         owners
@@ -173,7 +173,7 @@ impl Gossiper {
     /// address of an unknown node.
     #[must_use]
     pub fn repair_count(&self) -> u64 {
-        self.schedule.repair_count
+        self.rounds.repair_count
     }
 
     /// Returns how many bytes of keys and values flow control lets this node write per gossip interval, or

@@ -5,13 +5,14 @@
 
 use std::net::SocketAddr;
 
-use crate::gossiper::{Gossiper, Identity, RoundBudget, RoundSchedule};
+use crate::gossiper::{Gossiper, Identity};
 use crate::programs::ProgramStates;
 use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
 use crate::protocol::exchange::Exchanges;
+use crate::protocol::exchange::rounds::Rounds;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
@@ -21,7 +22,6 @@ use crate::protocol::lifecycle::name_claims::NameClaims;
 use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
 use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::rumor::Rumors;
 use crate::protocol::transfer::Transfers;
 use crate::state::cluster::Cluster;
@@ -115,12 +115,10 @@ impl Gossiper {
             transfers: Transfers::new(&config),
             name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
             name_claims: NameClaims::default(),
-            schedule: RoundSchedule::new(now, &config, &mut rng),
-            round_budget: RoundBudget { extra_datagrams: 0, ..RoundBudget::FULL },
+            rounds: Rounds::new(now, &config, &mut rng),
             leave_state: None,
             socket_backlog: SocketBacklog::default(),
             exchanges: Exchanges::new(&mut rng),
-            round_targets: RoundTargets::default(),
             outbox: Outbox::default(),
             config,
             extended_config,
@@ -134,7 +132,7 @@ impl Gossiper {
         self.begin_call(now);
         let seeds = self.routes().dedup_without_self(seeds);
         if self.paths.address_book.set_seeds(seeds, now.moment) {
-            self.start_round_if_alone(now);
+            self.rounds.start_round_if_alone(&self.cluster, &self.config, &mut self.rng, now);
         }
         self.end_call(now);
     }
@@ -215,7 +213,7 @@ impl Gossiper {
             self.expire_transfers(now);
             self.program_kernel(now).expire_requests();
             self.judge_peers(now);
-            if now.moment >= self.schedule.next_exchange_at {
+            if now.moment >= self.rounds.next_exchange_at {
                 self.start_scheduled_exchange(now);
             }
             self.rumor_handler().spread_rumors(now);
@@ -255,7 +253,7 @@ impl Gossiper {
     pub fn poll_timeout(&self) -> Moment {
         let save_retry_at = self.owner.persistence.retry_at();
         if self.owner.is_generation_durable && !self.has_started() {
-            return self.name_check.next_deadline(self.schedule.now).min(self.own_state().next_expiry());
+            return self.name_check.next_deadline(self.rounds.now).min(self.own_state().next_expiry());
         }
         if !self.is_active() {
             return save_retry_at.unwrap_or(Moment::NEVER).min(self.programs.queries.next_expiry());
@@ -265,7 +263,7 @@ impl Gossiper {
             self.detector.probe_queue.next_due_at(),
             self.detector.broadcast_due_at(),
             save_retry_at,
-            self.health.next_deadline(self.transfers.needs.has_health_polls(), self.schedule.now),
+            self.health.next_deadline(self.transfers.needs.has_health_polls(), self.rounds.now),
             self.next_leave_deadline(),
             self.transfers.next_deadline(),
             self.programs.requests.next_expiry(),
@@ -277,7 +275,7 @@ impl Gossiper {
             .into_iter()
             .flatten()
             .fold(Moment::NEVER, Moment::min)
-            .min(self.schedule.next_exchange_at)
+            .min(self.rounds.next_exchange_at)
             .min(self.rumors.next_deadline())
             .min(self.own_state().next_expiry())
             .min(self.programs.queries.next_deadline())
@@ -289,7 +287,7 @@ impl Gossiper {
         self.begin_call(now);
         let neighbours = self.routes().dedup_without_self(neighbours);
         if self.paths.address_book.set_neighbours(&neighbours, now.moment) {
-            self.start_round_if_alone(now);
+            self.rounds.start_round_if_alone(&self.cluster, &self.config, &mut self.rng, now);
         }
         self.end_call(now);
     }

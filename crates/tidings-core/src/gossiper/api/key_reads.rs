@@ -24,7 +24,7 @@ impl Gossiper {
     pub fn value(&self, owner: &NodeName, key: &str) -> Option<(Generation, VersionedValue)> {
         let replica = self.cluster.endpoint(owner.id())?.replica();
         let entry = replica.entry(key).filter(|_| !key.starts_with(Key::RESERVED_PREFIX))?;
-        let value = VersionedValue::from_entry(entry, self.schedule.now)?;
+        let value = VersionedValue::from_entry(entry, self.rounds.now)?;
         Some((replica.generation(), value))
     }
 

@@ -20,7 +20,7 @@ impl Gossiper {
         let Some(view) = self.health.view(owner.id()).filter(|_| Key::names_health_key(key)) else {
             return self.value(owner, key);
         };
-        let value = VersionedValue::from_entry(view.store().entry(key)?, self.schedule.now)?;
+        let value = VersionedValue::from_entry(view.store().entry(key)?, self.rounds.now)?;
         Some((view.store().generation(), value))
     }
 

@@ -134,7 +134,7 @@ impl Gossiper {
     #[must_use]
     pub fn has_left(&self) -> bool {
         let Some(leave) = &self.leave_state else { return false };
-        leave.is_confirmed || (self.schedule.now >= leave.deadline && !self.is_leave_blocked_on_disk())
+        leave.is_confirmed || (self.rounds.now >= leave.deadline && !self.is_leave_blocked_on_disk())
     }
 
     /// Returns whether a node that stays has confirmed this node's departure, or no node is left to confirm

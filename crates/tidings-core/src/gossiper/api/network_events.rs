@@ -85,7 +85,7 @@ impl Gossiper {
         self.cluster.set_address(name.id(), address);
         self.paths.overridden_addresses.remove(name.id());
         if *name == *self.name() {
-            self.start_round_if_alone(now);
+            self.rounds.start_round_if_alone(&self.cluster, &self.config, &mut self.rng, now);
         } else {
             self.address_tracker().update_routability(name.id());
         }
@@ -127,7 +127,7 @@ impl Gossiper {
     pub fn handle_seed_source_port_changed(&mut self, now: Time, seed: SocketAddr) {
         self.begin_call(now);
         self.paths.address_book.unblock_self_address(seed, now.moment);
-        self.start_round_if_alone(now);
+        self.rounds.start_round_if_alone(&self.cluster, &self.config, &mut self.rng, now);
         self.end_call(now);
     }
 }

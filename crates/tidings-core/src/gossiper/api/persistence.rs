@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use crate::gossiper::{Gossiper, RoundSchedule, program_dispatch};
+use crate::gossiper::{Gossiper, program_dispatch};
+use crate::protocol::exchange::rounds::Rounds;
 use crate::state::owner::persist_queue::SlowDiskOutcome;
 use crate::state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest};
 use crate::types::snapshot::MemberState;
@@ -41,7 +42,7 @@ impl Gossiper {
     /// Call this instead of [`poll_persist`](Self::poll_persist), and report the result in the same way.
     #[must_use]
     pub fn poll_save(&mut self, max_change_bytes: usize) -> Option<SaveRequest> {
-        let RoundSchedule { now: moment, wall, .. } = self.schedule;
+        let Rounds { now: moment, wall, .. } = self.rounds;
         self.owner.poll_save(&self.cluster, Time { moment, wall }, max_change_bytes)
     }
 
@@ -72,7 +73,7 @@ impl Gossiper {
             self.owner.persistence.on_save_overdue(
                 self.cluster.own_endpoint().replica(),
                 mark,
-                self.schedule.wall,
+                self.rounds.wall,
                 program_dispatch::remap_outcome_versions,
             );
         for (version, change) in released_changes {

@@ -56,7 +56,7 @@ impl Gossiper {
     /// contacted.
     #[must_use]
     pub fn round_targets(&self) -> RoundTargets {
-        self.round_targets
+        self.rounds.targets
     }
 
     /// Returns whether `message` is a rumor, or delivers updates that a rumor advertised. Call it before this
@@ -105,7 +105,7 @@ impl Gossiper {
     /// intervals. And it marks no node as unreachable for a while after a local pause.
     #[must_use]
     pub fn silence_deadline(&self, id: NodeId) -> Option<Moment> {
-        self.detection_rules(self.schedule.now).silence_detection_deadline(id)
+        self.detection_rules(self.rounds.now).silence_detection_deadline(id)
     }
 
     /// Returns when the unreachable node `id` stopped responding, as recorded when it was marked as
@@ -113,7 +113,7 @@ impl Gossiper {
     /// ran after this time.
     #[must_use]
     pub fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
-        let outage = self.detection_rules(self.schedule.now).outage(id)?;
+        let outage = self.detection_rules(self.rounds.now).outage(id)?;
         (self.member_state(id) == Some(MemberState::Unreachable)).then_some(outage.unanswered_since)
     }
 
@@ -161,7 +161,7 @@ impl Gossiper {
     /// Returns whether the node `id` has recovered so recently that flap damping may apply to it.
     #[must_use]
     pub fn has_recovered_recently(&self, id: NodeId) -> bool {
-        self.detection_rules(self.schedule.now).recent_recovery(id).is_some()
+        self.detection_rules(self.rounds.now).recent_recovery(id).is_some()
     }
 
     /// Adds all `members` as live nodes, as if this node had known them for a long time. This produces no

@@ -64,7 +64,7 @@ impl Observer {
 
     fn wait(&mut self, duration: Duration) {
         self.now.moment = self.now.moment + duration;
-        self.node.advance_clock(self.now);
+        self.node.rounds.advance_clock(self.now);
     }
 
     /// Receives a new heartbeat of `peer` that claims to be `age` old.

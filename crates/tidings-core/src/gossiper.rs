@@ -35,10 +35,7 @@ use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::health::state::HealthState;
-use crate::protocol::lifecycle::join_progress::JoinProgress;
-use crate::protocol::lifecycle::leave_state::LeaveState;
-use crate::protocol::lifecycle::name_claims::NameClaims;
-use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
+use crate::protocol::lifecycle::Lifecycle;
 use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::rumor::Rumors;
@@ -125,12 +122,9 @@ pub struct Gossiper {
     flow_control: FlowControl,
     address_validator: AddressValidator,
     watches: WatchConnections,
-    join_progress: JoinProgress,
     transfers: Transfers,
-    name_check: NameConflictDetector,
-    name_claims: NameClaims,
+    lifecycle: Lifecycle,
     rounds: Rounds,
-    leave_state: Option<LeaveState>,
     socket_backlog: SocketBacklog,
     exchanges: Exchanges,
     outbox: Outbox,

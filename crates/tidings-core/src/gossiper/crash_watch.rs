@@ -30,7 +30,7 @@ impl Gossiper {
 
     /// Returns whether this node watches its peers and lets them watch it. A leaving node does neither.
     pub(super) fn is_crash_watch_active(&self) -> bool {
-        self.config.crash_watch && self.is_active() && self.leave_state.is_none()
+        self.config.crash_watch && self.is_active() && !self.lifecycle.is_leaving()
     }
 
     fn may_open_watch(&self) -> bool {

@@ -269,8 +269,9 @@ impl Gossiper {
         let is_in_sync = peer_summary == self.cluster.summary();
         self.cluster.record_summary_comparison(id, is_in_sync);
         self.exchanges.has_caught_up |= is_in_sync;
-        self.join_progress.is_unsynced_founder &= !is_in_sync;
-        self.join_progress.has_matched_long_running_peer |= is_in_sync && self.has_run_for_forget_after(id);
+        self.lifecycle.join_progress.is_unsynced_founder &= !is_in_sync;
+        self.lifecycle.join_progress.has_matched_long_running_peer |=
+            is_in_sync && self.retention_rules().has_run_for_forget_after(id);
         is_in_sync
     }
 
@@ -388,7 +389,7 @@ impl Gossiper {
         if !self.exchanges.needs_deep_digest {
             self.exchanges.deep_digest_attempts = 0;
         }
-        if self.config.mode == Mode::PushPull || self.leave_state.is_some() {
+        if self.config.mode == Mode::PushPull || self.lifecycle.is_leaving() {
             // The deltas may also show that the sender is behind: on later writes, or on a node that has been
             // forgotten.
             let delta_entries: Vec<_> = ack.deltas.iter().map(Delta::digest_entry).collect();
@@ -420,7 +421,7 @@ impl Gossiper {
         if !is_behind && !self.exchanges.needs_deep_digest && !ack.has_much {
             self.rounds.last_caught_up_at = now.moment;
             if ack.large.is_empty() && !needs_everything {
-                self.join_progress.is_unsynced_founder &=
+                self.lifecycle.join_progress.is_unsynced_founder &=
                     ack.deltas.iter().any(|delta| delta.through < delta.max);
                 self.fetch_planner().on_caught_up_with(sender.id);
             }
@@ -457,7 +458,7 @@ impl Gossiper {
                 self.config.datagram,
             );
         } else if self.exchanges.needs_deep_digest
-            && self.join_progress.sync_peer(sender.id).is_some()
+            && self.lifecycle.join_progress.sync_peer(sender.id).is_some()
             && ack.newcomer.is_none()
             && self.transfers.scheduler.is_idle()
         {
@@ -546,7 +547,7 @@ impl Gossiper {
         }
         // The peer that is to confirm this node's departure gets the full budget, so that it can catch up.
         let is_confirming_leave =
-            self.leave_state.as_ref().is_some_and(|leave| leave.is_most_current_peer(peer_id));
+            self.lifecycle.leave_state.as_ref().is_some_and(|leave| leave.is_most_current_peer(peer_id));
         let datagram_budget = if is_confirming_leave {
             RoundBudget::FULL.extra_datagrams
         } else {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Gossiper;
 use crate::protocol::failure::detection_rules::ISOLATION_TIMEOUT_INTERVALS;
 use crate::protocol::lifecycle::join_progress::{JoinStage, seeds_per_round};
-use crate::protocol::lifecycle::join_tracker::{JoinTracker, is_lone_founder};
+use crate::protocol::lifecycle::join_tracker::JoinTracker;
 use crate::protocol::lifecycle::name_checker::NameChecker;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -24,25 +24,14 @@ impl Gossiper {
         self.begin_call(now);
         if !self.has_joined() {
             self.join_tracker().mark_joined();
-            self.join_progress.is_unsynced_founder = !self.cluster.live_members().is_empty();
+            self.lifecycle.join_progress.is_unsynced_founder = !self.cluster.live_members().is_empty();
         }
-        self.join_progress.is_declared_founder = true;
+        self.lifecycle.join_progress.is_declared_founder = true;
         self.end_call(now);
     }
 
     pub(crate) fn join_stage(&self) -> JoinStage {
-        // A declared founder waits to catch up only while there is a peer to catch up with.
-        let is_declared_and_alone =
-            self.join_progress.is_declared_founder && self.cluster.live_members().is_empty();
-        if self.join_progress.is_unsynced_founder && !is_declared_and_alone {
-            JoinStage::Contacted
-        } else if self.has_joined() {
-            JoinStage::Synced
-        } else if is_lone_founder(&self.join_progress, &self.paths.address_book) {
-            JoinStage::Alone
-        } else {
-            JoinStage::Joining
-        }
+        self.lifecycle.join_stage(&self.cluster, &self.paths.address_book)
     }
 
     /// Returns the section of an ACK that keeps a new node from taking this node's state for current. That is needed
@@ -75,7 +64,7 @@ impl Gossiper {
             needs: &mut self.transfers.needs,
             scheduler: &self.transfers.scheduler,
             needs_deep_digest: self.exchanges.needs_deep_digest,
-            join_progress: &mut self.join_progress,
+            join_progress: &mut self.lifecycle.join_progress,
         }
     }
 
@@ -83,7 +72,7 @@ impl Gossiper {
     /// take too long to find the few joined nodes among many that are new or down. Skips the addresses that the
     /// round has already `contacted`.
     pub(super) fn search_for_joined_node(&mut self, now: Time, contacted: &[Option<SocketAddr>]) {
-        let Some(round) = self.join_progress.begin_round(now.moment, &self.config) else { return };
+        let Some(round) = self.lifecycle.join_progress.begin_round(now.moment, &self.config) else { return };
         let seeds =
             [self.paths.address_book.usable_seeds(), self.paths.address_book.remembered_addresses()].concat();
         let count = seeds_per_round(seeds.len());
@@ -108,8 +97,8 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             owner: &self.owner,
-            name_check: &mut self.name_check,
-            name_claims: &mut self.name_claims,
+            name_check: &mut self.lifecycle.name_check,
+            name_claims: &mut self.lifecycle.name_claims,
             address_book: &mut self.paths.address_book,
             address_validator: &mut self.address_validator,
             next_round_at: &mut self.rounds.next_exchange_at,

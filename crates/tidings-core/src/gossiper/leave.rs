@@ -35,7 +35,7 @@ impl Gossiper {
             cluster: &self.cluster,
             address_book: &self.paths.address_book,
             routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
-            leave_state: &mut self.leave_state,
+            leave_state: &mut self.lifecycle.leave_state,
             rng: &mut self.rng,
         }
     }
@@ -43,11 +43,11 @@ impl Gossiper {
     /// Shuts down requests, queries and topics, and starts this node's departure. The departure is announced
     /// once the last writes are saved. With `is_restart`, only those writes are announced.
     pub(super) fn begin_leave(&mut self, now: Time, is_restart: bool) {
-        if self.leave_state.is_none() {
+        if !self.lifecycle.is_leaving() {
             self.shut_down_programs(now);
             self.watch_handler().unwatch_all();
         }
-        self.leave_state = Some(LeaveState {
+        self.lifecycle.leave_state = Some(LeaveState {
             is_restart,
             deadline: now.moment + FINAL_SAVE_TIMEOUT,
             next_announce_at: Moment::NEVER,
@@ -63,29 +63,26 @@ impl Gossiper {
     /// last writes.
     pub(super) fn is_leave_blocked_on_disk(&self) -> bool {
         self.has_started()
-            && !self.leave_state.as_ref().is_some_and(LeaveState::is_announcing)
+            && !self.lifecycle.leave_state.as_ref().is_some_and(LeaveState::is_announcing)
             && self.owner.persistence.is_disk_slow()
     }
 
     /// Discards a leaving node's unsaved writes and announces its departure, if saving those writes has timed
     /// out.
     pub(super) fn leave_if_save_timed_out(&mut self, now: Time) {
-        let is_due = self.leave_state.as_ref().is_some_and(|leave| now.moment >= leave.deadline);
+        let is_due = self.lifecycle.leave_state.as_ref().is_some_and(|leave| now.moment >= leave.deadline);
         if is_due && self.is_leave_blocked_on_disk() {
             self.owner.persistence.discard_pending_changes();
             self.mark_departed_if_saved(now);
         }
     }
 
-    /// Returns when the next step of the departure is due, or `None` if this node is not leaving.
-    pub(super) fn next_leave_deadline(&self) -> Option<Moment> {
-        self.leave_state.as_ref().map(|leave| leave.next_announce_at.min(leave.deadline))
-    }
-
     /// Starts to announce this node's final state, once no write waits for the disk. Unless the node stops for
     /// a restart, it first marks itself as departed.
     pub(super) fn mark_departed_if_saved(&mut self, now: Time) {
-        let Some(leave) = self.leave_state.as_ref().filter(|leave| !leave.is_announcing()) else { return };
+        let Some(leave) = self.lifecycle.leave_state.as_ref().filter(|leave| !leave.is_announcing()) else {
+            return;
+        };
         if !self.is_active() || self.owner.persistence.has_pending_changes() {
             return;
         }
@@ -95,7 +92,7 @@ impl Gossiper {
             self.write_departure(now);
             (2 * self.config.interval).clamp(ANNOUNCE_DURATION_RANGE.0, ANNOUNCE_DURATION_RANGE.1)
         };
-        if let Some(leave) = &mut self.leave_state {
+        if let Some(leave) = &mut self.lifecycle.leave_state {
             leave.deadline = now.moment + announce_duration;
             leave.next_announce_at = now.moment;
         }
@@ -115,7 +112,7 @@ impl Gossiper {
     /// Starts exchanges with a few nodes to announce this node's departure, if an announcement is due. Each
     /// ACK shows whether its sender has recorded the departure.
     pub(super) fn announce_leave(&mut self, now: Time) {
-        let Some(leave) = &mut self.leave_state else { return };
+        let Some(leave) = &mut self.lifecycle.leave_state else { return };
         if leave.next_announce_at > now.moment {
             return;
         }
@@ -124,7 +121,7 @@ impl Gossiper {
         leave.retry_delay = leave.retry_delay * 3 / 2;
         let targets = self.leave_handler().choose_leave_targets();
         if (targets.is_empty() || planted!(SkipsLeaveConfirmation))
-            && let Some(leave) = &mut self.leave_state
+            && let Some(leave) = &mut self.lifecycle.leave_state
         {
             leave.is_confirmed = true;
             // A peer that is leaving too may still wait for this node, unless it learns of this departure.

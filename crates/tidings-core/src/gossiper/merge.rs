@@ -9,7 +9,7 @@ use crate::programs::query::ArrivalPath;
 use crate::state::cluster::MergeResult;
 use crate::state::event::EventKind;
 use crate::types::counter_plausibility;
-use crate::types::delta::{Delta, Introduction};
+use crate::types::delta::Delta;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -189,21 +189,11 @@ impl Gossiper {
         }
     }
 
-    /// Returns whether `delta` would add an unknown node whose last heartbeat is so old that the cluster has
-    /// forgotten the node. A peer that was paused for days can still gossip about such a node.
-    fn introduces_expired_node(&self, delta: &Delta) -> bool {
-        let is_expired =
-            |introduction: &Introduction| introduction.age >= self.config.effective_forget_after();
-        delta.introduction.as_ref().is_some_and(is_expired)
-            && self.cluster.endpoint(delta.owner).is_none()
-            && !planted!(AcceptsExpiredIntroduction)
-    }
-
     fn apply_remote_delta(&mut self, now: Time, from: NodeId, delta: &Delta, summary: &mut MergeSummary) {
         let id = delta.owner;
         let previous_digest_entry = self.cluster.digest_entry(id);
         let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
-        let result = if self.introduces_expired_node(delta) {
+        let result = if self.retention_rules().introduces_expired_node(delta) {
             MergeResult::Rejected("forgotten")
         } else {
             self.cluster.apply_delta(

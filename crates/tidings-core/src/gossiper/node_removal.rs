@@ -125,26 +125,19 @@ impl Gossiper {
         }
     }
 
-    /// Returns whether the node `id` has run for `forget_after`, so that any node unknown to it is long gone.
-    pub(super) fn has_run_for_forget_after(&self, id: NodeId) -> bool {
-        let rounds = self.heartbeat_state(id).unwrap_or_default().heartbeat.0;
-        let run_time = self.config.interval.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
-        run_time >= self.config.effective_forget_after()
-    }
-
     /// Returns whether any former member that this node does not know has been gone for `forget_after`.
     #[doc(hidden)]
     #[must_use]
     pub fn knows_all_recent_members(&self) -> bool {
-        self.join_progress.has_matched_long_running_peer
-            || self.has_joined() && self.has_run_for_forget_after(self.cluster.local_id())
+        self.lifecycle.join_progress.has_matched_long_running_peer
+            || self.has_joined() && self.retention_rules().has_run_for_forget_after(self.cluster.local_id())
     }
 
     /// Lets this node's sleep count towards forgetting the nodes that a long-running `peer` lists as unknown. Their
     /// death certificates have expired, so nothing else would remove them here.
     pub(super) fn confirm_long_absences(&mut self, peer: NodeId, digest_entries: &[DigestEntry]) {
         for entry in digest_entries.iter().filter(|entry| entry.known_revision().is_none()) {
-            if self.has_run_for_forget_after(peer) {
+            if self.retention_rules().has_run_for_forget_after(peer) {
                 self.detector.may_have_run_until.remove(&entry.id);
             }
         }
@@ -233,7 +226,7 @@ impl Gossiper {
     /// incarnation to begin instead.
     pub(super) fn refute_removal(&mut self, now: Time, certificate_heartbeat: HeartbeatState) {
         let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
-        if self.leave_state.is_some() || certificate_heartbeat < own_heartbeat {
+        if self.lifecycle.is_leaving() || certificate_heartbeat < own_heartbeat {
             return;
         }
         let max_heartbeat = counter_plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);

@@ -35,7 +35,7 @@ impl Gossiper {
     /// Checks limits and flow control, then stages `write` (assigns its version). The write may include
     /// reserved keys. A purely ephemeral write is never saved, so it does not wait for the disk.
     pub(super) fn write_keys(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
-        if self.leave_state.is_some() {
+        if self.lifecycle.is_leaving() {
             return Err(WriteError::Leaving);
         }
         let is_ephemeral = self.own_state().is_ephemeral(&write) && !planted!(AnnouncementWaitsForDisk);
@@ -59,7 +59,7 @@ impl Gossiper {
         now: Time,
         write: WriteBatch,
     ) -> Result<Version, WriteError> {
-        if self.leave_state.is_some() {
+        if self.lifecycle.is_leaving() {
             return Err(WriteError::Leaving);
         }
         self.ensure_capacity(now, &write, WriteLimitHeadroom::Volatile)?;
@@ -86,7 +86,7 @@ impl Gossiper {
         let own_state = self.own_state();
         let Err(error) = own_state.check_write_limits(now, write, headroom, false) else { return Ok(()) };
         if own_state.wait_until_write_fits(now, write, headroom, &error) != Some(Duration::ZERO)
-            || self.leave_state.is_some()
+            || self.lifecycle.is_leaving()
         {
             return Err(error);
         }
@@ -166,14 +166,17 @@ impl Gossiper {
     /// The refutation is deferred while this node looks for another process with its name, because that
     /// process may be the source of the reports.
     pub(super) fn refute_generation_claims(&mut self, now: Time) {
-        if self.name_check.should_defer_refutation(now.moment) {
+        if self.lifecycle.name_check.should_defer_refutation(now.moment) {
             return;
         }
         let own_generation = self.cluster.own_endpoint().generation();
         let bumps_without_claim =
             planted!(BumpsGenerationWithoutClaim) && self.cluster.own_endpoint().heartbeat.0 == 20;
-        let refuting_generation =
-            self.owner.refute_conflicting_generation(own_generation, self.name_check.process_id().0, now);
+        let refuting_generation = self.owner.refute_conflicting_generation(
+            own_generation,
+            self.lifecycle.name_check.process_id().0,
+            now,
+        );
         let next_generation =
             if bumps_without_claim { Some(Generation(own_generation.0 + 1)) } else { refuting_generation };
         self.stage_generation(now, next_generation);
@@ -226,7 +229,7 @@ impl Gossiper {
         // quarter of the grace period.
         let is_due = is_due && !self.owner.persistence.has_pending_tombstone_collection();
         if is_due
-            && self.leave_state.is_none()
+            && !self.lifecycle.is_leaving()
             && next_version <= counter_plausibility::max_plausible_version(now.wall)
         {
             self.collect_tombstones(now);

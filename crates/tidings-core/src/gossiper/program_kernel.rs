@@ -131,7 +131,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
 
     /// Fails with [`WriteError::Leaving`] if this node is leaving and therefore accepts no more writes.
     pub(crate) fn check_writable(&self) -> Result<(), WriteError> {
-        if self.gossiper.leave_state.is_some() { Err(WriteError::Leaving) } else { Ok(()) }
+        if self.gossiper.lifecycle.is_leaving() { Err(WriteError::Leaving) } else { Ok(()) }
     }
 
     /// Fails with [`WriteError::Conflict`] unless `key` is at the `expected` revision. See

@@ -228,7 +228,7 @@ impl Gossiper {
         piggyback.write_quota = self.flow_control.own_quota();
         let digest_scope = self.exchanges.choose_digest_scope(&mut self.cluster, &self.config, is_live);
         // A leaving node needs a full exchange, to learn whether the peer lacks its departure.
-        let is_pull = self.config.mode != Mode::PushPull && self.leave_state.is_none();
+        let is_pull = self.config.mode != Mode::PushPull && !self.lifecycle.is_leaving();
         let (rejected_entries, remaining_bytes) =
             self.missing_updates().over_limit_updates_to_report(max_bytes);
         let mut syn = digest::build_syn(

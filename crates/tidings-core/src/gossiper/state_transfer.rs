@@ -61,7 +61,7 @@ impl Gossiper {
             accepts_chunks: !self.transfers.driver_drops_sections,
             streams: &mut self.transfers.streams,
             needs: &self.transfers.needs,
-            join_progress: &self.join_progress,
+            join_progress: &self.lifecycle.join_progress,
             rng: &mut self.rng,
             outbox: &mut self.outbox,
         }

@@ -200,7 +200,7 @@ impl Gossiper {
     /// Returns whether another process has ever sent a message under this node's name.
     #[must_use]
     pub fn has_seen_duplicate_name(&self) -> bool {
-        self.name_check.has_seen_duplicate_name()
+        self.lifecycle.name_check.has_seen_duplicate_name()
     }
 
     /// Returns the number of seed addresses, not counting those that lead to this node.

@@ -17,9 +17,7 @@ use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::socket_backlog::SocketBacklog;
 use crate::protocol::failure::watch_connections::WatchConnections;
 use crate::protocol::health::state::HealthState;
-use crate::protocol::lifecycle::join_progress::JoinProgress;
-use crate::protocol::lifecycle::name_claims::NameClaims;
-use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
+use crate::protocol::lifecycle::Lifecycle;
 use crate::protocol::peers::Paths;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::rumor::Rumors;
@@ -111,12 +109,9 @@ impl Gossiper {
             flow_control: FlowControl::new(&config),
             address_validator: AddressValidator::new(&mut rng, config.max_nodes, config.interval),
             watches: WatchConnections::default(),
-            join_progress: JoinProgress::default(),
             transfers: Transfers::new(&config),
-            name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
-            name_claims: NameClaims::default(),
+            lifecycle: Lifecycle::new(now.moment, &config, &mut rng),
             rounds: Rounds::new(now, &config, &mut rng),
-            leave_state: None,
             socket_backlog: SocketBacklog::default(),
             exchanges: Exchanges::new(&mut rng),
             outbox: Outbox::default(),
@@ -253,7 +248,11 @@ impl Gossiper {
     pub fn poll_timeout(&self) -> Moment {
         let save_retry_at = self.owner.persistence.retry_at();
         if self.owner.is_generation_durable && !self.has_started() {
-            return self.name_check.next_deadline(self.rounds.now).min(self.own_state().next_expiry());
+            return self
+                .lifecycle
+                .name_check
+                .next_deadline(self.rounds.now)
+                .min(self.own_state().next_expiry());
         }
         if !self.is_active() {
             return save_retry_at.unwrap_or(Moment::NEVER).min(self.programs.queries.next_expiry());
@@ -264,11 +263,11 @@ impl Gossiper {
             self.detector.broadcast_due_at(),
             save_retry_at,
             self.health.next_deadline(self.transfers.needs.has_health_polls(), self.rounds.now),
-            self.next_leave_deadline(),
+            self.lifecycle.next_leave_deadline(),
             self.transfers.next_deadline(),
             self.programs.requests.next_expiry(),
             self.shared_state()
-                .filter(|_| self.leave_state.is_none())
+                .filter(|_| !self.lifecycle.is_leaving())
                 .and_then(|state| state.next_deadline()),
         ];
         optional_deadlines

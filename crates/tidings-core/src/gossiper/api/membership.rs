@@ -50,21 +50,21 @@ impl Gossiper {
     /// finished. Other nodes never see this node without the writes that were visible by then.
     #[must_use]
     pub fn has_started(&self) -> bool {
-        self.owner.is_generation_durable && self.name_check.has_acquired_name()
+        self.owner.is_generation_durable && self.lifecycle.name_check.has_acquired_name()
     }
 
     /// Returns whether this node has joined the cluster. It has once it has fetched the state of a peer that
     /// had already joined, or once other nodes take part in a cluster that this node started.
     #[must_use]
     pub fn has_joined(&self) -> bool {
-        self.join_progress.has_joined()
+        self.lifecycle.join_progress.has_joined()
     }
 
     /// Returns whether this node is fetching the state of a joined peer, which is the last step before it
     /// [has joined](Self::has_joined).
     #[must_use]
     pub fn is_joining(&self) -> bool {
-        self.join_progress.is_fetching_initial_state()
+        self.lifecycle.join_progress.is_fetching_initial_state()
     }
 
     /// Sets whether this node founds a cluster, so that new nodes may treat its state as complete.
@@ -73,21 +73,21 @@ impl Gossiper {
     /// restart. A driver may know better, for example while the seeds' hostnames are still being resolved.
     /// This has no effect once the node has joined.
     pub fn set_founder(&mut self, is_founder: bool) {
-        self.join_progress.starts_new_cluster = Some(is_founder);
+        self.lifecycle.join_progress.starts_new_cluster = Some(is_founder);
     }
 
     /// Returns the other process that uses this node's name, if this node has given up the name to that
     /// process. This node then no longer takes part in the cluster.
     #[must_use]
     pub fn name_conflict(&self) -> Option<NameConflict> {
-        self.name_check.conflict()
+        self.lifecycle.name_check.conflict()
     }
 
     /// Returns the live nodes, possibly including this one, under whose names other processes keep trying to
     /// start. A node knows only of the attempts in which it was asked whether the name is free.
     #[must_use]
     pub fn contested_names(&self, now: Moment) -> Vec<ContestedName> {
-        let contested = self.name_claims.repeated_claims(now).filter_map(|(id, claim)| {
+        let contested = self.lifecycle.name_claims.repeated_claims(now).filter_map(|(id, claim)| {
             let holder = self.member(id, now)?;
             let is_running =
                 holder.standing == MemberState::Live && holder.generation == claim.holder_generation;
@@ -104,7 +104,7 @@ impl Gossiper {
     /// departure takes at most eight seconds, not counting pauses of this process.
     pub fn leave(&mut self, now: Time) {
         self.begin_call(now);
-        if self.leave_state.is_none() || self.is_stopping_for_restart() && !self.has_left() {
+        if !self.lifecycle.is_leaving() || self.is_stopping_for_restart() && !self.has_left() {
             self.begin_leave(now, false);
         }
         self.end_call(now);
@@ -117,7 +117,7 @@ impl Gossiper {
     /// a peer to confirm its last writes. Peers keep the node live if it is back within their patience.
     pub fn stop_for_restart(&mut self, now: Time) {
         self.begin_call(now);
-        if self.leave_state.is_none() {
+        if !self.lifecycle.is_leaving() {
             self.begin_leave(now, true);
         }
         self.end_call(now);
@@ -126,14 +126,14 @@ impl Gossiper {
     /// Returns whether this node is [stopping for a restart](Self::stop_for_restart), or has done so.
     #[must_use]
     pub fn is_stopping_for_restart(&self) -> bool {
-        self.leave_state.as_ref().is_some_and(|leave| leave.is_restart)
+        self.lifecycle.leave_state.as_ref().is_some_and(|leave| leave.is_restart)
     }
 
     /// Returns whether the departure, or the stop for a restart, is confirmed or has timed out, so that the
     /// driver may stop the node.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        let Some(leave) = &self.leave_state else { return false };
+        let Some(leave) = &self.lifecycle.leave_state else { return false };
         leave.is_confirmed || (self.rounds.now >= leave.deadline && !self.is_leave_blocked_on_disk())
     }
 
@@ -141,7 +141,7 @@ impl Gossiper {
     /// it.
     #[must_use]
     pub fn is_departure_confirmed(&self) -> bool {
-        self.leave_state.as_ref().is_some_and(|leave| leave.is_confirmed && !leave.is_restart)
+        self.lifecycle.leave_state.as_ref().is_some_and(|leave| leave.is_confirmed && !leave.is_restart)
     }
 
     /// Forgets an unreachable or departed node immediately. Other nodes forget it too as its death

@@ -182,7 +182,7 @@ impl Gossiper {
         self.exchanges.short_heartbeat_cursor = self.exchanges.heartbeat_cursor;
         self.exchanges.needs_deep_digest = false;
         self.exchanges.has_caught_up = true;
-        self.join_progress.mark_joined();
+        self.lifecycle.join_progress.mark_joined();
         self.end_call(now);
     }
 }

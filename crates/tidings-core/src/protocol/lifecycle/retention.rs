@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::state::cluster::Cluster;
+use crate::state::cluster::endpoint_state::EndpointState;
 use crate::types::config::Config;
 use crate::types::death_certificate::DeathCertificate;
-use crate::types::delta::{Delta, DeltaSpan};
+use crate::types::delta::{Delta, DeltaSpan, Introduction};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -73,5 +74,23 @@ impl RetentionRules<'_> {
             }
             DeltaSpan::Forgotten(_) | DeltaSpan::After(_) | DeltaSpan::Reset => Cow::Borrowed(delta),
         }
+    }
+
+    /// Returns whether the node `id` has run for `forget_after`, so that any node unknown to it is long gone.
+    pub(crate) fn has_run_for_forget_after(&self, id: NodeId) -> bool {
+        let rounds =
+            self.cluster.endpoint(id).map(EndpointState::heartbeat_state).unwrap_or_default().heartbeat.0;
+        let run_time = self.config.interval.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        run_time >= self.config.effective_forget_after()
+    }
+
+    /// Returns whether `delta` would add an unknown node whose last heartbeat is so old that the cluster has
+    /// forgotten the node. A peer that was paused for days can still gossip about such a node.
+    pub(crate) fn introduces_expired_node(&self, delta: &Delta) -> bool {
+        let is_expired =
+            |introduction: &Introduction| introduction.age >= self.config.effective_forget_after();
+        delta.introduction.as_ref().is_some_and(is_expired)
+            && self.cluster.endpoint(delta.owner).is_none()
+            && !planted!(AcceptsExpiredIntroduction)
     }
 }

@@ -43,9 +43,8 @@ use crate::protocol::transfer::Transfers;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox::Outbox;
-use crate::state::owner::flow_control::FlowControl;
-use crate::state::owner::tombstone_gc::TombstoneCollector;
-use crate::state::owner::{LocalOwner, SavedState};
+use crate::state::owner::SavedState;
+use crate::state::owner::local_state::LocalState;
 use crate::types::config::Config;
 use crate::types::config::extended::ExtendedConfig;
 use crate::types::node_name::{NodeId, NodeName};
@@ -112,14 +111,12 @@ pub struct Gossiper {
     extended_config: ExtendedConfig,
     rng: Rng,
     cluster: Cluster,
-    owner: LocalOwner,
-    tombstone_collector: TombstoneCollector,
+    local: LocalState,
     detector: DetectorState,
     paths: Paths,
     rumors: Rumors,
     health: HealthState,
     programs: ProgramStates,
-    flow_control: FlowControl,
     address_validator: AddressValidator,
     watches: WatchConnections,
     transfers: Transfers,

@@ -18,7 +18,7 @@ impl Gossiper {
         received: &DatagramMetadata,
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, datagram_len: len, exchange_id, .. } = received;
-        if !self.owner.is_generation_durable {
+        if !self.local.owner.is_generation_durable {
             return Err(RejectedMessageError::Absent);
         }
         if !self.address_validator.try_charge_rate_limit(from, 4, now.moment) {

@@ -197,7 +197,7 @@ impl Gossiper {
         let is_validated = self.address_validator.is_validated(from, now.moment);
         let is_trusted_peer = is_validated && self.routes().is_live_at(sender.id, from);
         if is_trusted_peer {
-            piggyback.write_quota = self.flow_control.exchange_quotas(syn.share, now.moment);
+            piggyback.write_quota = self.local.flow_control.exchange_quotas(syn.share, now.moment);
         }
         let sender_entry = sender_digest_entry(sender);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
@@ -205,7 +205,8 @@ impl Gossiper {
             if is_validated { usize::MAX } else { self.address_validator.max_reply_bytes(received) };
         // A node that knows no peer and has never had a response cannot tell whether no node is running or
         // none accepts its generation (rule G3: a clock that is ahead).
-        let is_alone = self.cluster.live_members().is_empty() && !self.is_generation_accepted();
+        let is_alone =
+            self.cluster.live_members().is_empty() && !self.local.is_generation_accepted(&self.cluster);
         // If this node may send a SYN of its own, the ACK must leave part of the allowance for it.
         let may_send_syn = syn.is_pull || is_alone;
         let syn_allowance = if may_send_syn { reply_allowance / 3 } else { 0 };
@@ -247,7 +248,7 @@ impl Gossiper {
         ack.accepts_watch = self.is_crash_watch_active() && self.watches.has_capacity_for(sender.id);
         ack.outdated = outdated;
         if is_trusted_peer {
-            self.flow_control.record_delivery(sender.id, is_initiator_lagging);
+            self.local.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
         let first_deltas = preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas);
         self.paths.record_deltas_sent(now, sender, first_deltas);
@@ -367,7 +368,7 @@ impl Gossiper {
         // from another one.
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
         self.paths.address_book.record_neighbour_id(exchange.peer_address, sender.id);
-        self.owner.on_generation_accepted(exchange.own_generation);
+        self.local.owner.on_generation_accepted(exchange.own_generation);
         self.on_exchange_answered(now, sender, &exchange);
         self.on_direct_contact(now, sender);
         if ack.accepts_watch {
@@ -381,7 +382,7 @@ impl Gossiper {
         self.check_own_digest_entry(now, &ack.lines);
         self.check_own_digest_entry(now, &ack.large);
         self.lag_tracker().record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
-        self.flow_control.on_quota_reply(ack.share, now.moment);
+        self.local.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.exchanges.has_caught_up |= !self.exchanges.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
@@ -542,7 +543,7 @@ impl Gossiper {
             ..
         } = received;
         if digest_entries.is_empty() {
-            self.flow_control.record_delivery(peer_id, false);
+            self.local.flow_control.record_delivery(peer_id, false);
             return;
         }
         // The peer that is to confirm this node's departure gets the full budget, so that it can catch up.
@@ -561,7 +562,7 @@ impl Gossiper {
         if let Some(first_batch) = batches.first() {
             self.paths.record_deltas_sent(now, received.sender, &first_batch.deltas);
         }
-        self.flow_control.record_delivery(peer_id, is_peer_lagging);
+        self.local.flow_control.record_delivery(peer_id, is_peer_lagging);
         self.rounds.budget.extra_datagrams =
             self.rounds.budget.extra_datagrams.saturating_sub(batches.len().saturating_sub(1));
         for batch in batches {
@@ -589,7 +590,7 @@ impl Gossiper {
         if exchange.own_generation != own_generation {
             return Ok(());
         }
-        let plausible_generation = self.owner.on_generation_refused(
+        let plausible_generation = self.local.owner.on_generation_refused(
             exchange.peer_address,
             refusal.clock,
             required_refusals,

@@ -96,7 +96,7 @@ impl Gossiper {
         NameChecker {
             config: &self.config,
             cluster: &self.cluster,
-            owner: &self.owner,
+            owner: &self.local.owner,
             name_check: &mut self.lifecycle.name_check,
             name_claims: &mut self.lifecycle.name_claims,
             address_book: &mut self.paths.address_book,

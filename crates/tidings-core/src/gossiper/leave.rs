@@ -64,7 +64,7 @@ impl Gossiper {
     pub(super) fn is_leave_blocked_on_disk(&self) -> bool {
         self.has_started()
             && !self.lifecycle.leave_state.as_ref().is_some_and(LeaveState::is_announcing)
-            && self.owner.persistence.is_disk_slow()
+            && self.local.owner.persistence.is_disk_slow()
     }
 
     /// Discards a leaving node's unsaved writes and announces its departure, if saving those writes has timed
@@ -72,7 +72,7 @@ impl Gossiper {
     pub(super) fn leave_if_save_timed_out(&mut self, now: Time) {
         let is_due = self.lifecycle.leave_state.as_ref().is_some_and(|leave| now.moment >= leave.deadline);
         if is_due && self.is_leave_blocked_on_disk() {
-            self.owner.persistence.discard_pending_changes();
+            self.local.owner.persistence.discard_pending_changes();
             self.mark_departed_if_saved(now);
         }
     }
@@ -83,7 +83,7 @@ impl Gossiper {
         let Some(leave) = self.lifecycle.leave_state.as_ref().filter(|leave| !leave.is_announcing()) else {
             return;
         };
-        if !self.is_active() || self.owner.persistence.has_pending_changes() {
+        if !self.is_active() || self.local.owner.persistence.has_pending_changes() {
             return;
         }
         let announce_duration = if leave.is_restart {

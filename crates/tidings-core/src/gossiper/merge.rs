@@ -15,7 +15,7 @@ use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
-use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
+use crate::types::version::{Heartbeat, HeartbeatState, Version};
 use crate::wire::message::{Sender, ShortHeartbeats};
 
 /// The outcome of applying a batch of deltas.
@@ -54,7 +54,7 @@ impl Gossiper {
             if !counter_plausibility::are_counters_plausible(now.wall, heartbeat_state, Version(0)) {
                 self.count_drop("unbelievable");
             } else if heartbeat_entry.id == self.cluster.local_id() {
-                self.on_own_heartbeat_reported(now, heartbeat_state);
+                self.local.on_own_heartbeat_reported(&mut self.cluster, now, heartbeat_state);
             } else if !self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config) {
                 self.on_heartbeat(now, heartbeat_entry.id, heartbeat_state, now.moment - heartbeat_entry.age);
             }
@@ -85,22 +85,8 @@ impl Gossiper {
             } else if let Some(certificate_heartbeat) = digest_entry.certificate_heartbeat() {
                 self.refute_removal(now, certificate_heartbeat);
             } else {
-                self.on_own_version_reported(digest_entry.generation, digest_entry.max);
+                self.local.on_own_version_reported(&self.cluster, digest_entry.generation, digest_entry.max);
             }
-        }
-    }
-
-    /// Handles the generation and heartbeat that a peer reports for this node. If the heartbeat is higher
-    /// than this node's own, this node raises its own heartbeat above the reported one. If the generation is
-    /// higher, it is recorded so that a new incarnation can refute it.
-    fn on_own_heartbeat_reported(&mut self, now: Time, claim: HeartbeatState) {
-        let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
-        if claim.generation > own_heartbeat.generation {
-            self.owner.record_conflicting_generation(claim.generation);
-        } else if claim.generation == own_heartbeat.generation && claim.heartbeat > own_heartbeat.heartbeat {
-            let max_heartbeat =
-                counter_plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
-            self.cluster.own_endpoint_mut().heartbeat = Heartbeat(claim.heartbeat.0 + 1).min(max_heartbeat);
         }
     }
 
@@ -140,7 +126,7 @@ impl Gossiper {
                     self.cluster
                         .update_own_replica(|own_replica| drop(own_replica.apply(delta, now.moment, limits)));
                 }
-                self.on_own_version_reported(delta.generation, delta.through);
+                self.local.on_own_version_reported(&self.cluster, delta.generation, delta.through);
             } else {
                 if arrival_path != ArrivalPath::Stream && self.fetch_planner().declines_truncated_delta(delta)
                 {
@@ -177,16 +163,6 @@ impl Gossiper {
             unknown_in_deltas + unknown_in_digest,
             expects_many_more && unknown_in_deltas > 0,
         );
-    }
-
-    /// Handles a peer's report that it holds this node's state up to `max_version` of `generation`. If this
-    /// incarnation never wrote that much, the peer's copy is from another incarnation. This node must then
-    /// start a new incarnation with a higher generation.
-    fn on_own_version_reported(&mut self, generation: Generation, max_version: Version) {
-        let own_replica = self.cluster.own_endpoint().replica();
-        if (generation, max_version) > (own_replica.generation(), own_replica.max_version()) {
-            self.owner.record_conflicting_generation(generation);
-        }
     }
 
     fn apply_remote_delta(&mut self, now: Time, from: NodeId, delta: &Delta, summary: &mut MergeSummary) {

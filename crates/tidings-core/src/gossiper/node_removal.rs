@@ -233,7 +233,7 @@ impl Gossiper {
         if certificate_heartbeat.generation > own_heartbeat.generation
             || certificate_heartbeat.heartbeat >= max_heartbeat
         {
-            self.owner.record_conflicting_generation(certificate_heartbeat.generation);
+            self.local.owner.record_conflicting_generation(certificate_heartbeat.generation);
             return;
         }
         let local_id = self.cluster.local_id();

@@ -10,8 +10,8 @@ use super::Gossiper;
 use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::{Cluster, recent_changes};
 use crate::state::event::EventKind;
-use crate::state::owner::tombstone_gc::TombstoneCollector;
-use crate::state::owner::{LocalOwner, OwnStateUsage, StateChange, WriteBatch, WriteLimitHeadroom};
+use crate::state::owner::local_state::LocalState;
+use crate::state::owner::{OwnStateUsage, StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::key_value::{Key, WriteError};
@@ -26,8 +26,7 @@ impl Gossiper {
         OwnState {
             config: &self.config,
             cluster: &self.cluster,
-            owner: &self.owner,
-            tombstone_collector: &self.tombstone_collector,
+            local: &self.local,
             topics: &self.programs.topics,
         }
     }
@@ -46,7 +45,7 @@ impl Gossiper {
         })?;
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
-        self.flow_control.admit_write(bytes, now.moment).map_err(|wait| WriteError::Busy { wait })?;
+        self.local.flow_control.admit_write(bytes, now.moment).map_err(|wait| WriteError::Busy { wait })?;
         let change =
             if is_ephemeral { StateChange::VolatileWrite(write) } else { StateChange::DurableWrite(write) };
         Ok(self.stage_write(now, change))
@@ -65,14 +64,14 @@ impl Gossiper {
         self.ensure_capacity(now, &write, WriteLimitHeadroom::Volatile)?;
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
-        self.flow_control.charge_write(bytes, now.moment);
+        self.local.flow_control.charge_write(bytes, now.moment);
         let change = if planted!(AnnouncementWaitsForDisk) {
             StateChange::DurableWrite(write)
         } else {
             StateChange::VolatileWrite(write)
         };
         let version = self.stage_write(now, change);
-        self.owner.persistence.mark_dirty();
+        self.local.owner.persistence.mark_dirty();
         Ok(version)
     }
 
@@ -98,7 +97,7 @@ impl Gossiper {
     /// it must wait for the disk.
     pub(super) fn stage_write(&mut self, now: Time, change: StateChange) -> Version {
         let (version, ready_change) =
-            self.owner.persistence.stage_change(self.cluster.own_endpoint().replica(), change);
+            self.local.owner.persistence.stage_change(self.cluster.own_endpoint().replica(), change);
         if let Some(change) = ready_change {
             self.commit_write(now, version, &change);
         }
@@ -123,23 +122,14 @@ impl Gossiper {
         }
         self.cluster.update_own_replica(|replica| change.apply_to(replica, version));
         if !self.has_started() {
-            self.seal_initial_state();
+            self.local.seal_initial_state(&mut self.cluster);
         }
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, previous_digest_entry.id);
         let local_id = self.cluster.local_id();
         self.health_notice_handler().update_health_view(local_id, changes.iter().map(|(key, ..)| key));
         self.dispatch_changes(now, local_id, changes);
         let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
-        self.tombstone_collector.on_write(has_tombstones, now.moment);
-    }
-
-    /// Makes this node's visible writes part of the state with which it will first gossip.
-    fn seal_initial_state(&mut self) {
-        if self.cluster.own_endpoint().replica().tombstone_count() > 0 {
-            // An incremental save finds deletions by their tombstones, which are about to be dropped.
-            self.owner.persistence.require_whole_save();
-        }
-        self.cluster.update_own_replica(Replica::seal_initial_state);
+        self.local.tombstone_collector.on_write(has_tombstones, now.moment);
     }
 
     /// Starts a new incarnation of this node with the given `generation`, keeping all its keys.
@@ -149,8 +139,8 @@ impl Gossiper {
         let own_replica = self.cluster.own_endpoint().replica();
         let previous_revision = (own_replica.generation(), own_replica.max_version());
         self.cluster.update_own_replica(|replica| replica.begin_incarnation(generation));
-        self.owner.begin_incarnation(generation, previous_revision);
-        self.track_tombstones(now);
+        self.local.owner.begin_incarnation(generation, previous_revision);
+        self.local.track_tombstones(&self.cluster, now);
         self.programs.begin_incarnation(generation);
         self.health.forget_node(local_id);
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
@@ -172,7 +162,7 @@ impl Gossiper {
         let own_generation = self.cluster.own_endpoint().generation();
         let bumps_without_claim =
             planted!(BumpsGenerationWithoutClaim) && self.cluster.own_endpoint().heartbeat.0 == 20;
-        let refuting_generation = self.owner.refute_conflicting_generation(
+        let refuting_generation = self.local.owner.refute_conflicting_generation(
             own_generation,
             self.lifecycle.name_check.process_id().0,
             now,
@@ -186,7 +176,7 @@ impl Gossiper {
     /// `None`.
     pub(super) fn stage_generation(&mut self, now: Time, generation: Option<Generation>) {
         let Some(generation) = generation else { return };
-        if let Some(generation) = self.owner.persistence.stage_generation(generation) {
+        if let Some(generation) = self.local.owner.persistence.stage_generation(generation) {
             self.begin_incarnation(now, generation);
         }
     }
@@ -202,12 +192,12 @@ impl Gossiper {
         let local_id = self.cluster.local_id();
         let own_expired =
             expired_by_owner.iter().filter(|(id, _)| *id == local_id).flat_map(|(_, expired)| expired);
-        self.owner.persistence.expire(now.moment, own_expired.map(|(key, ..)| key));
+        self.local.owner.persistence.expire(now.moment, own_expired.map(|(key, ..)| key));
         // Expiry is reported first, because later writes follow it.
         for (id, expired) in &expired_by_owner {
             self.dispatch_changes(now, *id, expired.clone());
         }
-        self.track_tombstones(now);
+        self.local.track_tombstones(&self.cluster, now);
     }
 
     /// Drops the ephemeral values of node `id`, whose incarnation has ended.
@@ -223,11 +213,11 @@ impl Gossiper {
                 .unwrap_or(u32::MAX);
         let propagation_time = self.config.interval * propagation_rounds;
         let is_due =
-            self.tombstone_collector.is_collection_due(now.moment, self.config.grace, propagation_time);
-        let next_version = self.owner.persistence.next_version(self.cluster.own_endpoint().replica());
+            self.local.tombstone_collector.is_collection_due(now.moment, self.config.grace, propagation_time);
+        let next_version = self.local.owner.persistence.next_version(self.cluster.own_endpoint().replica());
         // While the disk is failing, at most one collection waits for it, rather than one more for every
         // quarter of the grace period.
-        let is_due = is_due && !self.owner.persistence.has_pending_tombstone_collection();
+        let is_due = is_due && !self.local.owner.persistence.has_pending_tombstone_collection();
         if is_due
             && !self.lifecycle.is_leaving()
             && next_version <= counter_plausibility::max_plausible_version(now.wall)
@@ -237,15 +227,8 @@ impl Gossiper {
     }
 
     pub(super) fn collect_tombstones(&mut self, now: Time) {
-        self.tombstone_collector.on_collection(now.moment);
+        self.local.tombstone_collector.on_collection(now.moment);
         self.stage_write(now, StateChange::CollectTombstones);
-    }
-
-    /// Tells the tombstone collector whether this node has tombstones, so that the grace period of new
-    /// tombstones starts.
-    pub(super) fn track_tombstones(&mut self, now: Time) {
-        let has_tombstones = self.cluster.own_endpoint().replica().tombstone_count() > 0;
-        self.tombstone_collector.track_tombstones(has_tombstones, now.moment);
     }
 }
 
@@ -253,8 +236,7 @@ impl Gossiper {
 pub(super) struct OwnState<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    owner: &'a LocalOwner,
-    tombstone_collector: &'a TombstoneCollector,
+    local: &'a LocalState,
     topics: &'a TopicsState,
 }
 
@@ -285,7 +267,7 @@ impl<'a> OwnState<'a> {
             replica: self.cluster.own_endpoint().replica(),
             topic_usage: self.topics.state_usage(self.config, now.moment),
         };
-        self.owner.validate_write(self.config, usage, write, headroom, after_tombstone_gc, now.wall)
+        self.local.owner.validate_write(self.config, usage, write, headroom, after_tombstone_gc, now.wall)
     }
 
     /// Fails with [`WriteError::Conflict`] unless this node's `key` is at the `expected` revision.
@@ -300,7 +282,7 @@ impl<'a> OwnState<'a> {
         let matches_current = |expected: Revision| {
             let has_same_version = current.is_some_and(|(_, version)| version == expected.1);
             expected == current.unwrap_or(ABSENT_REVISION)
-                || (has_same_version && self.owner.has_inherited_revision(expected))
+                || (has_same_version && self.local.owner.has_inherited_revision(expected))
         };
         if expected.is_none_or(matches_current) {
             return Ok(());
@@ -311,12 +293,12 @@ impl<'a> OwnState<'a> {
     /// Returns the revision that this node's next write will get.
     pub(super) fn next_revision(&self) -> Revision {
         let own_replica = self.cluster.own_endpoint().replica();
-        (own_replica.generation(), self.owner.persistence.next_version(own_replica))
+        (own_replica.generation(), self.local.owner.persistence.next_version(own_replica))
     }
 
     /// Returns this node's replica as it will be once all writes that wait for the disk are visible.
     pub(super) fn staged_replica(&self) -> &'a Replica {
-        self.owner.persistence.staged_state(self.cluster.own_endpoint().replica())
+        self.local.owner.persistence.staged_state(self.cluster.own_endpoint().replica())
     }
 
     /// Returns how long it takes until tombstones may be collected early, if that makes room for a `write` that
@@ -330,12 +312,12 @@ impl<'a> OwnState<'a> {
     ) -> Option<Duration> {
         let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
         (is_full && self.check_write_limits(now, write, headroom, true).is_ok()).then(|| {
-            self.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval)
+            self.local.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval)
         })
     }
 
     /// Returns when the next value expires, whether it is visible or still waits for the disk.
     pub(super) fn next_expiry(&self) -> Moment {
-        self.cluster.next_expiry().min(self.owner.persistence.next_expiry())
+        self.cluster.next_expiry().min(self.local.owner.persistence.next_expiry())
     }
 }

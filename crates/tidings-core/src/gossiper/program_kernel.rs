@@ -91,7 +91,7 @@ impl Gossiper {
             config: &self.config,
             rng: &mut self.rng,
             cluster: &self.cluster,
-            own_replica: self.owner.persistence.staged_state(self.cluster.own_endpoint().replica()),
+            own_replica: self.local.owner.persistence.staged_state(self.cluster.own_endpoint().replica()),
             state: P::select(&mut self.programs),
         }
     }
@@ -159,7 +159,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
     /// Charges a publication of `len` bytes to flow control, or fails with [`WriteError::Busy`] if this node
     /// must wait first.
     pub(crate) fn check_publish_rate(&mut self, len: usize) -> Result<(), WriteError> {
-        let admission = self.gossiper.flow_control.admit_publication(len, self.now.moment);
+        let admission = self.gossiper.local.flow_control.admit_publication(len, self.now.moment);
         admission.map_err(|wait| WriteError::Busy { wait })
     }
 
@@ -173,7 +173,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
     /// The write takes nothing from the application's share of flow control.
     pub(crate) fn write_paced(&mut self, write: WriteBatch) {
         let bytes = write.iter().map(|(key, entry)| key_value_bytes(key, entry.value.as_ref())).sum();
-        self.gossiper.flow_control.count_paced_write(bytes);
+        self.gossiper.local.flow_control.count_paced_write(bytes);
         self.write_immediately(write);
     }
 

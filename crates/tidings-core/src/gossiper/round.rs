@@ -91,7 +91,7 @@ impl Gossiper {
         self.detector.update_heartbeat_rate(&self.config);
         self.rounds.new_node_counts =
             NewNodeCounts { this_round: 0, last_round: self.rounds.new_node_counts.this_round };
-        self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
+        self.local.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.rounds.budget = RoundBudget::FULL;
         self.paths.rtt_estimator.congestion.begin_round(self.transfers.scheduler.take_fetched_bytes());
         self.transfers.streams.expire(&self.cluster, now.moment);
@@ -151,20 +151,15 @@ impl Gossiper {
     fn gossip_with_address(&mut self, now: Time, address: SocketAddr, peer_id: Option<NodeId>) {
         // A push gets no response, but only a response shows whether the peer has joined or holds updates
         // that others reject.
-        let needs_response =
-            !self.is_generation_accepted() || !self.has_joined() || self.transfers.needs.has_rejections();
+        let needs_response = !self.local.is_generation_accepted(&self.cluster)
+            || !self.has_joined()
+            || self.transfers.needs.has_rejections();
         match self.config.mode {
             Mode::Push if !needs_response => {
                 self.send_push(now, address, None, self.routes().max_datagram_bytes(peer_id));
             }
             Mode::PushPull | Mode::Pull | Mode::Push => self.begin_exchange(now, address, peer_id),
         }
-    }
-
-    /// Returns whether any peer has responded to this incarnation. Until one has, peers may be refusing this
-    /// node's generation, and push-only gossip would never reveal that.
-    pub(super) fn is_generation_accepted(&self) -> bool {
-        self.owner.accepted_generation >= self.cluster.own_endpoint().generation()
     }
 
     /// Probes node `id` with a SYN of at most `max_bytes`, even if this node is configured for push-only
@@ -225,7 +220,7 @@ impl Gossiper {
             && !self.cluster.in_sync_peers().is_empty();
         let mut piggyback =
             if is_idle { self.evidence_piggyback(now) } else { self.liveness_piggyback(now, None) };
-        piggyback.write_quota = self.flow_control.own_quota();
+        piggyback.write_quota = self.local.flow_control.own_quota();
         let digest_scope = self.exchanges.choose_digest_scope(&mut self.cluster, &self.config, is_live);
         // A leaving node needs a full exchange, to learn whether the peer lacks its departure.
         let is_pull = self.config.mode != Mode::PushPull && !self.lifecycle.is_leaving();

@@ -43,7 +43,7 @@ impl Gossiper {
             allows_compression: self.extended_config.compression,
             streams: &mut self.transfers.streams,
             paths: &mut self.paths,
-            flow_control: &mut self.flow_control,
+            flow_control: &mut self.local.flow_control,
             address_validator: &mut self.address_validator,
             rng: &mut self.rng,
             outbox: &mut self.outbox,

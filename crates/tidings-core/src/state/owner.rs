@@ -6,6 +6,7 @@
 
 pub(crate) mod flow_control;
 mod incremental_save;
+pub(crate) mod local_state;
 mod past_generations;
 pub(crate) mod persist_queue;
 pub(crate) mod tombstone_gc;

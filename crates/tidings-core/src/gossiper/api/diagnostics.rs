@@ -181,20 +181,20 @@ impl Gossiper {
     /// spread. See [`Config::flow_control`](crate::Config::flow_control).
     #[must_use]
     pub fn write_limit(&self) -> Option<u64> {
-        self.flow_control.own_quota().map(|quota| quota.limit.into())
+        self.local.flow_control.own_quota().map(|quota| quota.limit.into())
     }
 
     /// Returns whether the [write limit](Self::write_limit) has recently delayed a write.
     #[must_use]
     pub fn is_throttling_writes(&self) -> bool {
-        self.flow_control.is_throttled()
+        self.local.flow_control.is_throttled()
     }
 
     /// Returns whether a peer refuses this node's generation as too high, and no peer is known to accept it.
     /// This means that this machine's wall clock is ahead of its peers' clocks.
     #[must_use]
     pub fn is_generation_refused(&self) -> bool {
-        self.owner.is_generation_refused()
+        self.local.owner.is_generation_refused()
     }
 
     /// Returns whether another process has ever sent a message under this node's name.

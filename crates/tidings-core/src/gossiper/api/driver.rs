@@ -27,8 +27,7 @@ use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
 use crate::state::event::Event;
 use crate::state::outbox::Outbox;
 use crate::state::owner::LocalOwner;
-use crate::state::owner::flow_control::FlowControl;
-use crate::state::owner::tombstone_gc::TombstoneCollector;
+use crate::state::owner::local_state::LocalState;
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::Replica;
 use crate::types::change_request_policy::RequestPolicy;
@@ -93,8 +92,7 @@ impl Gossiper {
         let mut rng = Rng::new(rng_seed);
         Ok(Self {
             cluster: Cluster::new(id, own_endpoint, replica_limits, config.max_nodes),
-            owner: LocalOwner::new(config.durable, &saved),
-            tombstone_collector: TombstoneCollector::default(),
+            local: LocalState::new(&config, &saved),
             detector: DetectorState::new(now.moment, &config),
             paths: Paths::default(),
             rumors: Rumors::new(&config, &extended_config),
@@ -106,7 +104,6 @@ impl Gossiper {
                 shared: None,
                 descriptions: DescriptionChanges::default(),
             },
-            flow_control: FlowControl::new(&config),
             address_validator: AddressValidator::new(&mut rng, config.max_nodes, config.interval),
             watches: WatchConnections::default(),
             transfers: Transfers::new(&config),
@@ -201,7 +198,7 @@ impl Gossiper {
         self.begin_call(now);
         self.leave_if_save_timed_out(now);
         self.program_kernel(now).expire_queries();
-        if self.owner.is_generation_durable {
+        if self.local.owner.is_generation_durable {
             self.name_checker().advance_name_check(now);
         }
         if self.is_active() {
@@ -246,8 +243,8 @@ impl Gossiper {
     /// no timer is running, for example while the node waits for its first save, or after it has left.
     #[must_use]
     pub fn poll_timeout(&self) -> Moment {
-        let save_retry_at = self.owner.persistence.retry_at();
-        if self.owner.is_generation_durable && !self.has_started() {
+        let save_retry_at = self.local.owner.persistence.retry_at();
+        if self.local.owner.is_generation_durable && !self.has_started() {
             return self
                 .lifecycle
                 .name_check

@@ -50,7 +50,7 @@ impl Gossiper {
     /// finished. Other nodes never see this node without the writes that were visible by then.
     #[must_use]
     pub fn has_started(&self) -> bool {
-        self.owner.is_generation_durable && self.lifecycle.name_check.has_acquired_name()
+        self.local.owner.is_generation_durable && self.lifecycle.name_check.has_acquired_name()
     }
 
     /// Returns whether this node has joined the cluster. It has once it has fetched the state of a peer that

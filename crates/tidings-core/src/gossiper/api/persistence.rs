@@ -43,14 +43,14 @@ impl Gossiper {
     #[must_use]
     pub fn poll_save(&mut self, max_change_bytes: usize) -> Option<SaveRequest> {
         let Rounds { now: moment, wall, .. } = self.rounds;
-        self.owner.poll_save(&self.cluster, Time { moment, wall }, max_change_bytes)
+        self.local.owner.poll_save(&self.cluster, Time { moment, wall }, max_change_bytes)
     }
 
     /// Reports that the [`PersistRequest`] identified by `mark` is safely on disk. The writes that waited for
     /// it become visible.
     pub fn handle_persisted(&mut self, now: Time, mark: PersistMark) {
         self.begin_call(now);
-        let (generation, saved_changes) = self.owner.on_persisted(mark);
+        let (generation, saved_changes) = self.local.owner.on_persisted(mark);
         for (version, change) in saved_changes {
             self.commit_write(now, version, &change);
         }
@@ -70,7 +70,7 @@ impl Gossiper {
     pub fn handle_persist_late(&mut self, now: Time, mark: PersistMark) -> BTreeMap<Version, Version> {
         self.begin_call(now);
         let SlowDiskOutcome { released_volatile_writes: released_changes, renumbered_versions } =
-            self.owner.persistence.on_save_overdue(
+            self.local.owner.persistence.on_save_overdue(
                 self.cluster.own_endpoint().replica(),
                 mark,
                 self.rounds.wall,
@@ -89,10 +89,10 @@ impl Gossiper {
     pub fn handle_persist_failed(&mut self, now: Time, mark: PersistMark) {
         self.begin_call(now);
         let retry_at = now.moment + self.config.interval;
-        for (version, change) in self.owner.persistence.on_save_failed(mark, retry_at) {
+        for (version, change) in self.local.owner.persistence.on_save_failed(mark, retry_at) {
             self.commit_write(now, version, &change);
         }
-        self.track_tombstones(now);
+        self.local.track_tombstones(&self.cluster, now);
         self.notify_programs_of_lost_writes(now);
         self.mark_departed_if_saved(now);
         self.end_call(now);
@@ -103,7 +103,7 @@ impl Gossiper {
     /// no disk.
     #[must_use]
     pub fn pending_persist_mark(&self) -> Option<PersistMark> {
-        self.owner.persistence.outstanding_save_id()
+        self.local.owner.persistence.outstanding_save_id()
     }
 
     /// Returns the addresses of up to `max_count` other nodes: live nodes first, then unreachable ones. A

@@ -103,7 +103,9 @@ impl Gossiper {
             return;
         }
         let crashed = Some(self.cluster.digest_entry(peer.id));
-        for target in self.evidence_broadcast_targets().into_iter().filter(|&target| target != peer.id) {
+        for target in
+            self.rumor_handler().evidence_broadcast_targets().into_iter().filter(|&target| target != peer.id)
+        {
             let rumor = Rumor { crashed, ..Rumor::default() };
             self.rumor_handler().send_rumor(now, target, RumorClass::MembershipAndKeys, rumor);
         }

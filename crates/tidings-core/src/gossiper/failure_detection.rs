@@ -10,14 +10,14 @@ use std::time::Duration;
 use super::Gossiper;
 use crate::protocol::exchange::pending::PendingExchange;
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS};
+use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::failure::local_health::max_timer_delay;
 use crate::protocol::rumor::RumorClass;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
-use crate::types::version::{Generation, HeartbeatState};
+use crate::types::version::HeartbeatState;
 use crate::wire::message::{Body, Evidence, Rumor, Sender};
 use crate::wire::transport::DatagramMetadata;
 
@@ -123,21 +123,9 @@ impl Gossiper {
         is_newer.unwrap_or(false)
     }
 
-    /// Marks node `id` as departed, after it announced that it is leaving.
-    pub(super) fn on_leave(&mut self, now: Time, id: NodeId) {
-        self.detection_handler(now).on_leave(id);
-    }
-
-    /// Returns whether node `id` is unreachable, and `generation` is another incarnation of it. Only that
-    /// incarnation's state may make the node live again, or it would be listed without its new keys.
-    fn awaits_state_to_recover(&self, id: NodeId, generation: Generation) -> bool {
-        self.cluster.member_state(id) == Some(MemberState::Unreachable)
-            && self.cluster.digest_entry(id).generation != generation
-    }
-
     /// Handles a peer's report that the node in `head` responded to a probe `contact_age` ago.
     fn on_alive_report(&mut self, now: Time, head: &HeartbeatEntry, contact_age: Duration) {
-        if !self.awaits_state_to_recover(head.id, head.generation) {
+        if !self.detection_rules(now.moment).awaits_state_to_recover(head.id, head.generation) {
             self.detection_handler(now).on_alive_report(head.id, now.moment - contact_age);
         }
     }
@@ -159,7 +147,7 @@ impl Gossiper {
         self.address_tracker().on_address_answered(id, exchange.peer_address);
         self.paths.rtt_estimator.congestion.on_exchange_answered(exchange.sent_at);
         self.paths.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
-        if !self.awaits_state_to_recover(id, sender.head.generation) {
+        if !self.detection_rules(now.moment).awaits_state_to_recover(id, sender.head.generation) {
             self.detection_handler(now).on_probe_answered(id, exchange);
         }
     }
@@ -267,19 +255,9 @@ impl Gossiper {
         if evidence.is_empty() {
             return;
         }
-        for id in self.evidence_broadcast_targets() {
+        for id in self.rumor_handler().evidence_broadcast_targets() {
             let rumor = Rumor { evidence: evidence.clone(), ..Rumor::default() };
             self.rumor_handler().send_rumor(now, id, RumorClass::MembershipAndKeys, rumor);
-        }
-    }
-
-    /// Returns the nodes to which this node sends evidence of a failure: all live nodes in a small cluster,
-    /// and otherwise the nodes to which it sends rumors.
-    pub(super) fn evidence_broadcast_targets(&mut self) -> Vec<NodeId> {
-        if self.cluster.live_members().len() <= INDIRECT_PROBE_HELPERS {
-            self.routes().gossip_partners().into_owned()
-        } else {
-            self.rumor_handler().rumor_targets()
         }
     }
 }

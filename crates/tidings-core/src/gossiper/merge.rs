@@ -238,7 +238,7 @@ impl Gossiper {
         self.dispatch_changes(now, id, changes);
         let has_departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
         if has_departed && self.cluster.member_state(id) != Some(MemberState::Departed) {
-            self.on_leave(now, id);
+            self.detection_handler(now).on_leave(id);
         }
         if has_departed && !planted!(KeepsEphemeralKeysAfterLeave) {
             self.drop_ephemeral_keys(now, id);

@@ -184,7 +184,7 @@ impl Gossiper {
         if member_state == Some(MemberState::Live) && certificate.is_departure_in_generation(known_generation)
         {
             // The node announced this departure itself.
-            self.on_leave(now, id);
+            self.detection_handler(now).on_leave(id);
             self.forget_node(now, id, certificate);
             return;
         }

@@ -17,11 +17,9 @@ use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::partner_chooser::PartnerChooser;
 use crate::protocol::rumor::NewNodeCounts;
 use crate::types::config::Mode;
-use crate::types::counter_plausibility;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
-use crate::types::version::Heartbeat;
 use crate::wire::message::{Body, Cookie, Sender};
 
 impl Gossiper {
@@ -82,7 +80,7 @@ impl Gossiper {
     /// Begins a round: increments the heartbeat, expires old state, and gossips with a live node and possibly
     /// with an unreachable node and a seed.
     fn begin_round(&mut self, now: Time) {
-        self.bump_heartbeat(now);
+        self.cluster.bump_heartbeat(now);
         self.paths.address_book.expire_self_address_blocks(now.moment);
         self.cluster.begin_round();
         self.programs.topics.begin_round(self.cluster.round());
@@ -120,22 +118,6 @@ impl Gossiper {
         self.rejection_tracker().postpone_rejections_during_fetches(now);
         self.probe_lagging_owners(now);
         self.maintain_watches(now);
-    }
-
-    fn bump_heartbeat(&mut self, now: Time) {
-        let max_heartbeat =
-            counter_plausibility::max_plausible_heartbeat(now.wall, self.cluster.own_endpoint().generation());
-        let own_endpoint = self.cluster.own_endpoint_mut();
-        if planted!(BumpsHeartbeatTwice) {
-            own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 + 1);
-        }
-        if planted!(DecreasesHeartbeat) && own_endpoint.heartbeat.0.is_multiple_of(16) {
-            own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 / 2);
-        }
-        // The heartbeat never falls, even if the wall clock went back.
-        own_endpoint.heartbeat =
-            Heartbeat((own_endpoint.heartbeat.0 + 1).min(max_heartbeat.0)).max(own_endpoint.heartbeat);
-        own_endpoint.heartbeat_authored_at = now.moment;
     }
 
     /// Gossips with the known node `id` in the configured gossip mode (push, pull or push-pull), if its

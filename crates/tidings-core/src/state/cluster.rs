@@ -32,6 +32,7 @@ use crate::state::cluster::retained_tails::RetainedTail;
 use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::{ApplyOutcome, DeltaRelation, KeyChange, Replica};
+use crate::types::counter_plausibility;
 use crate::types::death_certificate::{DeathCertificate, DeathCertificates};
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
 use crate::types::digest_entry::DigestEntry;
@@ -39,8 +40,12 @@ use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
-use crate::types::time::Moment;
-use crate::types::version::{HeartbeatState, Version};
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Heartbeat, HeartbeatState, Version};
+
+/// The maximum number of peers that are remembered as having the same digest as this node. This is twice the
+/// number needed to conclude that the cluster has converged, because some of the peers may crash.
+const MAX_IN_SYNC_PEERS: usize = 16;
 
 /// This node's view of the cluster: the state of every known node, and the indexes derived from those states.
 ///
@@ -74,10 +79,6 @@ pub(crate) struct Cluster {
     /// The nodes whose address has changed, until the change is reported to the application.
     pub(crate) unreported_address_changes: BTreeSet<NodeId>,
 }
-
-/// The maximum number of peers that are remembered as having the same digest as this node. This is twice the
-/// number needed to conclude that the cluster has converged, because some of the peers may crash.
-const MAX_IN_SYNC_PEERS: usize = 16;
 
 /// The result of merging a received delta into the [`Cluster`].
 #[derive(Debug)]
@@ -527,5 +528,21 @@ impl Cluster {
     /// change to this node's summary empties the list.
     pub(crate) fn in_sync_peers(&self) -> &[NodeId] {
         &self.in_sync_peers
+    }
+
+    pub(crate) fn bump_heartbeat(&mut self, now: Time) {
+        let max_heartbeat =
+            counter_plausibility::max_plausible_heartbeat(now.wall, self.own_endpoint().generation());
+        let own_endpoint = self.own_endpoint_mut();
+        if planted!(BumpsHeartbeatTwice) {
+            own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 + 1);
+        }
+        if planted!(DecreasesHeartbeat) && own_endpoint.heartbeat.0.is_multiple_of(16) {
+            own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 / 2);
+        }
+        // The heartbeat never falls, even if the wall clock went back.
+        own_endpoint.heartbeat =
+            Heartbeat((own_endpoint.heartbeat.0 + 1).min(max_heartbeat.0)).max(own_endpoint.heartbeat);
+        own_endpoint.heartbeat_authored_at = now.moment;
     }
 }

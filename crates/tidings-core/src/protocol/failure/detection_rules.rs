@@ -16,6 +16,33 @@ use crate::types::config::{Config, Mode};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
+use crate::types::version::Generation;
+
+/// The number of helpers that are asked at a time to probe a suspected node indirectly.
+pub(crate) const INDIRECT_PROBE_HELPERS: usize = 8;
+
+/// The number of failed probes of one suspected node after which retries slow down.
+pub(super) const MAX_FAST_PROBES: u32 = 16;
+
+/// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
+/// all other nodes are probing too.
+const MASS_FAILURE_MIN_SUSPECTS: usize = 16;
+
+/// The number of gossip intervals without contact after which a peer counts as silent, or this node as
+/// isolated.
+pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
+
+/// The number of gossip intervals without any message after which an isolated node marks all other nodes as
+/// unreachable.
+pub(crate) const ISOLATION_TIMEOUT_INTERVALS: u32 = 10;
+
+/// The gossip intervals of silence during which a peer is preferred as a partner. The range ends because a probe that
+/// cannot be sent is neither answered nor missed.
+const OVERDUE_INTERVALS: Range<u32> = 2..4;
+
+/// The minimum and maximum number of extra probes per round with which a node searches for survivors after a
+/// mass failure. These probes go to live nodes without recent contact.
+pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
 
 /// A read-only view of everything that failure detection bases its decisions on, at one point in time.
 #[derive(Debug, Clone, Copy)]
@@ -26,26 +53,6 @@ pub(crate) struct DetectionRules<'a> {
     pub contacts: &'a AddressBook,
     pub detector: &'a DetectorState,
 }
-
-/// The number of helpers that are asked at a time to probe a suspected node indirectly.
-pub(crate) const INDIRECT_PROBE_HELPERS: usize = 8;
-/// The number of failed probes of one suspected node after which retries slow down.
-pub(super) const MAX_FAST_PROBES: u32 = 16;
-/// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
-/// all other nodes are probing too.
-const MASS_FAILURE_MIN_SUSPECTS: usize = 16;
-/// The number of gossip intervals without contact after which a peer counts as silent, or this node as
-/// isolated.
-pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
-/// The number of gossip intervals without any message after which an isolated node marks all other nodes as
-/// unreachable.
-pub(crate) const ISOLATION_TIMEOUT_INTERVALS: u32 = 10;
-/// The gossip intervals of silence during which a peer is preferred as a partner. The range ends because a probe that
-/// cannot be sent is neither answered nor missed.
-const OVERDUE_INTERVALS: Range<u32> = 2..4;
-/// The minimum and maximum number of extra probes per round with which a node searches for survivors after a
-/// mass failure. These probes go to live nodes without recent contact.
-pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
 
 impl<'a> DetectionRules<'a> {
     /// Returns the live nodes that this node may gossip with.
@@ -261,6 +268,13 @@ impl<'a> DetectionRules<'a> {
         last_failure_at.is_some_and(|failed_at| {
             self.now.since(failed_at) < SILENCE_THRESHOLD_INTERVALS * self.config.interval
         })
+    }
+
+    /// Returns whether node `id` is unreachable, and `generation` is another incarnation of it. Only that
+    /// incarnation's state may make the node live again, or it would be listed without its new keys.
+    pub(crate) fn awaits_state_to_recover(&self, id: NodeId, generation: Generation) -> bool {
+        self.cluster.member_state(id) == Some(MemberState::Unreachable)
+            && self.cluster.digest_entry(id).generation != generation
     }
 }
 

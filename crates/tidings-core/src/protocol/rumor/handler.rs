@@ -14,7 +14,7 @@ mod immediate_push;
 use std::time::Duration;
 
 use crate::protocol::digest;
-use crate::protocol::failure::detection_rules::DetectionRules;
+use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS};
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
@@ -508,6 +508,16 @@ impl RumorHandler<'_> {
             self.needs.poll_due_update_requests(now.moment, timeout, MAX_PULL_ATTEMPTS, self.rtt_estimator)
         {
             self.send_rumor_pull(now, class, offerer, &owners);
+        }
+    }
+
+    /// Returns the nodes to which this node sends evidence of a failure: all live nodes in a small cluster,
+    /// and otherwise the nodes to which it sends rumors.
+    pub(crate) fn evidence_broadcast_targets(&mut self) -> Vec<NodeId> {
+        if self.cluster.live_members().len() <= INDIRECT_PROBE_HELPERS {
+            self.routes.gossip_partners().into_owned()
+        } else {
+            self.rumor_targets()
         }
     }
 }

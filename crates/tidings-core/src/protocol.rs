@@ -1,5 +1,4 @@
-//! The rules of the protocol: digests, failure detection, health notices, peer selection, rumors and large
-//! transfers.
+//! The rules of the protocol, one folder per subject.
 //!
 //! These modules operate on the data in `state`. The `Gossiper` state machine calls them, and they do not
 //! depend on it.

@@ -1,5 +1,9 @@
 //! What a node keeps from one gossip exchange to the next. `digest` builds the messages themselves.
 
+pub(crate) mod heartbeat_relay;
+pub(crate) mod pending;
+pub(crate) mod rounds;
+
 use std::cmp::Ordering;
 
 use crate::protocol::digest::{self, DigestScope};
@@ -11,10 +15,6 @@ use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::wire::message::DigestWindow;
-
-pub(crate) mod heartbeat_relay;
-pub(crate) mod pending;
-pub(crate) mod rounds;
 
 /// While many owners are changing, only one in this many SYNs carries a deep digest (a sketch, or a window of
 /// the full digest). The other SYNs describe only the recent changes.
@@ -116,10 +116,7 @@ impl Exchanges {
         if cluster.compare_digest_entry(peer_entry) != Ordering::Less || peer_entry.id == cluster.local_id() {
             return;
         }
-        match cluster.digest_entry(peer_entry.id).known_revision() {
-            Some((_, max_version)) => cluster.mark_changed(peer_entry.id, max_version),
-            None => self.needs_deep_digest = true,
-        }
+        self.schedule_pull(cluster, peer_entry.id);
     }
 
     pub(crate) fn schedule_pull(&mut self, cluster: &mut Cluster, id: NodeId) {

@@ -1,5 +1,14 @@
 //! How a node enters and leaves a cluster: it checks that its name is free, joins, departs, and is forgotten.
 
+pub(crate) mod join_progress;
+pub(crate) mod join_tracker;
+pub(crate) mod leave_handler;
+pub(crate) mod leave_state;
+pub(crate) mod name_checker;
+pub(crate) mod name_claims;
+pub(crate) mod name_conflict;
+pub(crate) mod retention;
+
 use crate::protocol::lifecycle::join_progress::{JoinProgress, JoinStage};
 use crate::protocol::lifecycle::join_tracker::is_lone_founder;
 use crate::protocol::lifecycle::leave_state::LeaveState;
@@ -10,15 +19,6 @@ use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
-
-pub(crate) mod join_progress;
-pub(crate) mod join_tracker;
-pub(crate) mod leave_handler;
-pub(crate) mod leave_state;
-pub(crate) mod name_checker;
-pub(crate) mod name_claims;
-pub(crate) mod name_conflict;
-pub(crate) mod retention;
 
 /// How far this node has come in acquiring its name, joining and leaving.
 #[derive(Debug)]

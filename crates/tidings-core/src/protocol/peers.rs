@@ -1,6 +1,17 @@
 //! What a node tracks in order to contact its peers: their addresses and whether those are validated,
 //! round-trip times, path MTUs, and the choice of gossip partners.
 
+pub(crate) mod address_book;
+pub(crate) mod address_tracker;
+pub(crate) mod address_validation;
+pub(crate) mod congestion;
+pub(crate) mod overridden_addresses;
+pub(crate) mod partner_chooser;
+pub(crate) mod partner_selection;
+pub(crate) mod path_mtu;
+pub(crate) mod route_table;
+pub(crate) mod rtt;
+
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::path_mtu::PathMtus;
@@ -13,17 +24,6 @@ use crate::types::delta::Delta;
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, Time};
 use crate::wire::message::Sender;
-
-pub(crate) mod address_book;
-pub(crate) mod address_tracker;
-pub(crate) mod address_validation;
-pub(crate) mod congestion;
-pub(crate) mod overridden_addresses;
-pub(crate) mod partner_chooser;
-pub(crate) mod partner_selection;
-pub(crate) mod path_mtu;
-pub(crate) mod route_table;
-pub(crate) mod rtt;
 
 /// What this node has learned about the network path to each peer: its address, its MTU and its latency.
 #[derive(Debug, Default)]

@@ -6,18 +6,6 @@
 //! delta go from a source's `pinned_replicas` into the receiver's `shadows`, and `uploads` decides whom a
 //! source serves first.
 
-use std::time::Duration;
-
-use crate::protocol::transfer::needs::Needs;
-use crate::protocol::transfer::scheduler::Scheduler;
-use crate::protocol::transfer::tcp_streams::Streams;
-use crate::protocol::transfer::uploads::{MAX_WAIT, MIN_WAIT};
-use crate::types::config::Config;
-use crate::types::node_name::NodeId;
-use crate::types::rng::Rng;
-use crate::types::time::{Moment, Time};
-use crate::wire::transfer_section::FetchId;
-
 pub(crate) mod delta_pieces;
 pub(crate) mod fetch_planner;
 pub(crate) mod handler;
@@ -35,6 +23,18 @@ pub(crate) mod serving;
 pub(crate) mod shadows;
 pub(crate) mod tcp_streams;
 pub(crate) mod uploads;
+
+use std::time::Duration;
+
+use crate::protocol::transfer::needs::Needs;
+use crate::protocol::transfer::scheduler::Scheduler;
+use crate::protocol::transfer::tcp_streams::Streams;
+use crate::protocol::transfer::uploads::{MAX_WAIT, MIN_WAIT};
+use crate::types::config::Config;
+use crate::types::node_name::NodeId;
+use crate::types::rng::Rng;
+use crate::types::time::{Moment, Time};
+use crate::wire::transfer_section::FetchId;
 
 /// The state that this node knows it lacks, and the transfers that bring it or serve it to peers.
 #[derive(Debug)]

@@ -21,11 +21,11 @@ pub(crate) struct Rounds {
     /// When the next gossip exchange starts.
     pub next_exchange_at: Moment,
     /// The index of the next exchange within the current round. A round has `fanout` exchanges.
-    pub exchange_index_in_round: usize,
+    exchange_index_in_round: usize,
     /// The delay between this node's first contact with a peer and its first regular round, or `None` once
     /// the delay has been applied. The delay is random, so that nodes that start together do not gossip in
     /// lockstep.
-    pub first_round_delay: Option<Duration>,
+    first_round_delay: Option<Duration>,
     pub backup_round: Option<BackupRound>,
     /// The last time that this node finished an exchange holding every update that the peer had.
     pub last_caught_up_at: Moment,

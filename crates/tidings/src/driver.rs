@@ -14,6 +14,7 @@ pub(crate) mod local_address;
 mod lookup_changes;
 mod maintenance;
 mod missing_members;
+mod network_io;
 mod pending_replies;
 mod persistence;
 mod receive;
@@ -35,11 +36,11 @@ use std::time::Duration;
 
 use tidings_core::{
     Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PersistMark, PortCheck, RequestId,
-    RequestOutcome, Revision, StreamId, Version,
+    RequestOutcome, Revision, Version,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use crate::diagnostics::gossip_exchange_log::ExchangeLog;
@@ -52,21 +53,19 @@ use crate::membership::live_nodes::LiveSnapshot;
 use crate::net::is_local_ip;
 use crate::requests::handler::{ChangeRequestHandler, DecidedChangeRequest};
 use crate::runtime::clock::Clock;
-use crate::runtime::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::runtime::{StopCause, StopCauseSender};
 use crate::seeds::{ContactPoints, ResolvedSeeds};
 use crate::shared::link::SharedLink;
 use crate::testing::fault_injection::FaultInjector;
 use crate::topics::Subscriptions;
 use crate::topics::cluster_queries::PendingQueries;
-use crate::transport::peer_streams::{PeerStreams, StreamEvent};
-use crate::transport::port_check::are_ports_closed;
-use crate::transport::socket::{DatagramSocket, Sockets, StreamListener};
+use crate::transport::socket::{DatagramSocket, Sockets};
 
 pub(crate) use self::command::{Command, ResumableRead};
 use self::join_probes::JoinProbe;
 use self::local_address::LocalAddressState;
 use self::missing_members::MissingMemberSync;
+use self::network_io::NetworkIo;
 use self::persistence::{PeerSaveWaiters, PendingSave};
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unheard_seed::UnheardSeedSync;
@@ -97,24 +96,11 @@ pub(crate) struct Driver {
     /// keys. The driver therefore keeps its own copy.
     saved_key_fingerprints_by_node: BTreeMap<NodeName, Vec<String>>,
     clock: Clock,
-    // Fields are dropped in declaration order. The socket comes before `commands`, so that the port is free
+    // Fields are dropped in declaration order. The sockets come before `commands`, so that the port is free
     // by the time callers see that the node has stopped.
-    socket: DatagramSocket,
-    seed_socket: SeedRetrySocket,
+    network: NetworkIo,
     local_address: LocalAddressState,
-    /// The time until which the driver reads no datagrams, as a backoff after a receive error. `None` if
-    /// there was no error.
-    receive_paused_until: Option<Instant>,
-    listener: StreamListener,
-    _port_reservation: Option<ResourceReservation>,
-    /// The time until which the driver accepts no streams, as a backoff after an accept error. `None` if
-    /// there was no error.
-    accept_paused_until: Option<Instant>,
-    streams: PeerStreams,
-    stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
     shared_keys: shared_keys::SharedKeysIo,
-    /// The running tests of other nodes' ports. Each task returns its check if the ports are closed.
-    port_checks: JoinSet<Option<PortCheck>>,
     disk: Option<Arc<Disk>>,
     state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
     pending_save: PendingSave,
@@ -212,16 +198,14 @@ impl Driver {
             startup_result_sender: startup_reply,
             stop_cause,
         } = setup;
-        let (socket, listener, connector) = sockets;
-        let has_custom_transport = matches!(socket, DatagramSocket::Custom(..));
+        let network = NetworkIo::new(sockets, codec.clone(), core.config().max_stream_message_len());
+        let has_custom_transport = matches!(network.socket, DatagramSocket::Custom(..));
         let stats = DriverStats {
             seeds: contact_points.resolved.clone(),
             has_custom_transport,
             ..DriverStats::default()
         };
         let local_address = LocalAddressState::new(core.address());
-        let (streams, stream_events) =
-            PeerStreams::new(codec.clone(), core.config().max_stream_message_len(), connector);
         Self {
             core,
             codec,
@@ -230,17 +214,9 @@ impl Driver {
             keyring_save_task: None,
             saved_key_fingerprints_by_node: BTreeMap::new(),
             clock,
-            _port_reservation: bound_port_resource(&socket).map(ExclusiveResource::reserve),
-            socket,
-            seed_socket: SeedRetrySocket::default(),
+            network,
             local_address,
-            receive_paused_until: None,
-            listener,
-            accept_paused_until: None,
-            streams,
-            stream_events,
             shared_keys: shared_keys::SharedKeysIo::default(),
-            port_checks: JoinSet::new(),
             disk: disk.map(Arc::new),
             state_save_task: None,
             pending_save: PendingSave::default(),
@@ -372,10 +348,10 @@ impl Driver {
                  unreachable instead of departed"
             );
         }
-        self.streams.abort_connection_attempts().await;
+        self.network.streams.abort_connection_attempts().await;
         if self.core.has_left() {
             // A watch connection that closes without its last message looks like a crash.
-            self.streams.flush(&mut self.stream_events).await;
+            self.network.streams.flush(&mut self.network.stream_events).await;
         }
         self.shut_down().await;
     }
@@ -405,15 +381,15 @@ impl Driver {
             self.stats.runtime_stalls.expect_wakeup(Some(wake_at));
             tokio::select! {
                 () = &mut timer => self.on_timer().await,
-                readable = await_after_backoff(self.receive_paused_until, self.socket.readable()) => {
+                readable = await_after_backoff(self.network.receive_paused_until, self.network.socket.readable()) => {
                     self.receive_datagram_batch(readable, false, &mut buffer).await;
                 }
-                readable = await_after_backoff(self.receive_paused_until, self.seed_socket.readable()) => {
+                readable = await_after_backoff(self.network.receive_paused_until, self.network.seed_socket.readable()) => {
                     self.receive_datagram_batch(readable, true, &mut buffer).await;
                 }
-                stream = await_after_backoff(self.accept_paused_until, self.listener.accept()) => self.on_stream_accepted(stream),
-                Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, event),
-                Some(result) = self.port_checks.join_next() => {
+                stream = await_after_backoff(self.network.accept_paused_until, self.network.listener.accept()) => self.on_stream_accepted(stream),
+                Some((stream, event)) = self.network.stream_events.recv() => self.on_stream_event(stream, event),
+                Some(result) = self.network.port_checks.join_next() => {
                     if let Ok(Some(check)) = result {
                         self.on_ports_closed(check);
                     }
@@ -532,27 +508,18 @@ impl Driver {
                 }
                 NetworkAction::Open { stream, to } => self.transmitter().open_stream(stream, to),
                 NetworkAction::Frame { stream, envelope } => {
-                    self.stats.sent.stream_bytes += self.streams.send(stream, &envelope) as u64;
+                    self.stats.sent.stream_bytes += self.network.streams.send(stream, &envelope) as u64;
                 }
-                NetworkAction::Close { stream } => self.streams.close(stream),
+                NetworkAction::Close { stream } => self.network.streams.close(stream),
             }
         }
         self.shared_keys.merge_remains_if_ready(&mut self.core, &mut self.clock);
         self.shared_keys.flush(&mut self.core);
         self.stats.shared_warnings.sample(&self.core);
-        self.start_port_checks();
+        self.network.start_port_checks(&mut self.core, self.fault_injector.as_deref());
         self.complete_pending_writes();
         self.complete_pending_change_requests();
         self.notify_join_waiters();
-    }
-
-    /// Starts the tests of other nodes' ports that the core requests, except across an injected partition.
-    fn start_port_checks(&mut self) {
-        while let Some(check) = self.core.poll_port_check() {
-            if !self.fault_injector.as_ref().is_some_and(|injector| injector.is_blocked(check.address)) {
-                self.port_checks.spawn(async move { are_ports_closed(check.address).await.then_some(check) });
-            }
-        }
     }
 
     fn on_ports_closed(&mut self, check: PortCheck) {
@@ -575,7 +542,7 @@ impl Driver {
             if seed.port() == self.core.address().port() && is_local_ip(seed.ip()) == Some(true) {
                 continue;
             }
-            match self.seed_socket.rebind(&self.socket, seed).await {
+            match self.network.seed_socket.rebind(&self.network.socket, seed).await {
                 Ok(true) => self.core.handle_seed_source_port_changed(self.clock.now(), seed),
                 Ok(false) => {}
                 Err(error) => {
@@ -587,13 +554,6 @@ impl Driver {
             }
         }
     }
-}
-
-/// Returns the UDP port that `socket` occupies on this machine, or `None` for a custom transport.
-fn bound_port_resource(socket: &DatagramSocket) -> Option<ExclusiveResource> {
-    let is_udp = matches!(socket, DatagramSocket::Udp(_));
-    let address = socket.local_addr().ok()?;
-    is_udp.then(|| ExclusiveResource::Port(address.port()))
 }
 
 /// Awaits `future`, and returns the message of its panic if it has one.

@@ -31,7 +31,7 @@ impl Driver {
             own_description: &mut self.own_description,
             keyring_save_task: &mut self.keyring_save_task,
             saved_key_fingerprints_by_node: &mut self.saved_key_fingerprints_by_node,
-            streams: &mut self.streams,
+            streams: &mut self.network.streams,
             stats: &mut self.stats,
         }
     }

@@ -106,9 +106,9 @@ impl Driver {
             core: &mut self.core,
             clock: &mut self.clock,
             local_address: &mut self.local_address,
-            socket: &mut self.socket,
-            listener: &mut self.listener,
-            seed_socket: &mut self.seed_socket,
+            socket: &mut self.network.socket,
+            listener: &mut self.network.listener,
+            seed_socket: &mut self.network.seed_socket,
             own_description: &mut self.own_description,
             stats: &mut self.stats,
         }

@@ -28,10 +28,12 @@ impl Driver {
     pub(super) fn on_stream_accepted(&mut self, accepted: io::Result<(ByteStream, SocketAddr)>) {
         match accepted {
             Ok((stream, from)) => {
-                self.accept_paused_until = None;
+                self.network.accept_paused_until = None;
                 self.stats.received.streams += 1;
                 match self.core.handle_stream(self.clock.now()) {
-                    Some(stream_id) => self.streams.accept(stream_id, stream, self.stats.accepts_plaintext),
+                    Some(stream_id) => {
+                        self.network.streams.accept(stream_id, stream, self.stats.accepts_plaintext)
+                    }
                     None => {
                         tracing::debug!(
                             %from,
@@ -44,7 +46,7 @@ impl Driver {
             Err(error) => {
                 // The stream is still in the accept queue, so an immediate retry would most likely fail as
                 // well. All other work continues during the backoff.
-                self.accept_paused_until = Some(Instant::now() + Duration::from_secs(1));
+                self.network.accept_paused_until = Some(Instant::now() + Duration::from_secs(1));
                 self.stats.accept_errors.record(self.core.address(), 0, &error);
                 self.stats.record_dropped_message("socket");
             }
@@ -76,7 +78,7 @@ impl Driver {
     }
 
     fn on_stream_closed(&mut self, stream: StreamId, stream_end: StreamEnd) {
-        self.streams.close(stream);
+        self.network.streams.close(stream);
         self.core.handle_stream_closed(self.clock.now(), stream, stream_end);
     }
 
@@ -88,7 +90,7 @@ impl Driver {
         is_seed_socket: bool,
         buffer: &mut [u8],
     ) {
-        self.receive_paused_until = None;
+        self.network.receive_paused_until = None;
         let deadline = Instant::now() + self.core.config().interval.max(MIN_RECEIVE_BATCH_TIME);
         let mut result = readable;
         for _ in 0..MAX_RECEIVE_BATCH {
@@ -99,8 +101,8 @@ impl Driver {
                 return self.discard_waiting_datagrams(buffer);
             }
             // The socket is looked up each time, because handling the previous datagram may have rebound it.
-            let seed_socket = if is_seed_socket { self.seed_socket.socket() } else { None };
-            match seed_socket.unwrap_or(&self.socket).try_recv_from(buffer) {
+            let seed_socket = if is_seed_socket { self.network.seed_socket.socket() } else { None };
+            match seed_socket.unwrap_or(&self.network.socket).try_recv_from(buffer) {
                 Ok((len, from)) => {
                     let from = canonical_address(from);
                     self.receive_datagram(buffer.get(..len).unwrap_or_default(), from);
@@ -114,7 +116,7 @@ impl Driver {
         if let Err(error) = result {
             tracing::warn!(%error, "the gossip socket reported an error");
             self.stats.record_dropped_message("socket");
-            self.receive_paused_until = Some(Instant::now() + SOCKET_ERROR_BACKOFF);
+            self.network.receive_paused_until = Some(Instant::now() + SOCKET_ERROR_BACKOFF);
         }
     }
 
@@ -123,7 +125,7 @@ impl Driver {
     /// have given up, and never catch up.
     fn discard_waiting_datagrams(&mut self, buffer: &mut [u8]) {
         for _ in 0..MAX_DISCARD_BATCH {
-            if self.socket.try_recv_from(buffer).is_err() {
+            if self.network.socket.try_recv_from(buffer).is_err() {
                 return;
             }
             self.stats.record_dropped_message("stale");

@@ -26,12 +26,12 @@ impl Driver {
     pub(super) fn transmitter(&mut self) -> Transmitter<'_> {
         Transmitter {
             codec: &self.codec,
-            socket: &self.socket,
-            seed_socket: &self.seed_socket,
+            socket: &self.network.socket,
+            seed_socket: &self.network.seed_socket,
             core: &mut self.core,
             clock: &mut self.clock,
             encryptor: &mut self.encryptor,
-            streams: &mut self.streams,
+            streams: &mut self.network.streams,
             fault_injector: &mut self.fault_injector,
             exchange_log: &mut self.exchange_log,
             stats: &mut self.stats,

@@ -35,8 +35,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidings_core::{
-    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PersistMark, PortCheck, RequestId,
-    RequestOutcome, Revision, Version,
+    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestId, RequestOutcome,
+    Revision, Version,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -66,7 +66,7 @@ use self::join_probes::JoinProbe;
 use self::local_address::LocalAddressState;
 use self::missing_members::MissingMemberSync;
 use self::network_io::NetworkIo;
-use self::persistence::{PeerSaveWaiters, PendingSave};
+use self::persistence::Persistence;
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unheard_seed::UnheardSeedSync;
 use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
@@ -101,17 +101,7 @@ pub(crate) struct Driver {
     network: NetworkIo,
     local_address: LocalAddressState,
     shared_keys: shared_keys::SharedKeysIo,
-    disk: Option<Arc<Disk>>,
-    state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
-    pending_save: PendingSave,
-    peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
-    /// The check for files that were deleted from the data directory, if it is running.
-    file_restore_task: Option<JoinHandle<io::Result<()>>>,
-    saved_peers: SavedPeers,
-    peer_save_waiters: PeerSaveWaiters,
-    /// The latest time at which the driver must next check whether the list of known peers needs saving.
-    peer_save_deadline: Instant,
-    has_saved_peers_since_join: bool,
+    persistence: Persistence,
     missing_member_sync: MissingMemberSync,
     unheard_seed_sync: UnheardSeedSync,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
@@ -217,15 +207,7 @@ impl Driver {
             network,
             local_address,
             shared_keys: shared_keys::SharedKeysIo::default(),
-            disk: disk.map(Arc::new),
-            state_save_task: None,
-            pending_save: PendingSave::default(),
-            peers_save_task: None,
-            file_restore_task: None,
-            saved_peers: SavedPeers::default(),
-            peer_save_waiters: PeerSaveWaiters::default(),
-            peer_save_deadline: Instant::now(),
-            has_saved_peers_since_join: false,
+            persistence: Persistence::new(disk),
             missing_member_sync: MissingMemberSync::Done,
             unheard_seed_sync: UnheardSeedSync::FirstCheck,
             maintenance_sync_at: Some(Instant::now()),
@@ -276,7 +258,7 @@ impl Driver {
         self.stats.previously_departed = peers.departed.iter().cloned().collect();
         self.stats.nodes_with_disk.clone_from(&self.stats.previously_departed);
         self.stats.expects_other_nodes = expects_others;
-        self.saved_peers = peers;
+        self.persistence.saved_peers = peers;
         self
     }
 
@@ -372,7 +354,7 @@ impl Driver {
             let wake_at = self
                 .next_wakeup(protocol_deadline)
                 .min(self.local_address.address_check_deadline())
-                .min(self.peer_save_deadline);
+                .min(self.persistence.peer_save_deadline);
             if wake_at != timer.deadline() {
                 // The timer is replaced because one that is `reset` to a later time still wakes the runtime
                 // at the earlier time.
@@ -406,13 +388,13 @@ impl Driver {
                     Some(Command::SendJoinProbe(probe)) => self.send_join_probe(probe).await,
                     Some(command) => self.handle_command(command),
                 },
-                result = join_task_if_running(&mut self.state_save_task) => {
+                result = join_task_if_running(&mut self.persistence.state_save_task) => {
                     self.state_saver().on_state_saved(result);
                     self.publish_disk_health();
                 }
-                () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.state_saver().on_save_overdue(),
-                result = join_task_if_running(&mut self.file_restore_task) => self.on_files_restored(result),
-                result = join_task_if_running(&mut self.peers_save_task) => {
+                () = self.persistence.pending_save.wait_until_overdue(), if self.persistence.state_save_task.is_some() => self.state_saver().on_save_overdue(),
+                result = join_task_if_running(&mut self.persistence.file_restore_task) => self.on_files_restored(result),
+                result = join_task_if_running(&mut self.persistence.peers_save_task) => {
                     self.state_saver().on_peers_saved(result);
                     self.state_saver().save_peers_if_awaited();
                 }
@@ -435,10 +417,10 @@ impl Driver {
     /// until this periodic work is due (see [`PEER_SAVE_INTERVAL`]).
     fn save_peers_and_check_seeds_if_due(&mut self) {
         let now = Instant::now();
-        if now + PEER_SAVE_TIMER_SLACK < self.peer_save_deadline {
+        if now + PEER_SAVE_TIMER_SLACK < self.persistence.peer_save_deadline {
             return;
         }
-        self.peer_save_deadline = now + PEER_SAVE_INTERVAL;
+        self.persistence.peer_save_deadline = now + PEER_SAVE_INTERVAL;
         self.restore_vanished_files();
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();

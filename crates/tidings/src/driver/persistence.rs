@@ -36,6 +36,37 @@ const MAX_SAVED_PEERS: usize = 256;
 /// A node that left at most this long before this node stops may be part of a shutdown of the whole cluster.
 const JOINT_SHUTDOWN_WINDOW: Duration = Duration::from_secs(10 * 60);
 
+/// The data directory, and the progress of the saves to it.
+pub(super) struct Persistence {
+    disk: Option<Arc<Disk>>,
+    pub(super) state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
+    pub(super) pending_save: PendingSave,
+    pub(super) peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
+    /// The check for files that were deleted from the data directory, if it is running.
+    pub(super) file_restore_task: Option<JoinHandle<io::Result<()>>>,
+    pub(super) saved_peers: SavedPeers,
+    peer_save_waiters: PeerSaveWaiters,
+    /// The latest time at which the driver must next check whether the list of known peers needs saving.
+    pub(super) peer_save_deadline: Instant,
+    has_saved_peers_since_join: bool,
+}
+
+impl Persistence {
+    pub(super) fn new(disk: Option<Disk>) -> Self {
+        Self {
+            disk: disk.map(Arc::new),
+            state_save_task: None,
+            pending_save: PendingSave::default(),
+            peers_save_task: None,
+            file_restore_task: None,
+            saved_peers: SavedPeers::default(),
+            peer_save_waiters: PeerSaveWaiters::default(),
+            peer_save_deadline: Instant::now(),
+            has_saved_peers_since_join: false,
+        }
+    }
+}
+
 /// The most recently started save of the node's state, and the callers that wait for saves to finish.
 #[derive(Debug)]
 pub(super) struct PendingSave {
@@ -90,14 +121,9 @@ impl Driver {
     /// Returns a [`StateSaver`] that borrows the driver fields that saving needs.
     pub(super) fn state_saver(&mut self) -> StateSaver<'_> {
         StateSaver {
-            disk: &self.disk,
+            persistence: &mut self.persistence,
             core: &mut self.core,
             clock: &mut self.clock,
-            state_save_task: &mut self.state_save_task,
-            pending_save: &mut self.pending_save,
-            peers_save_task: &mut self.peers_save_task,
-            saved_peers: &mut self.saved_peers,
-            peer_save_waiters: &mut self.peer_save_waiters,
             pending_writes: &mut self.pending_writes,
             startup_result_sender: &mut self.startup_result_sender,
             has_failed_to_start: &mut self.has_failed_to_start,
@@ -151,8 +177,8 @@ impl Driver {
     }
 
     async fn finish_pending_saves(&mut self) {
-        if self.state_save_task.is_some() {
-            let result = join_task_if_running(&mut self.state_save_task).await;
+        if self.persistence.state_save_task.is_some() {
+            let result = join_task_if_running(&mut self.persistence.state_save_task).await;
             self.state_saver().on_state_saved(result);
             self.complete_pending_writes();
         }
@@ -181,18 +207,23 @@ impl Driver {
     /// Saves the peers as soon as the node has joined. If a list of them was lost, the other list is until then the
     /// only sign that the next start has to wait for a cluster.
     pub(super) fn save_peers_after_join(&mut self) {
-        if !self.has_saved_peers_since_join && self.core.has_joined() && self.peers_save_task.is_none() {
-            self.has_saved_peers_since_join = true;
+        if !self.persistence.has_saved_peers_since_join
+            && self.core.has_joined()
+            && self.persistence.peers_save_task.is_none()
+        {
+            self.persistence.has_saved_peers_since_join = true;
             self.state_saver().save_peers();
         }
     }
 
     /// Starts writing the files again that were deleted from the data directory, without waiting for a write.
     pub(super) fn restore_vanished_files(&mut self) {
-        let (Some(disk), None) = (self.disk.clone(), &self.file_restore_task) else { return };
+        let (Some(disk), None) = (self.persistence.disk.clone(), &self.persistence.file_restore_task) else {
+            return;
+        };
         let restore_shared_keys = self.shared_keys.file_restorer();
         let restore = move || disk.restore_own_state().and(restore_shared_keys());
-        self.file_restore_task = Some(tokio::task::spawn_blocking(restore));
+        self.persistence.file_restore_task = Some(tokio::task::spawn_blocking(restore));
     }
 
     pub(super) fn on_files_restored(&mut self, result: io::Result<()>) {
@@ -203,14 +234,14 @@ impl Driver {
             )
         });
         self.stats.custom_warnings.insert("tidings/vanished".to_owned(), warning.into_iter().collect());
-        if self.disk.as_ref().is_some_and(|disk| disk.take_restored_flag()) {
-            self.saved_peers = SavedPeers::default();
+        if self.persistence.disk.as_ref().is_some_and(|disk| disk.take_restored_flag()) {
+            self.persistence.saved_peers = SavedPeers::default();
         }
     }
 
     async fn finish_file_restore(&mut self) {
-        if self.file_restore_task.is_some() {
-            let result = join_task_if_running(&mut self.file_restore_task).await;
+        if self.persistence.file_restore_task.is_some() {
+            let result = join_task_if_running(&mut self.persistence.file_restore_task).await;
             if let Err(error) = &result {
                 tracing::error!(%error, "cannot write the files again that were deleted from the data directory");
             }
@@ -219,8 +250,8 @@ impl Driver {
     }
 
     async fn finish_peers_save(&mut self) {
-        if self.peers_save_task.is_some() {
-            let result = join_task_if_running(&mut self.peers_save_task).await;
+        if self.persistence.peers_save_task.is_some() {
+            let result = join_task_if_running(&mut self.persistence.peers_save_task).await;
             self.state_saver().on_peers_saved(result);
         }
     }
@@ -228,14 +259,9 @@ impl Driver {
 
 /// The part of the driver that saves the node's state and its peers, and handles the results of those saves.
 pub(super) struct StateSaver<'a> {
-    disk: &'a Option<Arc<Disk>>,
+    persistence: &'a mut Persistence,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
-    state_save_task: &'a mut Option<JoinHandle<(PersistMark, io::Result<()>)>>,
-    pending_save: &'a mut PendingSave,
-    peers_save_task: &'a mut Option<JoinHandle<io::Result<SavedPeers>>>,
-    saved_peers: &'a mut SavedPeers,
-    peer_save_waiters: &'a mut PeerSaveWaiters,
     pending_writes: &'a mut Vec<(Version, WriteReplySender)>,
     startup_result_sender: &'a mut Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: &'a mut bool,
@@ -245,13 +271,13 @@ pub(super) struct StateSaver<'a> {
 impl StateSaver<'_> {
     /// Starts the next save that the core requests, unless a save of the state is still running.
     pub(super) fn start_next_save(&mut self) {
-        let (Some(disk), None) = (&self.disk, &self.state_save_task) else { return };
+        let (Some(disk), None) = (&self.persistence.disk, &self.persistence.state_save_task) else { return };
         if let Some(SaveRequest { mark, what: payload }) = self.core.poll_save(disk.remaining_journal_bytes())
         {
             let disk = Arc::clone(disk);
-            self.pending_save.start(mark);
+            self.persistence.pending_save.start(mark);
             let save = move || (mark, disk.save_own_state(payload));
-            *self.state_save_task = Some(tokio::task::spawn_blocking(save));
+            self.persistence.state_save_task = Some(tokio::task::spawn_blocking(save));
         }
     }
 
@@ -260,14 +286,15 @@ impl StateSaver<'_> {
     /// `HUNG_DISK_THRESHOLD`, reports the disk as hung.
     pub(super) fn on_save_overdue(&mut self) {
         let now = self.clock.now();
-        let started_at = self.pending_save.started_at;
-        self.pending_save.overdue_at = Instant::now() + SLOW_SAVE_THRESHOLD;
-        let reassigned_versions = self.core.handle_persist_late(now, self.pending_save.persist_mark);
+        let started_at = self.persistence.pending_save.started_at;
+        self.persistence.pending_save.overdue_at = Instant::now() + SLOW_SAVE_THRESHOLD;
+        let reassigned_versions =
+            self.core.handle_persist_late(now, self.persistence.pending_save.persist_mark);
         for (version, _) in self.pending_writes.iter_mut() {
             *version = reassigned_versions.get(version).copied().unwrap_or(*version);
         }
         if started_at.elapsed() >= SAVE_WAIT_TIMEOUT {
-            self.pending_save.notify_waiters(PersistMark(u64::MAX));
+            self.persistence.pending_save.notify_waiters(PersistMark(u64::MAX));
         }
         if started_at.elapsed() >= HUNG_DISK_THRESHOLD
             && self.stats.disk_hung_since.replace(started_at).is_none()
@@ -279,11 +306,11 @@ impl StateSaver<'_> {
     /// Replies once all writes that can already be read are also saved to disk. Replies at once if the disk
     /// has failed or is too slow.
     pub(super) fn reply_when_saved(&mut self, reply: oneshot::Sender<()>) {
-        let is_slow =
-            self.state_save_task.is_some() && self.pending_save.started_at.elapsed() >= SAVE_WAIT_TIMEOUT;
+        let is_slow = self.persistence.state_save_task.is_some()
+            && self.persistence.pending_save.started_at.elapsed() >= SAVE_WAIT_TIMEOUT;
         match self.core.pending_persist_mark() {
             Some(mark) if self.stats.state_save_error.is_none() && !is_slow => {
-                self.pending_save.waiters.push((mark, reply));
+                self.persistence.pending_save.waiters.push((mark, reply));
             }
             // The caller may have gone.
             _ => drop(reply.send(())),
@@ -296,7 +323,11 @@ impl StateSaver<'_> {
             tracing::info!("the disk is responding again");
         }
         // After a failure, all waiting callers are released, because their save may never succeed.
-        self.pending_save.notify_waiters(if result.is_ok() { mark } else { PersistMark(u64::MAX) });
+        self.persistence.pending_save.notify_waiters(if result.is_ok() {
+            mark
+        } else {
+            PersistMark(u64::MAX)
+        });
         match result {
             Ok(()) => {
                 if self.stats.state_save_error.take().is_some() {
@@ -336,21 +367,23 @@ impl StateSaver<'_> {
 
     /// Replies once the currently known peers are saved, or the save has failed.
     pub(super) fn reply_when_peers_saved(&mut self, reply: oneshot::Sender<()>) {
-        self.peer_save_waiters.for_next_save.retain(|waiter| !waiter.is_closed());
-        self.peer_save_waiters.for_next_save.push(reply);
+        self.persistence.peer_save_waiters.for_next_save.retain(|waiter| !waiter.is_closed());
+        self.persistence.peer_save_waiters.for_next_save.push(reply);
         self.save_peers_if_awaited();
     }
 
     /// Starts the save of the peers that callers wait for, unless a save is running. If there is nothing to
     /// save, replies to those callers instead.
     pub(super) fn save_peers_if_awaited(&mut self) {
-        if self.peers_save_task.is_some() || self.peer_save_waiters.for_next_save.is_empty() {
+        if self.persistence.peers_save_task.is_some()
+            || self.persistence.peer_save_waiters.for_next_save.is_empty()
+        {
             return;
         }
         self.save_peers();
-        let waiters = std::mem::take(&mut self.peer_save_waiters.for_next_save);
-        if self.peers_save_task.is_some() {
-            self.peer_save_waiters.for_running_save = waiters;
+        let waiters = std::mem::take(&mut self.persistence.peer_save_waiters.for_next_save);
+        if self.persistence.peers_save_task.is_some() {
+            self.persistence.peer_save_waiters.for_running_save = waiters;
         } else {
             for reply in waiters {
                 respond(reply, ());
@@ -362,7 +395,7 @@ impl StateSaver<'_> {
     /// has gone. That decides whether the next start waits for a cluster.
     pub(super) fn save_peers_if_first_or_last(&mut self) {
         let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
-        if (live_count + unreachable_count > 1) == self.saved_peers.addresses.is_empty() {
+        if (live_count + unreachable_count > 1) == self.persistence.saved_peers.addresses.is_empty() {
             self.save_peers();
         }
     }
@@ -370,7 +403,7 @@ impl StateSaver<'_> {
     /// Starts saving the addresses and names of the other nodes, if they changed since the last save.
     pub(super) fn save_peers(&mut self) {
         let now = self.clock.now().moment;
-        let (Some(disk), None) = (&self.disk, &self.peers_save_task) else { return };
+        let (Some(disk), None) = (&self.persistence.disk, &self.persistence.peers_save_task) else { return };
         let other_members = self.core.members(now).into_iter().filter(|member| !member.is_self);
         let (departed, present): (Vec<_>, Vec<_>) =
             other_members.partition(|member| member.standing == MemberState::Departed);
@@ -408,12 +441,12 @@ impl StateSaver<'_> {
         // found its cluster, and are not dropped while a member is missing.
         let is_searching = self.stats.remembers_peers
             && !self.core.has_joined()
-            && self.peer_save_waiters.for_next_save.is_empty();
+            && self.persistence.peer_save_waiters.for_next_save.is_empty();
         let would_lose_members = peers.addresses.is_empty() && !peers.members.is_empty();
-        if !is_searching && !would_lose_members && peers != *self.saved_peers {
+        if !is_searching && !would_lose_members && peers != self.persistence.saved_peers {
             let disk = Arc::clone(disk);
             let save = move || disk.save_peers(&peers).map(|()| peers);
-            *self.peers_save_task = Some(tokio::task::spawn_blocking(save));
+            self.persistence.peers_save_task = Some(tokio::task::spawn_blocking(save));
         }
     }
 
@@ -425,12 +458,12 @@ impl StateSaver<'_> {
     }
 
     pub(super) fn on_peers_saved(&mut self, result: io::Result<SavedPeers>) {
-        for reply in self.peer_save_waiters.for_running_save.drain(..) {
+        for reply in self.persistence.peer_save_waiters.for_running_save.drain(..) {
             respond(reply, ());
         }
         match result {
             Ok(peers) => {
-                *self.saved_peers = peers;
+                self.persistence.saved_peers = peers;
                 self.stats.peers_save_error = None;
             }
             Err(error) => {
@@ -447,7 +480,7 @@ impl StateSaver<'_> {
     /// Merges the journal into the state file, so that earlier releases, which ignore the journal, read the
     /// full state.
     async fn compact_journal(&self) {
-        let Some(disk) = self.disk.clone() else { return };
+        let Some(disk) = self.persistence.disk.clone() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.compact_journal()).await {
             tracing::warn!(
                 %error,

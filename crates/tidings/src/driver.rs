@@ -35,8 +35,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidings_core::{
-    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestId, RequestOutcome,
-    Revision, Version,
+    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestOutcome, Revision,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -58,18 +57,16 @@ use crate::seeds::{ContactPoints, ResolvedSeeds};
 use crate::shared::link::SharedLink;
 use crate::testing::fault_injection::FaultInjector;
 use crate::topics::Subscriptions;
-use crate::topics::cluster_queries::PendingQueries;
 use crate::transport::socket::{DatagramSocket, Sockets};
 
 pub(crate) use self::command::{Command, ResumableRead};
-use self::join_probes::JoinProbe;
 use self::local_address::LocalAddressState;
 use self::missing_members::MissingMemberSync;
 use self::network_io::NetworkIo;
+use self::pending_replies::PendingReplies;
 use self::persistence::Persistence;
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unheard_seed::UnheardSeedSync;
-use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
 
 /// The sending half of the channel that returns the result of a write to its caller.
 type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
@@ -107,29 +104,18 @@ pub(crate) struct Driver {
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
     /// `None` if they all match.
     maintenance_sync_at: Option<Instant>,
-    /// The callers whose writes have been accepted but cannot be read yet, each with the version of its
-    /// write.
-    pending_writes: Vec<(Version, WriteReplySender)>,
-    /// The callers that have asked another node to change one of its keys, and await its answer. That node's
-    /// name and the timeout are kept for the error that is returned if no answer comes.
-    pending_change_requests: BTreeMap<RequestId, (NodeName, Duration, ChangeRequestReplySender)>,
+    replies: PendingReplies,
     change_request_handler: Option<ChangeRequestHandler>,
     change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
     contact_points: ContactPoints,
     seed_warning_log: SeedWarningLogThrottle,
-    /// The callers of `Node::joined` that are still waiting.
-    join_waiters: Vec<oneshot::Sender<()>>,
     /// The names whose repeated claims by other processes have been logged, and still continue.
     logged_contested_names: Vec<NodeName>,
-    /// The name queries of `Node::join`. Finished ones are dropped when the next one is sent.
-    join_probes: Vec<JoinProbe>,
     events: broadcast::Sender<Arc<Event>>,
     /// The channel that shares a snapshot of the cluster with readers on any thread. `None` until the first
     /// reader subscribes.
     live_snapshot_sender: Option<watch::Sender<LiveSnapshot>>,
     subscriptions: Subscriptions,
-    pending_queries: PendingQueries,
-    unresponsive_node_waiters: UnresponsiveNodeWaiters,
     stats: DriverStats,
     /// The injector of deliberate packet loss, delay and partitions. `None` on most nodes.
     fault_injector: Option<Box<FaultInjector>>,
@@ -211,20 +197,15 @@ impl Driver {
             missing_member_sync: MissingMemberSync::Done,
             unheard_seed_sync: UnheardSeedSync::FirstCheck,
             maintenance_sync_at: Some(Instant::now()),
-            pending_writes: Vec::new(),
-            pending_change_requests: BTreeMap::new(),
+            replies: PendingReplies::default(),
             change_request_handler: None,
             change_request_decision_task: None,
             contact_points,
             seed_warning_log: SeedWarningLogThrottle::default(),
-            join_waiters: Vec::new(),
             logged_contested_names: Vec::new(),
-            join_probes: Vec::new(),
             events,
             live_snapshot_sender: None,
             subscriptions: Subscriptions::default(),
-            pending_queries: PendingQueries::default(),
-            unresponsive_node_waiters: UnresponsiveNodeWaiters::default(),
             stats,
             fault_injector: None,
             exchange_log: None,
@@ -442,7 +423,7 @@ impl Driver {
         self.address_updater().check_local_address().await;
         self.save_peers_and_check_seeds_if_due();
         self.log_contested_names();
-        self.unresponsive_node_waiters.notify_if_any_node_unresponsive(&self.core, now.moment);
+        self.replies.unresponsive_node_waiters.notify_if_any_node_unresponsive(&self.core, now.moment);
     }
 
     /// Returns whether the node has left, failed to start, or lost a name conflict. As a side effect,
@@ -479,7 +460,7 @@ impl Driver {
         self.update_snapshot_addresses();
         self.subscriptions.notify_subscribers(&mut self.core, now);
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
-        self.pending_queries.dispatch_replies(&mut self.core, now);
+        self.replies.queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
         self.save_peers_after_join();
         self.retry_seeds_that_reached_self().await;
@@ -499,7 +480,7 @@ impl Driver {
         self.shared_keys.flush(&mut self.core);
         self.stats.shared_warnings.sample(&self.core);
         self.network.start_port_checks(&mut self.core, self.fault_injector.as_deref());
-        self.complete_pending_writes();
+        self.replies.complete_pending_writes(&self.core);
         self.complete_pending_change_requests();
         self.notify_join_waiters();
     }

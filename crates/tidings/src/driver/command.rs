@@ -233,20 +233,20 @@ impl Driver {
         match self.mask_registrations(command) {
             Command::Set(key_values, lifetime, reply) => {
                 let result = self.core.set_with_lifetime(now, key_values, lifetime);
-                self.reply_when_write_visible(result, reply);
+                self.replies.reply_when_write_visible(result, reply);
             }
             Command::ReplacePrefix(prefix, key_values, reply) => {
                 let result = self.core.replace_prefix(now, &prefix, key_values);
-                self.reply_when_write_visible(result, reply);
+                self.replies.reply_when_write_visible(result, reply);
             }
             Command::Announce(key_values, reply) => {
                 let result = self.core.announce(now, key_values);
-                self.reply_when_write_visible(result, reply);
+                self.replies.reply_when_write_visible(result, reply);
             }
             Command::WaitUntilSaved(reply) => self.state_saver().reply_when_saved(reply),
             Command::ChangeKey(request, reply) => {
                 let result = self.core.compare_and_write(now, request);
-                self.reply_when_write_visible(result, reply);
+                self.replies.reply_when_write_visible(result, reply);
             }
             Command::RequestChange(owner, request, timeout, reply) => {
                 self.request_change(now, owner, request, timeout, reply);
@@ -255,7 +255,7 @@ impl Driver {
             Command::RemoveNode(name, reply) => respond(reply, self.remove_node(now, &name)),
             Command::Inspect(inspect) => inspect(&self.up_to_date_view(now)),
             Command::WaitForSilentNode(check_interval, reply) => {
-                self.unresponsive_node_waiters.add(now.moment, check_interval, reply);
+                self.replies.unresponsive_node_waiters.add(now.moment, check_interval, reply);
             }
             Command::Advertise(address, reply) => respond(reply, self.address_updater().advertise(address)),
             Command::SetWarnings(subject, warnings) => {
@@ -269,10 +269,10 @@ impl Driver {
                 respond(reply, self.subscriptions.add(&self.core, now, topic, start_position));
             }
             Command::Query(topic, value, timeout, reply) => {
-                respond(reply, self.pending_queries.start_query(&mut self.core, now, &topic, value, timeout));
+                respond(reply, self.replies.queries.start_query(&mut self.core, now, &topic, value, timeout));
             }
             Command::QueryViews(timeout, reply) => {
-                let result = self.pending_queries.start_membership_views_query(&mut self.core, now, timeout);
+                let result = self.replies.queries.start_membership_views_query(&mut self.core, now, timeout);
                 respond(reply, result);
             }
             Command::Trace(request, timeout, reply) => {
@@ -313,7 +313,7 @@ impl Driver {
                 self.shared_keys.flush(&mut self.core);
                 respond(reply, ());
             }
-            Command::WaitUntilJoined(reply) => self.add_join_waiter(reply),
+            Command::WaitUntilJoined(reply) => self.replies.add_join_waiter(reply),
             Command::SavePeers(reply) => self.state_saver().reply_when_peers_saved(reply),
             Command::ListExchanges(reply) => respond(reply, self.recent_exchanges()),
             Command::InjectFaults(fault_injector, reply) => {
@@ -343,7 +343,7 @@ impl Driver {
         }
         match self.core.request(now, &owner, request, timeout) {
             Ok(request_id) => {
-                self.pending_change_requests.insert(request_id, (owner, timeout, reply));
+                self.replies.change_requests.insert(request_id, (owner, timeout, reply));
             }
             Err(error) => respond(reply, Err(error.into())),
         }

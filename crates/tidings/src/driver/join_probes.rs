@@ -44,8 +44,10 @@ impl Driver {
             body: Body::Who(ProcessId(probe.exchange_id.into())),
         };
         self.transmitter().send_message(probe.address, &message.into()).await;
-        self.join_probes.retain(|other| !other.replies.is_closed() && other.exchange_id != probe.exchange_id);
-        self.join_probes.push(probe);
+        self.replies
+            .join_probes
+            .retain(|other| !other.replies.is_closed() && other.exchange_id != probe.exchange_id);
+        self.replies.join_probes.push(probe);
     }
 
     /// Delivers `message` to the join probe that it belongs to. Returns whether there is such a probe.
@@ -57,7 +59,8 @@ impl Driver {
         } else {
             return false;
         };
-        let Some(probe) = self.join_probes.iter().find(|probe| probe.exchange_id == message.exchange) else {
+        let Some(probe) = self.replies.join_probes.iter().find(|probe| probe.exchange_id == message.exchange)
+        else {
             return false;
         };
         // Only the first reply is needed.
@@ -69,7 +72,7 @@ impl Driver {
     pub(super) fn deliver_join_key_hint(&self, datagram: &[u8], from: SocketAddr) {
         let [ENCRYPTED_PREFIX_BYTE, 3, fingerprint @ ..] = datagram else { return };
         let Ok(fingerprint) = fingerprint.try_into().map(u32::from_be_bytes) else { return };
-        for probe in self.join_probes.iter().filter(|probe| probe.address == from) {
+        for probe in self.replies.join_probes.iter().filter(|probe| probe.address == from) {
             let fingerprint = format!("{fingerprint:08x}");
             if self
                 .encryptor

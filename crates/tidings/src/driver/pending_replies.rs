@@ -2,16 +2,36 @@
 //!
 //! This module also passes change requests from other nodes to the application's request handler.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{Request, RequestId, Time, UnansweredReason, Version, WriteError};
+use tidings_core::{Gossiper, NodeName, Request, RequestId, Time, UnansweredReason, Version, WriteError};
 use tokio::sync::oneshot;
 
-use super::{Driver, WriteReplyReceiver, WriteReplySender};
+use super::join_probes::JoinProbe;
+use super::unresponsive_node_waiters::UnresponsiveNodeWaiters;
+use super::{ChangeRequestReplySender, Driver, WriteReplyReceiver, WriteReplySender};
 use crate::error::Error;
-use crate::topics::cluster_queries::QueryReplyReceiver;
+use crate::topics::cluster_queries::{PendingQueries, QueryReplyReceiver};
 
-impl Driver {
+/// The callers that wait for something that the core has not finished yet.
+#[derive(Default)]
+pub(super) struct PendingReplies {
+    /// The callers whose writes have been accepted but cannot be read yet, each with the version of its
+    /// write.
+    pub(super) writes: Vec<(Version, WriteReplySender)>,
+    /// The callers that have asked another node to change one of its keys, and await its answer. That node's
+    /// name and the timeout are kept for the error that is returned if no answer comes.
+    pub(super) change_requests: BTreeMap<RequestId, (NodeName, Duration, ChangeRequestReplySender)>,
+    /// The callers of `Node::joined` that are still waiting.
+    pub(super) join_waiters: Vec<oneshot::Sender<()>>,
+    /// The name queries of `Node::join`. Finished ones are dropped when the next one is sent.
+    pub(super) join_probes: Vec<JoinProbe>,
+    pub(super) queries: PendingQueries,
+    pub(super) unresponsive_node_waiters: UnresponsiveNodeWaiters,
+}
+
+impl PendingReplies {
     /// Queues `reply` until the write is visible (can be read and gossiped), or replies at once if the core
     /// refused the write.
     pub(super) fn reply_when_write_visible(
@@ -20,7 +40,7 @@ impl Driver {
         reply: WriteReplySender,
     ) {
         match write_result {
-            Ok(version) => self.pending_writes.push((version, reply)),
+            Ok(version) => self.writes.push((version, reply)),
             Err(error) => {
                 // The caller may have gone.
                 let _ = reply.send(Err(error.into()));
@@ -28,6 +48,23 @@ impl Driver {
         }
     }
 
+    /// Replies to the callers whose writes have become visible (can be read and gossiped).
+    pub(super) fn complete_pending_writes(&mut self, core: &Gossiper) {
+        let generation = core.generation();
+        let visible_version = core.own_version();
+        for (version, reply) in self.writes.extract_if(.., |(version, _)| *version <= visible_version) {
+            let _ = reply.send(Ok((generation, version)));
+        }
+    }
+
+    pub(super) fn add_join_waiter(&mut self, reply: oneshot::Sender<()>) {
+        // Callers that retry with a timeout must not accumulate.
+        self.join_waiters.retain(|waiter| !waiter.is_closed());
+        self.join_waiters.push(reply);
+    }
+}
+
+impl Driver {
     /// Performs the write in `request`, and starts a query that asks all nodes how the write reached them.
     pub(super) fn start_write_trace(
         &mut self,
@@ -36,20 +73,10 @@ impl Driver {
         timeout: Duration,
     ) -> Result<(QueryReplyReceiver, WriteReplyReceiver), Error> {
         let (query_replies, version) =
-            self.pending_queries.start_write_trace(&mut self.core, now, request, timeout)?;
+            self.replies.queries.start_write_trace(&mut self.core, now, request, timeout)?;
         let (reply, write_receiver) = oneshot::channel();
-        self.pending_writes.push((version, reply));
+        self.replies.writes.push((version, reply));
         Ok((query_replies, write_receiver))
-    }
-
-    /// Replies to the callers whose writes have become visible (can be read and gossiped).
-    pub(super) fn complete_pending_writes(&mut self) {
-        let generation = self.core.generation();
-        let visible_version = self.core.own_version();
-        for (version, reply) in self.pending_writes.extract_if(.., |(version, _)| *version <= visible_version)
-        {
-            let _ = reply.send(Ok((generation, version)));
-        }
     }
 
     /// Passes the next pending request to change one of this node's keys to the application's handler, which
@@ -66,17 +93,18 @@ impl Driver {
     /// have gone.
     pub(super) fn complete_pending_change_requests(&mut self) {
         let abandoned_requests: Vec<RequestId> = self
-            .pending_change_requests
+            .replies
+            .change_requests
             .iter()
             .filter(|(_, (.., reply))| reply.is_closed())
             .map(|(request_id, _)| *request_id)
             .collect();
         for request_id in abandoned_requests {
-            self.pending_change_requests.remove(&request_id);
+            self.replies.change_requests.remove(&request_id);
             self.core.withdraw_request(self.clock.now(), request_id);
         }
         while let Some((request_id, outcome)) = self.core.poll_request_outcome() {
-            let Some((owner, timeout, reply)) = self.pending_change_requests.remove(&request_id) else {
+            let Some((owner, timeout, reply)) = self.replies.change_requests.remove(&request_id) else {
                 continue;
             };
             let outcome = outcome.map_err(|reason| match reason {

@@ -124,7 +124,7 @@ impl Driver {
             persistence: &mut self.persistence,
             core: &mut self.core,
             clock: &mut self.clock,
-            pending_writes: &mut self.pending_writes,
+            pending_writes: &mut self.replies.writes,
             startup_result_sender: &mut self.startup_result_sender,
             has_failed_to_start: &mut self.has_failed_to_start,
             stats: &mut self.stats,
@@ -180,7 +180,7 @@ impl Driver {
         if self.persistence.state_save_task.is_some() {
             let result = join_task_if_running(&mut self.persistence.state_save_task).await;
             self.state_saver().on_state_saved(result);
-            self.complete_pending_writes();
+            self.replies.complete_pending_writes(&self.core);
         }
         if self.keyring_save_task.is_some() {
             let result = join_task_if_running(&mut self.keyring_save_task).await;

@@ -7,14 +7,13 @@ mod tests;
 
 use super::Gossiper;
 use crate::protocol::health::handler::HealthNoticeHandler;
+use crate::protocol::health::handler::schedule::TICKS_PER_INTERVAL;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::wire::health_notice::{HealthNotice, NoticeBody};
 use crate::wire::message::Body;
 use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
-
-pub(crate) const TICKS_PER_INTERVAL: u32 = 8;
 
 impl Gossiper {
     /// Returns the handler that sends and receives health notices, and updates the views.

@@ -4,7 +4,7 @@
 //! its destination, and a response echoes that id.
 
 mod joining;
-mod schedule;
+pub(crate) mod schedule;
 
 use std::net::SocketAddr;
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::HealthNoticeHandler;
-use crate::gossiper::health_notices::TICKS_PER_INTERVAL;
 use crate::protocol::digest::sender_digest_entry;
 use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
@@ -16,6 +15,7 @@ use crate::wire::health_notice::{
 };
 use crate::wire::message::{Body, Sender};
 use crate::wire::transport::DatagramMetadata;
+pub(crate) const TICKS_PER_INTERVAL: u32 = 8;
 /// The maximum number of requests that a tick sends, and also of those that responses prompt between two ticks.
 const MAX_REQUESTS_PER_TICK: u32 = 4;
 /// The number of pages for the first request of a tick, if it begins a listing. The others ask for one page,

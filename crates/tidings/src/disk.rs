@@ -38,6 +38,7 @@ mod file_system;
 pub mod fsync;
 mod journal;
 mod preflight_check;
+pub mod secret_file;
 #[cfg(test)]
 mod tests;
 mod vanished_files;

@@ -85,8 +85,6 @@ pub mod net;
 mod node;
 mod readers;
 mod runtime;
-#[doc(hidden)]
-pub mod secret_file;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
@@ -102,7 +100,7 @@ pub use builder::starting_node::StartingNode;
 #[doc(hidden)]
 pub use compat::*;
 #[doc(hidden)]
-pub use disk::fsync;
+pub use disk::{fsync, secret_file};
 pub use error::{Error, ErrorKind};
 pub use node::Node;
 pub use readers::events::{Events, Notice};

@@ -3,6 +3,7 @@
 //! Implement [`Transport`] and pass it to [`Builder::transport`](crate::Builder::transport). For tests, the
 //! in-memory [`Network`](crate::testing::Network) is simpler.
 
+pub(crate) mod binding;
 pub(crate) mod memory_network;
 pub(crate) mod peer_streams;
 pub(crate) mod port_check;

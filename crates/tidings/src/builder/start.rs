@@ -12,9 +12,9 @@ use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tidings_services::{Label, Registration};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use super::Builder;
 use super::initial_state::{write_initial_keys, write_initial_state};
 use super::starting_node::StartingNode;
-use super::{Builder, bind_sockets, choose_advertised_address};
 use crate::diagnostics::doctor::{self, Diagnosis};
 use crate::diagnostics::status::Encryption;
 use crate::disk::{Disk, RecoveredState, SavedPeers};
@@ -31,6 +31,7 @@ use crate::runtime::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::testing::fault_injection::FaultInjector;
 use crate::transport::SingleUseTransport;
+use crate::transport::binding::{bind_sockets, choose_advertised_address};
 use crate::transport::socket::{self, DatagramSocket, Sockets};
 
 /// The number of commands that can be queued for the driver. Further callers wait for space.

@@ -18,12 +18,12 @@ use std::time::Duration;
 use tidings_core::{Config, Generation, NodeName};
 use tokio::sync::watch;
 
-use crate::builder::choose_advertised_address;
 use crate::encryption::key_file::KeySource;
 use crate::error::Error;
 use crate::runtime::clock::wall_clock_now;
 use crate::runtime::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
+use crate::transport::binding::choose_advertised_address;
 use crate::{disk, encryption};
 
 use connectivity_prober::Prober;

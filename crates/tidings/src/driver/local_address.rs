@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use super::keyring_manager::publish_own_description;
 use super::{Driver, SeedRetrySocket};
-use crate::builder::{bind_sockets, choose_advertised_address};
 use crate::diagnostics::socket_errors::SocketErrors;
 use crate::diagnostics::status_builder::DriverStats;
 use crate::error::Error;
 use crate::net::is_local_ip;
 use crate::runtime::clock::Clock;
 use crate::seeds::{ContactPoints, socket_address_family, source_ip_for};
+use crate::transport::binding::{bind_sockets, choose_advertised_address};
 use crate::transport::socket::{DatagramSocket, StreamListener};
 
 /// The minimum and maximum time between two checks that the machine still has the node's address. Within this

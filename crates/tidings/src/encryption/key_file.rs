@@ -89,9 +89,8 @@ mod file {
 
     use tidings_encryption::{Key, Keyring};
 
-    use crate::disk::fsync;
+    use crate::disk::{fsync, secret_file};
     use crate::error::Error;
-    use crate::secret_file;
 
     /// The maximum size of a key file, in bytes.
     const MAX_KEY_FILE_BYTES: u64 = 64 << 10;

@@ -206,7 +206,7 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::http::joining", "tidings_daemon::http::state::cluster_join_logging"),
     ("tidings::http::kv_write", "tidings_daemon::http::handlers::kv::write"),
     ("tidings::instance_load_reports", "tidings::services::instance_load_reports"),
-    ("tidings::key_file", "tidings::encryption::key_file"),
+    ("tidings::key_file::file", "tidings::encryption::key_file"),
     ("tidings::limit::follower", "tidings::rate_limit::sync_task"),
     ("tidings::loads", "tidings::services::instance_load_reports"),
     ("tidings::peer_streams", "tidings::transport::peer_streams"),
@@ -315,6 +315,11 @@ mod tests {
             "tidings::refused=off,tidings::socket_errors=debug",
             "tidings::diagnostics::socket_errors"
         ));
+        for crate_name in ["tidings", "tidings_daemon"] {
+            let filter = format!("warn,{crate_name}::http::kv_write=debug");
+            assert!(is_debug(&filter, "tidings_daemon::http::handlers::kv::write"));
+        }
+        assert!(is_debug("warn,tidings::key_file::file=debug", "tidings::encryption::key_file::file"));
     }
 
     #[test]

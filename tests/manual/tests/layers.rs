@@ -11,6 +11,9 @@ use syn::visit::{self, Visit};
 /// The maximum number of files in one import cycle.
 const MAX_FILES_PER_CYCLE: usize = 10;
 
+/// The maximum number of Rust files in one folder.
+const MAX_FILES_PER_FOLDER: usize = 24;
+
 /// The top-level modules of `tidings-core`, from the lowest layer up. Each string lists the modules of one
 /// layer.
 const CORE_LAYERS: &[&str] =
@@ -29,6 +32,14 @@ const DAEMON_LAYERS: &[&str] = &[
     "process",
 ];
 
+/// The top-level modules of `tidings`, from the lowest layer up. The plumbing knows nothing of `Node`, `Builder` and
+/// `Driver`, which share a layer with the features.
+const LIBRARY_LAYERS: &[&str] = &[
+    "disk encryption error net runtime seeds transport",
+    "builder config diagnostics driver membership node rate_limit readers requests routing services shared testing topics",
+    "compat serde_impls",
+];
+
 /// The path of a module within its crate.
 type ModulePath = Vec<String>;
 
@@ -37,14 +48,20 @@ struct ImportGraph(BTreeMap<ModulePath, BTreeSet<ModulePath>>);
 
 impl ImportGraph {
     fn from_crate(crate_name: &str) -> Self {
+        let source_dir = crates_dir().join(crate_name).join("src");
         let mut files = BTreeMap::new();
-        find_modules(&crates_dir().join(crate_name).join("src"), &[], &mut files);
+        find_modules(&source_dir, &[], &mut files);
+        let root_exports = paths_in_file(&source_dir.join("lib.rs"));
         let mut graph = BTreeMap::new();
         for (module, file) in &files {
-            let source = fs::read_to_string(file).expect("the source can be read");
-            let mut collector = PathCollector::default();
-            collector.visit_file(&syn::parse_file(&source).expect("the source is Rust"));
-            let imported = collector.paths.iter().filter_map(|path| resolve_import(module, path, &files));
+            let imported = paths_in_file(file).into_iter().filter_map(|path| {
+                resolve_import(module, &path, &files).or_else(|| {
+                    // A path such as `crate::Node` leads to the module from which the root re-exports that name.
+                    let name = path.get(1).filter(|_| path[0] == "crate")?;
+                    let export = root_exports.iter().find(|export| export.last() == Some(name))?;
+                    resolve_import(&Vec::new(), export, &files)
+                })
+            });
             graph.insert(module.clone(), imported.filter(|other| other != module).collect());
         }
         Self(graph)
@@ -98,6 +115,13 @@ impl ImportGraph {
 
 fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates")
+}
+
+fn paths_in_file(file: &Path) -> Vec<Vec<String>> {
+    let source = fs::read_to_string(file).expect("the source can be read");
+    let mut collector = PathCollector::default();
+    collector.visit_file(&syn::parse_file(&source).expect("the source is Rust"));
+    collector.paths
 }
 
 fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<ModulePath, PathBuf>) {
@@ -190,10 +214,34 @@ fn daemon_modules_import_only_from_lower_layers() {
 }
 
 #[test]
+fn library_modules_import_only_from_lower_layers() {
+    let graph = ImportGraph::from_crate("tidings");
+    assert_eq!(graph.upward_imports(LIBRARY_LAYERS), Vec::<String>::new());
+}
+
+#[test]
 fn library_has_only_small_import_cycles() {
     let graph = ImportGraph::from_crate("tidings");
     let largest = graph.cycles().into_iter().max_by_key(Vec::len).unwrap_or_default();
     assert!(largest.len() <= MAX_FILES_PER_CYCLE, "{} files: {largest:?}", largest.len());
+}
+
+#[test]
+fn no_folder_has_too_many_files() {
+    let mut folders =
+        ["bench", "crates", "fuzz", "tests"].map(|name| crates_dir().join("..").join(name)).to_vec();
+    while let Some(folder) = folders.pop() {
+        let entries = fs::read_dir(&folder).expect("the folder can be read");
+        let paths: Vec<_> = entries.map(|entry| entry.expect("the folder can be read").path()).collect();
+        let count = paths.iter().filter(|path| path.extension().is_some_and(|suffix| suffix == "rs")).count();
+        assert!(
+            count <= MAX_FILES_PER_FOLDER,
+            "{} has {count} files: group them by subject",
+            folder.display()
+        );
+        let is_generated = |path: &PathBuf| path.ends_with("target") || path.ends_with("node_modules");
+        folders.extend(paths.into_iter().filter(|path| path.is_dir() && !is_generated(path)));
+    }
 }
 
 #[test]

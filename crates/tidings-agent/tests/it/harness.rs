@@ -14,7 +14,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Resource, Rlimit, WaitId, WaitIdOptions, getrlimit, setrlimit, waitid};
 use serde_json::Value;
 
-use process::{Process, isolated_command};
+use process::{Process, captured_stderr, isolated_command};
 use wait::poll_until_ok;
 
 pub(crate) mod process;
@@ -128,7 +128,9 @@ pub(crate) fn run_failing_agent(args: &[&str]) -> CommandOutput {
 impl Agent {
     /// Starts an agent and waits until it has printed the JSON line that announces that it is ready.
     pub(crate) fn start(name: &str, args: &[&str]) -> Self {
-        Self::spawn_with_default_flags(tidings_command(), name, args)
+        let mut command = tidings_command();
+        command.stderr(captured_stderr());
+        Self::spawn_with_default_flags(command, name, args)
     }
 
     /// Starts an agent that writes its stderr, including the debug log and any final error, to `log_path`.
@@ -142,7 +144,9 @@ impl Agent {
     /// Starts an agent that serves HTTP at `api` and gossips at the default interval.
     pub(crate) fn start_with_api_address(name: &str, api: &str) -> Self {
         let mut command = tidings_command();
-        command.args(["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api]);
+        command
+            .args(["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api])
+            .stderr(captured_stderr());
         Self::spawn(name, command)
     }
 
@@ -154,7 +158,7 @@ impl Agent {
     /// Starts an agent through a shell script, which must end with `exec "$0" "$@"`.
     pub(crate) fn start_via_shell(script: &str, name: &str, args: &[&str]) -> Self {
         let mut command = command_with_default_signals("sh");
-        command.args(["-c", script, env!("CARGO_BIN_EXE_tidings")]);
+        command.args(["-c", script, env!("CARGO_BIN_EXE_tidings")]).stderr(captured_stderr());
         apply_test_defaults(&mut command);
         Self::spawn_with_default_flags(command, name, args)
     }
@@ -172,7 +176,7 @@ impl Agent {
             "--config",
             config_path,
         ]);
-        apply_test_defaults(&mut command);
+        apply_test_defaults(command.stderr(captured_stderr()));
         Self::spawn(name, command)
     }
 

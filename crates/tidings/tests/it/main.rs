@@ -7,6 +7,7 @@ mod face;
 mod pubsub;
 mod rate_limit;
 mod readers;
+mod sample;
 mod services;
 mod state;
 mod thread_stress;

@@ -23,6 +23,17 @@ pub(crate) fn isolated_command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// Returns a stderr for a child that goes to the test's own output, which is shown only if the test fails.
+pub(crate) fn captured_stderr() -> Stdio {
+    let (reader, writer) = std::io::pipe().expect("a pipe can be created");
+    thread::spawn(move || {
+        for line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
+            eprintln!("{}", String::from_utf8_lossy(&line));
+        }
+    });
+    writer.into()
+}
+
 /// A child process, which is stopped and reaped on drop.
 ///
 /// Declare it before any temporary directory that it uses, because a struct drops its fields in order.

@@ -65,7 +65,7 @@ impl SimulatedMachines {
         );
         let dir = TempDir::new().expect("a directory");
         fs::write(dir.path().join("hosts"), HOSTS_FILE).expect("the file is written");
-        fs::write(dir.path().join("machine.sh"), include_str!("../machine.sh")).expect("the file is written");
+        fs::write(dir.path().join("machine.sh"), include_str!("machine.sh")).expect("the file is written");
         let binary = PathBuf::from(env!("CARGO_BIN_EXE_tidings"));
         let search_path =
             format!("{}:{}", binary.parent().expect("a folder").display(), std::env::var("PATH").unwrap());

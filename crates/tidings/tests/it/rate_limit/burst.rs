@@ -1,5 +1,6 @@
 //! Rate limits with a burst, under requests that arrive at random.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tidings::Node;
@@ -7,6 +8,8 @@ use tidings::rate_limit::RateLimit;
 use tidings::testing::Network;
 use tidings_core::Rng;
 use tokio::time::sleep;
+
+use crate::sample::sampled_test;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -38,10 +41,9 @@ async fn offer(nodes: &[(Node, RateLimit)], per_second: usize, seconds: usize, s
     (sent, admitted)
 }
 
-#[tokio::test(start_paused = true)]
-async fn random_requests_at_half_the_limit_pass() {
+async fn random_requests_at_half_the_limit_pass(seeds: Range<u64>) {
     for (node_count, limit) in [(1, 10_u16), (8, 100)] {
-        for seed in 0..3 {
+        for seed in seeds.clone() {
             let nodes = start(&Network::new(), node_count, limit.into()).await;
             let (sent, admitted) = offer(&nodes, usize::from(limit / 2), 120, seed).await;
             println!("{node_count} nodes rejected {} of {sent}", sent - admitted);
@@ -49,6 +51,8 @@ async fn random_requests_at_half_the_limit_pass() {
         }
     }
 }
+
+sampled_test!(random_requests_at_half_the_limit_pass, small: 0..1, full: 0..3);
 
 #[tokio::test(start_paused = true)]
 async fn overload_gets_the_limit_plus_the_burst() {

@@ -1,5 +1,6 @@
 //! Strict rate limits, which also hold during a partition.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tidings::Node;
@@ -9,6 +10,7 @@ use tidings_core::Rng;
 use tokio::time::sleep;
 
 use super::{RATE_LIMIT_PER_SECOND, count_admitted_requests, start_nodes_with_limit};
+use crate::sample::sampled_test;
 
 #[tokio::test(start_paused = true)]
 async fn strict_limit_holds_if_it_is_created_during_a_partition() {
@@ -118,10 +120,9 @@ async fn assert_shares_stay_within(rate: f64, users: &[(RateLimit, u32)], tenths
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn strict_limit_holds_through_random_changes_around_a_partition() {
+async fn strict_limit_holds_through_random_changes_around_a_partition(seeds: Range<u64>) {
     // In seed 93, a claim is pending when the partition heals. In seed 246, a transfer arrives only then.
-    for seed in (0..10).chain([93, 246]) {
+    for seed in seeds.chain([93, 246]) {
         let mut rng = Rng::new(seed);
         let network = Network::new();
         let mut unused_nodes = start_nodes_with_limit::<6>(&network).await.map(|(node, _)| node).to_vec();
@@ -165,6 +166,8 @@ async fn strict_limit_holds_through_random_changes_around_a_partition() {
         assert_shares_stay_within(rate, &users, 300, seed).await;
     }
 }
+
+sampled_test!(strict_limit_holds_through_random_changes_around_a_partition, small: 0..2, full: 0..10);
 
 fn total_share(nodes: &[(Node, RateLimit)]) -> f64 {
     nodes.iter().map(|(_, limit)| limit.share()).sum()

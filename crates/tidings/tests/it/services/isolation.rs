@@ -1,12 +1,15 @@
 //! Tests what lookups return at every moment while a node loses its peers and finds them again. The nodes run
 //! on virtual time, so each scenario is repeated with the cut at many points of a gossip round.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tidings::services::{Instance, Label, LookupState, Registration, Services};
 use tidings::testing::{Network, NetworkFaults};
 use tidings::{Member, MemberState, Node};
 use tokio::time::sleep;
+
+use crate::sample::sampled_test;
 
 const STEP: Duration = Duration::from_millis(100);
 const STEPS_PER_SECOND: usize = 10;
@@ -124,9 +127,8 @@ async fn instance_that_its_own_node_doubts_does_not_enter_the_ring_of_a_cut_off_
     assert_eq!(cluster.observe(20).await, expected);
 }
 
-#[tokio::test(start_paused = true)]
-async fn node_that_loses_one_of_two_peers_is_never_cut_off() {
-    for seed in 0..20 {
+async fn node_that_loses_one_of_two_peers_is_never_cut_off(seeds: Range<u64>) {
+    for seed in seeds {
         let mut cluster = Cluster::start(3, seed).await;
         cluster.cut_off(2);
         let observations = cluster.observe(20).await;
@@ -137,6 +139,8 @@ async fn node_that_loses_one_of_two_peers_is_never_cut_off() {
         assert_eq!(observations.last(), Some(&observation(LookupState::Normal, 2)));
     }
 }
+
+sampled_test!(node_that_loses_one_of_two_peers_is_never_cut_off, small: 0..4, full: 0..20);
 
 #[tokio::test(start_paused = true)]
 async fn peer_that_failed_before_the_cut_does_not_return_to_the_rings() {
@@ -171,9 +175,8 @@ async fn node_is_not_cut_off_when_its_last_peer_leaves_after_another_has_failed(
 }
 
 /// The peers that cannot receive have taught the node to expect failed probes, so it is slow to ask for help.
-#[tokio::test(start_paused = true)]
-async fn node_that_loses_a_peer_while_two_others_cannot_receive_is_never_cut_off() {
-    for seed in 0..30 {
+async fn node_that_loses_a_peer_while_two_others_cannot_receive_is_never_cut_off(seeds: Range<u64>) {
+    for seed in seeds {
         let mut cluster = Cluster::start(5, seed).await;
         let faults = NetworkFaults::default().cut_off(cluster.nodes[3..].iter().map(Node::address));
         for node in &cluster.nodes[..3] {
@@ -188,6 +191,8 @@ async fn node_that_loses_a_peer_while_two_others_cannot_receive_is_never_cut_off
         );
     }
 }
+
+sampled_test!(node_that_loses_a_peer_while_two_others_cannot_receive_is_never_cut_off, small: 0..5, full: 0..30);
 
 #[tokio::test(start_paused = true)]
 async fn node_that_wakes_is_cut_off_from_its_first_answer_on() {

@@ -1,4 +1,4 @@
-# The shell of one simulated machine. machines.rs starts it and sends it commands.
+# The shell of one simulated machine. simulated_machines.rs starts it and sends it commands.
 #
 # Each request on stdin has two NUL-terminated fields: a line count and the command. If the line count is
 # empty, the command runs until it exits. Otherwise it keeps running in the background, and only that many

@@ -19,7 +19,6 @@
 mod compat;
 mod experiment;
 mod findings;
-
 mod models;
 mod report;
 mod runner;

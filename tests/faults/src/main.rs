@@ -4,9 +4,9 @@
 //! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces,
 //! and uses only signals, files, HTTP, DNS and the Consul API.
 //!
-//! `fault_plan` turns a random seed into a schedule of faults. `test_run` starts the cluster, `workload`,
-//! `service_polling` and `event_mirror` run the clients, and `fault_injection` applies the faults. All of them write to the `run_history`, which
-//! records both the truth and the agents' answers. `guarantee_checker` is a pure function of that history.
+//! `fault_plan` turns a random seed into a schedule of faults. `test_run` starts the `cluster` and the `clients`,
+//! and `fault_injection` applies the faults. All of them write to the history in `results`, which records both
+//! the truth and the agents' answers. `guarantee_checker` is a pure function of that history.
 //! Read it to see exactly what is demanded of an agent.
 //!
 //! The subcommands in `trials` use the same namespaces to run a few fixed situations.

@@ -1,6 +1,6 @@
 //! Access control for the HTTP API: bearer tokens (RFC 6750) and the TLS certificate.
 //!
-//! Both are read from files at startup and at each reload. The `auth_middleware` module calls
+//! Both are read from files at startup and at each reload. The `middleware::auth` module calls
 //! `AccessControl::authorize` for each request.
 
 pub(super) mod exempt_paths;

@@ -3,7 +3,7 @@
 //!
 //! Every node owns keys and writes to them, and takes part in two exchanges per second on average. In an
 //! exchange, each side sends the updates that the other lacks, up to a limit. An [`UpdateOrdering`] decides
-//! which updates are sent first. `replica_staleness.rs` runs the paper's experiments on this model.
+//! which updates are sent first. `staleness.rs` runs the paper's experiments on this model.
 
 use crate::models::rng::LabRng;
 

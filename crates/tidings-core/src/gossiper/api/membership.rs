@@ -1,6 +1,6 @@
 //! The public methods that list the nodes of the cluster, and report on or change this node's membership.
 //!
-//! The protocol behind them is in `duplicate_name_check.rs`, `join.rs`, `leave.rs` and `node_removal.rs`.
+//! The protocol behind them is in `join.rs`, `leave.rs` and `node_removal.rs`.
 
 use std::net::SocketAddr;
 

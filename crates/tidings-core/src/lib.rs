@@ -17,7 +17,7 @@
 //! - [`Gossiper`] has an overview of its methods, grouped by purpose.
 //! - [`Config`] and [`Identity`] describe a new node.
 //! - [`MessageCodec`] converts between bytes and [`Envelope`]s, each of which holds a
-//!   [`Message`](wire::Message).
+//!   [`wire::Message`].
 //! - [`NetworkAction`] and [`Event`] are the main outputs.
 //!
 //! The modules hold the types of each feature, and [`wire`] holds the messages.
@@ -111,7 +111,7 @@ pub use wire::MessageCodec;
 pub use wire::envelope::{Envelope, NetworkAction};
 pub use wire::transport::MessageSource;
 
-/// Types for the settings in [`Config`](crate::Config), and the errors that reject them.
+/// Types for the settings in [`Config`], and the errors that reject them.
 pub mod config {
     pub use crate::types::change_request_policy::RequestPolicy;
     pub use crate::types::config::extended::ExtendedConfig;
@@ -128,7 +128,7 @@ pub mod diagnostics {
     pub use crate::protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
 }
 
-/// What a driver passes to a [`Gossiper`](crate::Gossiper) and receives from it, besides messages and saves.
+/// What a driver passes to a [`Gossiper`] and receives from it, besides messages and saves.
 pub mod driver {
     pub use crate::protocol::failure::crash_check::PortCheck;
     pub use crate::wire::transport::{RejectedMessageError, StreamEnd, StreamId, Transmit};

@@ -109,7 +109,7 @@ impl Gossiper {
         }
         match transfer {
             Some(&TransferSection::Progress(progress)) => {
-                self.fetch_server().receive_progress(received, progress)
+                self.fetch_server().receive_progress(received, progress);
             }
             // A wait starts a search for other sources, which a stranger must not be able to cause.
             Some(&TransferSection::Wait { fetch, delay })

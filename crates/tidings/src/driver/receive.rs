@@ -32,7 +32,7 @@ impl Driver {
                 self.stats.received.streams += 1;
                 match self.core.handle_stream(self.clock.now()) {
                     Some(stream_id) => {
-                        self.network.streams.accept(stream_id, stream, self.stats.accepts_plaintext)
+                        self.network.streams.accept(stream_id, stream, self.stats.accepts_plaintext);
                     }
                     None => {
                         tracing::debug!(

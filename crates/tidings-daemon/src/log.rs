@@ -183,7 +183,7 @@ pub(crate) fn parse_log_filter(text: &str) -> Option<Targets> {
 }
 
 /// Maps the log targets (module paths) of earlier releases to the current targets, for modules that have been
-/// renamed.
+/// renamed. A module's later names come after its earlier ones.
 const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::agent::addresses", "tidings_daemon::agent::address_monitor"),
     ("tidings::agent::api", "tidings_daemon::agent::http_listener_setup"),
@@ -191,7 +191,6 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::cassandra::bridge", "tidings_daemon::cassandra::service_registration"),
     ("tidings::cassandra::link", "tidings_daemon::cassandra::observer_driver"),
     ("tidings::cassandra::link", "tidings_daemon::cassandra::transport"),
-    ("tidings::change_request_handler", "tidings::requests::handler"),
     ("tidings::chronicle", "tidings_daemon::timeline::node_change_logger"),
     ("tidings::config::places", "tidings_daemon::config::gossip_address"),
     ("tidings::consul::keeper", "tidings_daemon::services::registry::transition_log"),
@@ -200,40 +199,42 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::driver::keys", "tidings::driver::keyring_manager"),
     ("tidings::driver::saving", "tidings::driver::persistence"),
     ("tidings::history", "tidings_daemon::timeline::history_file"),
-    ("tidings::http::cluster_join_logging", "tidings_daemon::http::state::cluster_join_logging"),
     ("tidings::http::events", "tidings_daemon::http::event_log"),
-    ("tidings::http::join_handler", "tidings_daemon::http::handlers::join"),
     ("tidings::http::joining", "tidings_daemon::http::state::cluster_join_logging"),
-    ("tidings::http::kv_write", "tidings_daemon::http::handlers::kv::write"),
-    ("tidings::instance_load_reports", "tidings::services::instance_load_reports"),
-    ("tidings::key_file::file", "tidings::encryption::key_file"),
     ("tidings::limit::follower", "tidings::rate_limit::sync_task"),
     ("tidings::loads", "tidings::services::instance_load_reports"),
-    ("tidings::peer_streams", "tidings::transport::peer_streams"),
     ("tidings::refused", "tidings::diagnostics::socket_errors"),
-    ("tidings::runtime_stalls", "tidings::diagnostics::runtime_stalls"),
-    ("tidings::seeds::join_status", "tidings::membership::join_status"),
     ("tidings::seeds::silence", "tidings::membership::join_status"),
     ("tidings::services::registry::of_consul", "tidings_daemon::services::registry::transition_log"),
     ("tidings::services::saved", "tidings_daemon::services::disk_store"),
     ("tidings::services::saver", "tidings_daemon::services::background_saver"),
+    ("tidings::streams", "tidings::transport::peer_streams"),
+    ("tidings_daemon::consul::check_execution", "tidings_daemon::services::registry::transition_log"),
+    ("tidings_daemon::consul::health_check_runner", "tidings_daemon::services::registry::transition_log"),
+    ("tidings_daemon::services::draining", "tidings_daemon::services::registry::transition_log"),
+    (
+        "tidings_daemon::services::registry::consul_updates",
+        "tidings_daemon::services::registry::transition_log",
+    ),
+    // The names in 0.1.4.
+    ("tidings::change_request_handler", "tidings::requests::handler"),
+    ("tidings::http::cluster_join_logging", "tidings_daemon::http::state::cluster_join_logging"),
+    ("tidings::http::join_handler", "tidings_daemon::http::handlers::join"),
+    ("tidings::http::kv_write", "tidings_daemon::http::handlers::kv::write"),
+    ("tidings::instance_load_reports", "tidings::services::instance_load_reports"),
+    ("tidings::key_file::file", "tidings::encryption::key_file"),
+    ("tidings::peer_streams", "tidings::transport::peer_streams"),
+    ("tidings::runtime_stalls", "tidings::diagnostics::runtime_stalls"),
+    ("tidings::seeds::join_status", "tidings::membership::join_status"),
     ("tidings::socket_errors", "tidings::diagnostics::socket_errors"),
     (
         "tidings::status_builder::state_transfer_warnings",
         "tidings::diagnostics::status_builder::state_transfer_warnings",
     ),
     ("tidings::status_builder::state_usage", "tidings::diagnostics::status_builder::state_usage"),
-    ("tidings::streams", "tidings::transport::peer_streams"),
-    ("tidings_daemon::consul::check_execution", "tidings_daemon::services::registry::transition_log"),
-    ("tidings_daemon::consul::health_check_runner", "tidings_daemon::services::registry::transition_log"),
     ("tidings_daemon::http::cluster_join_logging", "tidings_daemon::http::state::cluster_join_logging"),
     ("tidings_daemon::http::join_handler", "tidings_daemon::http::handlers::join"),
     ("tidings_daemon::http::kv_write", "tidings_daemon::http::handlers::kv::write"),
-    ("tidings_daemon::services::draining", "tidings_daemon::services::registry::transition_log"),
-    (
-        "tidings_daemon::services::registry::consul_updates",
-        "tidings_daemon::services::registry::transition_log",
-    ),
 ];
 
 /// Extends `filter` so that the module names of earlier releases keep working in `log_level`.
@@ -248,16 +249,17 @@ fn with_module_aliases(filter: Targets) -> Targets {
     }
     for (_, new_target) in RENAMED_TARGETS {
         // Several modules may have been merged into this one.
-        let was_named = |target: &str| {
-            RENAMED_TARGETS.iter().any(|(old, new)| new == new_target && old.starts_with(target))
+        let last_row_naming = |target: &str| {
+            RENAMED_TARGETS.iter().rposition(|(old, new)| new == new_target && old.starts_with(target))
         };
         // As in `Targets`, the longest prefix decides. A directive that names the current module takes
-        // precedence.
+        // precedence, and a later name beats an earlier one.
         let directive = filter
             .iter()
-            .filter(|(target, _)| was_named(target) || new_target.starts_with(target))
+            .filter(|(target, _)| last_row_naming(target).is_some() || new_target.starts_with(target))
             .max_by_key(|(target, _)| {
-                (new_target == target, target.split("::").count(), new_target.starts_with(target))
+                let depth = target.split("::").count();
+                (new_target == target, depth, new_target.starts_with(target), last_row_naming(target))
             });
         if let Some((_, level)) = directive {
             aliases.push(((*new_target).to_owned(), level));

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use domain::base::iana::{Rcode, Rtype};
 
 use super::*;
-use crate::harness::process::{OUTPUT_TIMEOUT, Process};
+use crate::harness::process::{OUTPUT_TIMEOUT, Process, captured_stderr};
 use crate::harness::tidings_command;
 use crate::services::discovery::dns_lookup;
 
@@ -182,7 +182,7 @@ fn ready_agent_learns_of_a_missing_member_from_a_later_peer() {
     assert!(seed.get_json("/v1/status")["missing"][0].is_null());
     let mut command = tidings_command();
     command.args(["watch", "--exec", "cat; echo", "--api", &seed.api_address.to_string()]);
-    let watch = Process::spawn_reading(&mut command);
+    let watch = Process::spawn_reading(command.stderr(captured_stderr()));
     watch.next_line();
     let _ann = Agent::start_with_seed("ann", &seed, &flags);
     wait_until("the seed misses bob", || seed.get_json("/v1/status")["missing"] == json!(["bob"]));

@@ -259,7 +259,8 @@ fn with_module_aliases(filter: Targets) -> Targets {
             .filter(|(target, _)| last_row_naming(target).is_some() || new_target.starts_with(target))
             .max_by_key(|(target, _)| {
                 let depth = target.split("::").count();
-                (new_target == target, depth, new_target.starts_with(target), last_row_naming(target))
+                let current_prefix_len = new_target.starts_with(target).then_some(target.len());
+                (new_target == target, depth, current_prefix_len, last_row_naming(target))
             });
         if let Some((_, level)) = directive {
             aliases.push(((*new_target).to_owned(), level));
@@ -321,6 +322,8 @@ mod tests {
             let filter = format!("warn,{crate_name}::http::kv_write=debug");
             assert!(is_debug(&filter, "tidings_daemon::http::handlers::kv::write"));
         }
+        assert!(is_debug("tidings=off,tidings_daemon=debug", "tidings_daemon::http::handlers::join"));
+        assert!(!is_debug("tidings=debug,tidings_daemon=off", "tidings_daemon::http::event_log"));
         assert!(is_debug("warn,tidings::key_file::file=debug", "tidings::encryption::key_file::file"));
     }
 

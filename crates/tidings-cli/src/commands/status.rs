@@ -43,7 +43,7 @@ pub fn status_problems(status: &StatusBody) -> Vec<String> {
 }
 
 /// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
-pub(super) fn format_status_table(status: &StatusBody, service_health: &str, verbose: bool) -> String {
+fn format_status_table(status: &StatusBody, service_health: &str, verbose: bool) -> String {
     let mut lines = loopback_warning::format_problem_list(
         if status.maintenance { "this node is healthy and in maintenance" } else { "this node is healthy" },
         &status_problems(status),
@@ -104,7 +104,7 @@ fn describe_disk(disk: &str) -> String {
 
 /// Describes when a seed last replied, how many attempts are unanswered, and where the seed was configured.
 /// A node never contacts `own_address`, so a seed with only that address is not reported as failing.
-pub(super) fn format_seed_contact(seed: &SeedBody, own_address: SocketAddr) -> String {
+fn format_seed_contact(seed: &SeedBody, own_address: SocketAddr) -> String {
     let attempts = format_count(usize::try_from(seed.attempts).unwrap_or(usize::MAX), "attempt");
     let contact = match (seed.answered_at.as_deref().and_then(elapsed_since), seed.attempts) {
         _ if seed.found == [own_address] => "this node's own address".to_owned(),

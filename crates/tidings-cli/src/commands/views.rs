@@ -91,11 +91,7 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
 
 /// Formats how one node sees the cluster. The table has a row for every other node, with that node's
 /// membership state and the number of its updates that the reporting node lacks.
-pub(super) fn format_node_view(
-    view: &NodeViewBody,
-    views: &ClusterViewsBody,
-    members: &[MemberBody],
-) -> String {
+fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     if view.state != VIEW_STATE_ANSWERED {
         return format!("{} {}", escape_for_terminal(&view.name), explain_missing_cluster_view(&view.state));
     }
@@ -121,7 +117,7 @@ pub(super) fn format_node_view(
 
 /// Formats a table of the differences in how the nodes see the cluster, followed by a summary. If all nodes
 /// agree, the table is omitted.
-pub(super) fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
+fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     let reported_views: Vec<_> =
         views.nodes.iter().filter(|view| view.state == VIEW_STATE_ANSWERED).collect();
     let mut disputed_nodes: BTreeSet<_> =

@@ -13,23 +13,10 @@ use crate::protocol::lifecycle::join_progress::{JoinStage, seeds_per_round};
 use crate::protocol::lifecycle::join_tracker::JoinTracker;
 use crate::protocol::lifecycle::name_checker::NameChecker;
 use crate::types::node_name::NodeId;
-use crate::types::snapshot::MemberState;
-use crate::types::time::{Moment, Time};
+use crate::types::time::Time;
 use crate::wire::message::JoinStatus;
 
 impl Gossiper {
-    /// Declares this node the first of its cluster. Unlike [`set_founder`](Self::set_founder), this is final: the
-    /// node [has joined](Self::has_joined), and its shared keys no longer wait for a cluster to contact it.
-    pub fn found(&mut self, now: Time) {
-        self.begin_call(now);
-        if !self.has_joined() {
-            self.join_tracker().mark_joined();
-            self.lifecycle.join_progress.is_unsynced_founder = !self.cluster.live_members().is_empty();
-        }
-        self.lifecycle.join_progress.is_declared_founder = true;
-        self.end_call(now);
-    }
-
     pub(crate) fn join_stage(&self) -> JoinStage {
         self.lifecycle.join_stage(&self.cluster, &self.paths.address_book)
     }
@@ -42,17 +29,6 @@ impl Gossiper {
         }
         self.doubts_peer_after_waking(ISOLATION_TIMEOUT_INTERVALS * self.config.interval, now.moment)
             .then_some(JoinStatus { informed_ago: Some(Duration::ZERO) })
-    }
-
-    /// Returns whether this node woke from sleep less than `within` ago, and still doubts a peer that counts as live.
-    #[must_use]
-    pub fn doubts_peer_after_waking(&self, within: Duration, now: Moment) -> bool {
-        let rules = self.detection_rules(now);
-        let is_doubted = |id: &NodeId| {
-            self.cluster.member_state(*id) == Some(MemberState::Live)
-                && (rules.outage(*id).is_some() || self.transfers.needs.is_doubted(*id))
-        };
-        now.since(self.detector.woke_at) < within && self.detector.may_have_run_until.keys().any(is_doubted)
     }
 
     /// Returns the handler that tracks this node's progress in joining.

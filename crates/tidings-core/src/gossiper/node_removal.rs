@@ -125,14 +125,6 @@ impl Gossiper {
         }
     }
 
-    /// Returns whether any former member that this node does not know has been gone for `forget_after`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn knows_all_recent_members(&self) -> bool {
-        self.lifecycle.join_progress.has_matched_long_running_peer
-            || self.has_joined() && self.retention_rules().has_run_for_forget_after(self.cluster.local_id())
-    }
-
     /// Lets this node's sleep count towards forgetting the nodes that a long-running `peer` lists as unknown. Their
     /// death certificates have expired, so nothing else would remove them here.
     pub(super) fn confirm_long_absences(&mut self, peer: NodeId, digest_entries: &[DigestEntry]) {

@@ -3,6 +3,7 @@
 //! The protocol behind them is in `join.rs`, `leave.rs` and `node_removal.rs`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::gossiper::Gossiper;
 use crate::gossiper::node_removal::{RemoveError, RemovedNode};
@@ -193,5 +194,36 @@ impl Gossiper {
             is_self,
             forgotten_in: self.retention_rules().time_until_forgotten(id, now),
         })
+    }
+
+    /// Declares this node the first of its cluster. Unlike [`set_founder`](Self::set_founder), this is final: the
+    /// node [has joined](Self::has_joined), and its shared keys no longer wait for a cluster to contact it.
+    pub fn found(&mut self, now: Time) {
+        self.begin_call(now);
+        if !self.has_joined() {
+            self.join_tracker().mark_joined();
+            self.lifecycle.join_progress.is_unsynced_founder = !self.cluster.live_members().is_empty();
+        }
+        self.lifecycle.join_progress.is_declared_founder = true;
+        self.end_call(now);
+    }
+
+    /// Returns whether this node woke from sleep less than `within` ago, and still doubts a peer that counts as live.
+    #[must_use]
+    pub fn doubts_peer_after_waking(&self, within: Duration, now: Moment) -> bool {
+        let rules = self.detection_rules(now);
+        let is_doubted = |id: &NodeId| {
+            self.cluster.member_state(*id) == Some(MemberState::Live)
+                && (rules.outage(*id).is_some() || self.transfers.needs.is_doubted(*id))
+        };
+        now.since(self.detector.woke_at) < within && self.detector.may_have_run_until.keys().any(is_doubted)
+    }
+
+    /// Returns whether any former member that this node does not know has been gone for `forget_after`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn knows_all_recent_members(&self) -> bool {
+        self.lifecycle.join_progress.has_matched_long_running_peer
+            || self.has_joined() && self.retention_rules().has_run_for_forget_after(self.cluster.local_id())
     }
 }

@@ -94,7 +94,7 @@ impl MissingUpdates<'_> {
     /// Selects a few of `digest_entries` (updates that this node lacks) to list in an outgoing message, a
     /// different few in each round. Returns the selection and how many of `max_bytes` are left. Selects none
     /// if the entries would take more than a third of the message.
-    pub(crate) fn select_entries_to_report(
+    fn select_entries_to_report(
         &self,
         mut digest_entries: Vec<DigestEntry>,
         max_bytes: usize,

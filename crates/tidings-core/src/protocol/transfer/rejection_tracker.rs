@@ -65,7 +65,7 @@ impl RejectionTracker<'_> {
 
     /// Records that this node has rejected an owner's update. `missing` is the digest entry of the rejected
     /// state. `introduced_name` is the owner's name, if the update included it.
-    pub(crate) fn record_rejection(
+    fn record_rejection(
         &mut self,
         now: Time,
         missing: DigestEntry,

@@ -10,55 +10,12 @@ use std::time::Duration;
 
 use crate::wire::{Reader, WireError, Writer};
 use crate::{
-    Config, Generation, Gossiper, Key, Lifetime, MemberState, MessageCodec, Moment, NodeName, NodeState,
-    Snapshot, Time, Value, Version, WriteError,
-};
-
-// These were exported from the crate root.
-#[doc(hidden)]
-pub use crate::config::{
-    AddressFamily, ConfigError, ExtendedConfig, Mode, ParseModeError, RequestPolicy, RumorSpread,
-    RumorSpreadError, RumorStopRule, SeedRule, TopicOverflow,
-};
-#[doc(hidden)]
-pub use crate::diagnostics::{
-    ArrivalPath, NodeView, RejectedOwner, RejectionCause, RoundTargets, TraceArrival,
-};
-#[doc(hidden)]
-pub use crate::driver::{PortCheck, RejectedMessageError, StreamEnd, StreamId, Transmit};
-#[doc(hidden)]
-pub use crate::membership::{
-    ContestedName, CrashEvidence, DeathCertificate, ForgottenNode, Heartbeat, HeartbeatState, NameConflict,
-    NodeId, PhiBreakdown, RemoveError, RemovedNode, UnreachableCause, UnresponsiveNodes,
-};
-#[doc(hidden)]
-pub use crate::persistence::{
-    PersistMark, PersistRequest, SavePayload, SaveRequest, SavedChanges, SavedState,
-};
-#[doc(hidden)]
-pub use crate::replication::{
-    ApplyOutcome, Delta, DeltaSpan, DigestEntry, Entry, HeartbeatEntry, Introduction, Replica, SketchCell,
-    StateSize, Summary,
-};
-#[doc(hidden)]
-pub use crate::requests::{
-    ABSENT_REVISION, IncomingRequest, Request, RequestError, RequestId, RequestOutcome, UnansweredReason,
-};
-#[doc(hidden)]
-pub use crate::shared::{SharedError, SharedRecord, SharedStatus, SharedUpdate, SharedWriteState};
-#[doc(hidden)]
-pub use crate::simulation::{BookkeepingStats, Interner, PreloadedMembers, Rng};
-#[doc(hidden)]
-pub use crate::topics::{
-    Delivery, Gap, Publication, PublishError, PublisherSummary, Query, QueryId, QueryReply, Topic,
-    TopicError, TopicReader,
-};
-#[doc(hidden)]
-pub use crate::wire::{
-    Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
-    Evidence, Fetch, FetchPieces, GenerationRefusal, HealthNotice, JoinStatus, Message, NameHolder, Padding,
-    Piece, ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, Syn,
-    WriteQuota,
+    BookkeepingStats, CompactDuration, Config, DeathCertificate, Delivery, Delta, DigestEntry, ForgottenNode,
+    Generation, Gossiper, Heartbeat, HeartbeatState, IncomingRequest, Interner, Introduction, Key, Lifetime,
+    MemberState, MessageCodec, Moment, NameConflict, NodeId, NodeName, NodeState, PersistMark,
+    PreloadedMembers, PublishError, PublisherSummary, QueryId, Replica, Request, RequestId, RequestOutcome,
+    Rng, SavedChanges, SavedState, Snapshot, Summary, Time, Topic, TopicReader, UnansweredReason,
+    UnresponsiveNodes, Value, Version, WriteError, WriteQuota,
 };
 
 #[doc(hidden)]

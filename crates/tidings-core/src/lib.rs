@@ -17,10 +17,10 @@
 //! - [`Gossiper`] has an overview of its methods, grouped by purpose.
 //! - [`Config`] and [`Identity`] describe a new node.
 //! - [`MessageCodec`] converts between bytes and [`Envelope`]s, each of which holds a
-//!   [`wire::Message`].
+//!   [`Message`].
 //! - [`NetworkAction`] and [`Event`] are the main outputs.
 //!
-//! The modules hold the types of each feature, and [`wire`] holds the messages.
+//! The modules hold the types of each feature, which are also available from the root.
 //!
 //! # The drive loop
 //!
@@ -148,6 +148,17 @@ pub mod membership {
     pub use crate::types::version::{Heartbeat, HeartbeatState};
 }
 
+/// The protocol's messages and their parts. [`wire`] describes how they are encoded.
+pub mod messages {
+    pub use crate::wire::health_notice::HealthNotice;
+    pub use crate::wire::message::{
+        Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
+        Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder, Padding, Piece,
+        ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, Syn,
+        WriteQuota,
+    };
+}
+
 /// The requests to save a node's state, and the state that a restart restores.
 pub mod persistence {
     pub use crate::state::owner::{
@@ -195,6 +206,12 @@ pub mod topics {
     };
     pub use crate::wire::message::QueryId;
 }
+
+#[doc(no_inline)]
+pub use self::{
+    config::*, diagnostics::*, driver::*, membership::*, messages::*, persistence::*, replication::*,
+    requests::*, shared::*, simulation::*, topics::*,
+};
 
 // For the model checker.
 #[doc(hidden)]

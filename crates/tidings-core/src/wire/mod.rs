@@ -31,13 +31,6 @@ mod unreachable_flags;
 
 pub(crate) use field_codecs::{peek_delta_owner, read_digest_entries, write_digest_entries};
 pub use field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
-pub use health_notice::HealthNotice;
-pub use message::{
-    Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
-    Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder, Padding, Piece,
-    ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, Syn,
-    WriteQuota,
-};
 pub use padding::padding_to;
 pub use reader_writer::{Reader, Writer};
 pub use stream_framing::{FrameDecoder, frame};
@@ -47,6 +40,10 @@ use sha2::{Digest as _, Sha256};
 use crate::types::digest_summary::Summary;
 use crate::types::time::WallClock;
 use crate::wire::envelope::Envelope;
+use crate::wire::message::{
+    Ack, Body, CheckResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder, ProcessId,
+    Push, Rumor, Syn,
+};
 use crate::wire::transfer_section::TransferSection;
 
 /// The version of the wire protocol that this release implements.

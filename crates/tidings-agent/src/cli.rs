@@ -33,6 +33,7 @@ use crate::sim::SimCommand;
 
 #[cfg(not(all(feature = "cassandra", feature = "sim")))]
 pub(crate) mod disabled_feature_command;
+pub(crate) mod escape_tip;
 pub(crate) mod habits;
 pub(crate) mod lookalike_tip;
 

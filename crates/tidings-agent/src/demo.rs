@@ -412,21 +412,15 @@ impl Walkthrough {
         .await?;
         let others_see = format_other_nodes_phrase(other_count, "sees", "see");
         self.report_step("live", format!("{others_see} {name} as live again")).await?;
-        self.report_step(
-            "generation",
-            format!(
-                "{name}'s generation (start time) rose by {} ms",
-                new_generation.0.saturating_sub(old_generation.0)
-            ),
-        )
-        .await?;
+        let increase = new_generation.0.saturating_sub(old_generation.0);
+        let step =
+            DemoStep::new("generation", format!("{name}'s generation (start time) rose by {increase} ms"));
+        self.report_technical_step(step, None).await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
         let digest = self.cluster.digest_if_all_agree(|_| true).await.unwrap_or_default();
-        self.report_step(
-            "converged",
-            format!("converged: {} checksums are {digest}", format_count_as_all_or_both(other_count + 1)),
-        )
-        .await?;
+        let all = format_count_as_all_or_both(other_count + 1);
+        let step = DemoStep::new("converged", format!("converged: {all} checksums are {digest}"));
+        self.report_technical_step(step, Some("converged: all nodes have the same data again")).await?;
         let nodes = self.wait_for_lookup(true).await?;
         self.printer.print_text(&format!("   lookup of {SERVICE_NAME}: {nodes}"))
     }
@@ -519,6 +513,15 @@ impl Walkthrough {
     async fn report_measured_step(&mut self, step: DemoStep) -> Result<(), CliError> {
         let measurement = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
         self.printer.print_step(step.with_measurement(measurement))
+    }
+
+    async fn report_technical_step(
+        &mut self,
+        step: DemoStep,
+        plain_text: Option<&str>,
+    ) -> Result<(), CliError> {
+        let measurement = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
+        self.printer.print_technical_step(step.with_measurement(measurement), plain_text)
     }
 
     /// Waits until every node in `pending_nodes` has emitted a matching event, and prints a step as each one

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use clap::{Command, CommandFactory as _};
+use clap::{Arg, Command, CommandFactory as _};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use tidings_api::error::{CliError, ExitKind};
@@ -29,6 +29,18 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Troubleshooting", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
     ("Simulator", &["demo", "sim"]),
     ("Shell", &["completions", "man"]),
+];
+
+/// The flags that `tidings agent -h` lists, by ID, each with a description that fits on one line.
+const FIRST_CLUSTER_FLAGS: [(&str, &str); 8] = [
+    ("name", "The node's unique name [default: the hostname]"),
+    ("listen", "The address for gossip, over UDP and TCP"),
+    ("seed", "A node through which to join the cluster"),
+    ("data_dir", "Where the node keeps its data across restarts"),
+    ("config", "Read settings from this TOML file"),
+    ("api", "The address of the HTTP API and the web page"),
+    ("cluster", "The cluster's name, which all its nodes share"),
+    ("key_file", "Encrypt gossip with the keys in this file"),
 ];
 
 /// Two example invocations for each command, keyed by the command's path. They appear at the end of its help.
@@ -127,7 +139,8 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
 
 /// Builds the clap command for `tidings`, with grouped subcommands and examples in its help.
 pub(crate) fn build_command() -> Command {
-    let mut root_command = Cli::command();
+    let mut root_command =
+        Cli::command().mut_subcommand("agent", |agent| agent.mut_args(with_short_agent_help));
     for (path, examples) in COMMAND_EXAMPLES {
         let path: Vec<_> = path.split(' ').collect();
         root_command =
@@ -137,6 +150,17 @@ pub(crate) fn build_command() -> Command {
     root_command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
     ))
+}
+
+/// Returns the agent's `flag` with one line in `-h` if a first cluster needs it, and otherwise with none.
+fn with_short_agent_help(flag: Arg) -> Arg {
+    let Some((_, summary)) = FIRST_CLUSTER_FLAGS.iter().find(|(id, _)| flag.get_id() == id) else {
+        return flag.hide_short_help(true);
+    };
+    // Clap can hide a variable only in both kinds of help.
+    let variable = flag.get_env().map(|name| format!("\n\n[env: {}]", name.display())).unwrap_or_default();
+    let description = format!("{}{variable}", flag.get_help().unwrap_or_default());
+    flag.help(*summary).long_help(description).hide_env(true)
 }
 
 /// Returns `command` with `examples` appended to the help of the subcommand at `path`.
@@ -286,6 +310,19 @@ mod tests {
                     panic!("{example}: {error}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn short_help_of_the_agent_fits_one_screen_and_the_long_one_has_all_flags() {
+        let mut agent = build_command().find_subcommand("agent").unwrap().clone().term_width(80);
+        let short_help = agent.render_help().to_string();
+        assert!(short_help.lines().count() < 24, "{short_help}");
+        assert_eq!(short_help.matches("      --").count(), FIRST_CLUSTER_FLAGS.len(), "{short_help}");
+        let long_help = agent.render_long_help().to_string();
+        for flag in agent.get_arguments().filter(|flag| !flag.is_hide_set()) {
+            assert!(long_help.contains(&format!("--{}", flag.get_long().unwrap())), "{flag}");
+            assert!(flag.get_env().is_none_or(|name| long_help.contains(name.to_str().unwrap())), "{flag}");
         }
     }
 

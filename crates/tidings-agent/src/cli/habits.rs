@@ -20,7 +20,10 @@ const COMMAND_FIXES: [(&[&str], &str); 17] = [
          `tidings shared` has the keys that belong to the cluster",
     ),
     (&["info", "endpoint"], "run `tidings status --verbose` for the agent's health and gossip statistics"),
-    (&["put"], "write a key with `tidings set KEY VALUE`"),
+    (
+        &["put"],
+        "write a key with `tidings set KEY VALUE`, or `tidings shared set KEY VALUE` for the whole cluster",
+    ),
     (&["del", "rm"], "delete a key with `tidings delete KEY`"),
     (
         &["ls", "list", "keys"],

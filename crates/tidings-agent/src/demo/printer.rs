@@ -163,6 +163,21 @@ impl DemoPrinter {
         self.emit_step(step, Some(line))
     }
 
+    /// Prints a `step` whose description is too technical for the tour. JSON has the description, and people get
+    /// `plain_text` instead, or nothing.
+    pub(super) fn print_technical_step(
+        &mut self,
+        step: DemoStep,
+        plain_text: Option<&str>,
+    ) -> Result<(), CliError> {
+        let plain_step = plain_text.map(|text| DemoStep { said: text.to_owned(), ..step.clone() });
+        self.phase_traffic = Some((step.datagrams, step.bytes, step.lost));
+        if let Some(plain_step) = &plain_step {
+            self.page_state.push_step(plain_step);
+        }
+        self.emit_step(step, plain_step.as_ref().map(format_timed_step))
+    }
+
     /// Prints that one more node has reached `step`, for example by receiving a write. `reached_count` of
     /// `total_nodes` have now reached it.
     ///
@@ -277,7 +292,6 @@ async fn render_live_table(cluster: &DemoCluster, use_colours: bool) -> String {
     let columns = [
         Column::LeftAligned("NODE"),
         Column::LeftAligned("STATE"),
-        Column::RightAligned("GENERATION"),
         Column::RightAligned("KEYS"),
         Column::RightAligned("ROUNDS"),
         Column::RightAligned("SENT"),
@@ -292,7 +306,6 @@ async fn render_live_table(cluster: &DemoCluster, use_colours: bool) -> String {
         vec![
             member.name.to_string(),
             member.standing.to_string(),
-            member.generation.to_string(),
             member.keys.to_string(),
             format_counter(status.as_ref().map(|status| status.rounds)),
             format_counter(status.as_ref().map(|status| status.sent.datagrams)),

@@ -51,12 +51,12 @@ export function ringHoverHandlers(app) {
  * @param {App} app
  * @param {ClusterNode[]} liveNodes
  * @param {WriteBatch} write
- * @param {string} allNodesText a phrase for all live nodes, such as "all 7"
+ * @param {string} allNodesText a phrase for all live nodes, such as "all 7 nodes"
  */
 function describeNodesWithWrite(app, liveNodes, write, allNodesText) {
   const lackingNodes = liveNodes.filter((node) => !nodeHasWrite(app, write, node.name));
   const pronoun = write.writeCount > 1 ? "them" : "it";
-  if (!lackingNodes.length) return `on ${allNodesText} nodes`;
+  if (!lackingNodes.length) return `on ${allNodesText}`;
   if (write.writtenAt !== null && app.now - write.writtenAt < PROPAGATION_GRACE_MS) return "still spreading";
   // A node that has not answered may or may not have the write.
   const haveAllAnswered = lackingNodes.every((node) => app.views?.nodes.get(node.name)?.state === "answered");
@@ -85,7 +85,8 @@ export function captionLines(app, orderedNodes) {
   const liveNodes = orderedNodes.filter((node) => node.state !== "unreachable");
   const isAnySuspected = liveNodes.some((node) => node.state === "suspected");
   const liveCountText = `${formatNumber(liveNodes.length)}${liveNodes.length === orderedNodes.length || isAnySuspected ? "" : " live"}`;
-  const allNodesText = liveNodes.length === 2 ? liveCountText.replace("2", "both") : `all ${liveCountText}`;
+  const quantifier = liveNodes.length === 2 ? liveCountText.replace("2", "both") : `all ${liveCountText}`;
+  const allNodesText = liveNodes.length === 1 ? "this node" : `${quantifier} nodes`;
   const recentWriteCount = state.writeBatches
     .filter((write) => write.writtenAt !== null && now - write.writtenAt < 1_000)
     .reduce((sum, write) => sum + write.writeCount, 0);
@@ -98,7 +99,7 @@ export function captionLines(app, orderedNodes) {
         ? null
         : laggingCount
           ? `${laggingCount} of ${formatNumber(liveNodes.length)} behind`
-          : `${allNodesText} nodes in sync`,
+          : `${allNodesText} in sync`,
     ];
   }
   const hasSeveralOwners = write.writeCount > 1 && write.versionByOwner.size > 1;

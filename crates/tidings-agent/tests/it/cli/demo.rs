@@ -23,13 +23,18 @@ fn demo_ends_with_a_converged_cluster() {
         "\n1. ",
         "\n4. ",
         "\n5. ",
-        "converged: all 3 checksums are ",
+        "converged: all nodes have the same data again",
         "predicted: ",
         "unreachable",
         " bytes, ",
     ] {
         assert!(output.stdout.contains(expected_text), "{expected_text:?} in {}", output.stdout);
     }
+    assert!(
+        !output.stdout.contains("checksum") && !output.stdout.contains("generation"),
+        "{}",
+        output.stdout
+    );
     assert!(!output.stdout.contains('\u{1b}'), "no live table in a pipe");
 }
 
@@ -110,6 +115,7 @@ fn demo_prints_every_step_as_json() {
         assert!(step["said"].is_string(), "{step}");
     }
     assert_eq!(steps[4]["node"], "node-1");
+    assert!(steps[14]["said"].as_str().unwrap().starts_with("converged: both checksums are "));
     assert!(steps[5]["expected_rounds"].is_number());
     assert!(steps.last().is_some_and(|step| step["processor_us"].as_u64() > Some(0)), "{steps:?}");
 }

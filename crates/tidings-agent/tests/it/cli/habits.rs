@@ -49,6 +49,23 @@ fn commands_and_flags_of_other_tools_get_a_pointer() {
 }
 
 #[test]
+fn only_a_value_or_a_message_gets_the_tip_to_escape_its_dash() {
+    for (args, has_tip) in [
+        ("set options -Xmx1g --api 127.0.0.1:1", true),
+        ("shared set options --quiet", true),
+        ("publish deploy --force", true),
+        ("shared set a b --ttl 3s", false),
+        ("publish deploy --retain hello", false),
+        ("get --quiet", false),
+        ("join --seed a", false),
+    ] {
+        let output = run_tidings(&args.split(' ').collect::<Vec<_>>());
+        output.assert_failed(2, "unexpected argument");
+        assert_eq!(output.stderr.contains("as a value"), has_tip, "{args}: {}", output.stderr);
+    }
+}
+
+#[test]
 fn common_flags_may_precede_the_command() {
     let agent = Agent::start("a", &[]);
     let output =

@@ -66,7 +66,6 @@ export function render(app) {
         : null,
       verdict.adviceRows.length ? definitionList(verdict.adviceRows) : null,
       verdict.isHealthy ? null : notice,
-      verdict.isHealthy && (!isAlone || app.shared.keys?.length) ? renderRecentChanges(app) : null,
       verdict.note ? h("div", { key: "note", class: "muted note" }, verdict.note) : null,
       verdict.actions.length
         ? h(
@@ -75,6 +74,7 @@ export function render(app) {
             verdict.actions.map((action, i) => renderAction(app, action, i === 0)),
           )
         : null,
+      verdict.isHealthy && (!isAlone || app.shared.keys?.length) ? renderRecentChanges(app) : null,
     ),
     (isAlone ? renderNodeAndSeed : renderClusterCircle)(app, {
       radius,

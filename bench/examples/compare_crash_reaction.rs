@@ -1,4 +1,5 @@
-//! Measures the example programs for the table in docs/performance.md. It runs five nodes of each program,
+//! Measures the example programs for the table in docs/performance/libraries.md.
+//! It runs five nodes of each program,
 //! kills one, and prints the program's lines of code and how long the other nodes took to notice. A run takes
 //! about four minutes.
 //!

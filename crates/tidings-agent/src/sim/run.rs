@@ -118,7 +118,7 @@ fn syntax_error_advice(message: &str) -> &'static str {
     if cause.starts_with("unknown field") {
         "rename or remove that field; settings of the whole scenario must come before the first [[step]]"
     } else if cause.starts_with("missing field") {
-        "add the missing field; docs/simulator.md lists the fields of a scenario and of each step"
+        "add the missing field; docs/reference/scenarios.md lists the fields of a scenario, and links to those of each step"
     } else if cause.starts_with("unknown variant") {
         "use one of the values that the error lists"
     } else if cause.contains("expected") && cause.starts_with("invalid ") {

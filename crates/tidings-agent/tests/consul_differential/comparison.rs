@@ -1,6 +1,7 @@
 //! Compares two responses field by field.
 //!
-//! Everything that this module tolerates must be listed under "Differences from Consul" in docs/consul.md.
+//! Everything that this module tolerates must be listed in docs/reference/consul.md, "Differences from
+//! Consul".
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Compares the KV stores, beginning with stores that were never written.
 //!
-//! Everything that this module tolerates must be listed under "The KV store" in docs/consul.md.
+//! Everything that this module tolerates must be listed under "The KV store" in docs/consul.md or
+//! docs/reference/consul.md.
 
 use std::time::{Duration, Instant};
 

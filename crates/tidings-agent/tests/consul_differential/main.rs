@@ -95,5 +95,9 @@ fn agents_respond_as_consul_does() {
             }
         }
     }
-    assert!(kinds.is_empty(), "{} kinds of differences are not listed in docs/consul.md", kinds.len());
+    assert!(
+        kinds.is_empty(),
+        "{} kinds of differences are not listed in docs/reference/consul.md",
+        kinds.len()
+    );
 }

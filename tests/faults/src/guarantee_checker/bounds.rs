@@ -40,12 +40,12 @@ pub(super) const ISOLATION_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHO
 /// The same while many nodes are crashing, or for an agent under a CPU quota. Promise F1 of `PROTOCOL.md` allows
 /// 30 intervals, but a cluster of this size has no need for them.
 pub(super) const MASS_FAILURE_SECS: f64 = 20.0 * GOSSIP_INTERVAL_SECS;
-/// For how long an agent that was cut off waits for its other peers to reappear (`docs/readiness.md`).
+/// For how long an agent that was cut off waits for its other peers to reappear (`docs/reference/readiness.md`).
 pub(super) const REGROUPING_SECS: f64 = 10.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
 /// The longest pause of an agent that must have no visible effect: the default `patience` (guarantee 2), less
 /// a scheduling delay.
 pub(super) const HARMLESS_PAUSE_SECS: f64 = 2.0 * GOSSIP_INTERVAL_SECS - SCHEDULING_SECS;
-/// A longer pause is certainly a sleep, after which an agent doubts all its peers (`docs/readiness.md`).
+/// A longer pause is certainly a sleep, after which an agent doubts all its peers (`docs/reference/readiness.md`).
 pub(super) const SLEEP_SECS: f64 = 5.0 * GOSSIP_INTERVAL_SECS + SCHEDULING_SECS;
 
 /// For a starting agent to become ready. Starting agents form a cluster after six intervals (guarantee 3).

@@ -44,9 +44,17 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/command-line.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/command-line.md", "tidings wait", &["api-1"], "tidings set color green"),
     ("docs/configuration.md", "", &["api-1"], "echo 'cluster = \"shop\"' >tidings.toml"),
+    ("docs/dns.md", "", &["api-1"], "export TIDINGS_DNS=127.0.0.1:8600"),
+    ("docs/dns.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/dns.md", "", &["api-1"], REGISTER_WEB_SERVICE),
     ("docs/draining.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/draining.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/draining.md", "", &["api-1"], REGISTER_WEB_SERVICE),
+    ("docs/failure-detection.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
+    ("docs/failure-detection.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
+    ("docs/faults.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/health-checks.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/health-checks.md", "", &["api-1"], START_WEB_SERVER),
     ("docs/how-gossip-works.md", "", &["api-1"], COPY_SCENARIOS),
     ("docs/http.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/keys.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
@@ -67,6 +75,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/shared-keys.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/shared-keys.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/monitoring.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/readiness.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/security.md", "tidings agent --api-token-file", &["api-1"], "tidings leave; wait"),
     (
         "docs/security.md",
@@ -316,8 +325,12 @@ page_tests! {
     readme_examples_work "README.md"
     command_line_examples_work "docs/command-line.md"
     configuration_examples_work "docs/configuration.md"
+    consul_examples_work "docs/consul.md"
     dns_examples_work "docs/dns.md"
     draining_examples_work "docs/draining.md"
+    experiment_examples_work "docs/experiments.md"
+    failure_detection_examples_work "docs/failure-detection.md"
+    fault_examples_work "docs/faults.md"
     getting_started_examples_work "docs/getting-started.md"
     gossip_introduction_examples_work "docs/how-gossip-works.md"
     health_check_examples_work "docs/health-checks.md"
@@ -328,6 +341,8 @@ page_tests! {
     load_balancing_examples_work "docs/load-balancing.md"
     messages_examples_work "docs/messages.md"
     monitoring_examples_work "docs/monitoring.md"
+    networking_examples_work "docs/networking.md"
+    readiness_examples_work "docs/readiness.md"
     proxy_examples_work "docs/proxies.md"
     web_page_examples_work "docs/page.md"
     shared_keys_examples_work "docs/shared-keys.md"

@@ -95,11 +95,7 @@ export function captionLines(app, orderedNodes) {
     return [
       pluralise(recentWriteCount, "write"),
       "in the last second",
-      !views
-        ? null
-        : laggingCount
-          ? `${laggingCount} of ${formatNumber(liveNodes.length)} behind`
-          : `${allNodesText} in sync`,
+      !views ? null : laggingCount ? `${laggingCount} of ${formatNumber(liveNodes.length)} behind` : `${allNodesText} in sync`,
     ];
   }
   const hasSeveralOwners = write.writeCount > 1 && write.versionByOwner.size > 1;

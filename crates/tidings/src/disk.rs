@@ -37,13 +37,14 @@ mod file_formats;
 mod file_system;
 pub mod fsync;
 mod journal;
+mod lock;
 mod preflight_check;
 pub mod secret_file;
 #[cfg(test)]
 mod tests;
 mod vanished_files;
 
-use std::fs::{self, File};
+use std::fs::TryLockError;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -54,11 +55,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tidings_core::{NodeName, SavedChanges, SavedState};
 
 use crate::error::Error;
-use crate::runtime::resource_reservations::{ExclusiveResource, ResourceReservation};
 pub(crate) use damage_report::DamageReport;
 use damage_report::RecoverableDamage;
 use file_system::{FileSystem, OsDirectory, add_file_name_context, indicates_damaged_file};
 use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
+use lock::DirectoryLock;
 pub(crate) use preflight_check::check_data_dir_usable;
 use vanished_files::SavedCopy;
 
@@ -82,9 +83,7 @@ pub(crate) struct Disk {
     /// `None` until [`save_own_state`](Self::save_own_state) has succeeded.
     own_state: Mutex<Option<SavedCopy>>,
     was_restored: AtomicBool,
-    /// The lock on the directory, held until the node stops. It excludes other processes and other nodes in
-    /// this process. The first save makes the file one byte long, which marks the directory as used.
-    lock: Option<(File, ResourceReservation)>,
+    lock: Option<DirectoryLock>,
 }
 
 /// The position of the next write: which of the two state files (slots) is next, and where the journal ends.
@@ -154,16 +153,11 @@ impl Disk {
     ) -> Result<(Self, RecoveredState), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
         file_system::create_dir_durably(dir, fsync::sync_dir).map_err(data_dir_error)?;
-        let files = OsDirectory(dir.to_owned());
-        // The file is not truncated, because another node may hold its lock, which is mandatory on Windows.
-        let lock_file = files.open_for_writing(LOCK_FILE).map_err(data_dir_error)?;
-        match lock_file.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
-            Err(fs::TryLockError::Error(source)) => return Err(data_dir_error(source)),
-        }
-        let lock = (lock_file, ExclusiveResource::directory(dir).reserve());
-        Self::from_files(Box::new(files), dir, name, former_name, Some(lock))
+        let lock = DirectoryLock::acquire(dir).map_err(|error| match error {
+            TryLockError::WouldBlock => Error::DataDirInUse { path: dir.to_owned() },
+            TryLockError::Error(source) => data_dir_error(source),
+        })?;
+        Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former_name, Some(lock))
     }
 
     /// Recovers the saved data from `files`, which gives access to the files in the directory `dir`.
@@ -172,7 +166,7 @@ impl Disk {
         dir: &Path,
         name: &NodeName,
         former_name: Option<&NodeName>,
-        lock: Option<(File, ResourceReservation)>,
+        lock: Option<DirectoryLock>,
     ) -> Result<(Self, RecoveredState), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
         let disk = Self { files, lock, ..Self::unlocked(dir, name.clone()) };
@@ -202,6 +196,7 @@ impl Disk {
         let sequence = write_position.snapshot_sequence + 1;
         write_position.journal = None;
         if write_position.has_vanished_files {
+            self.lock.as_ref().map_or(Ok(()), DirectoryLock::renew)?;
             // A remaining slot is the only copy, so it is overwritten last.
             if let Some(index) = STATE_SLOT_FILES.iter().position(|file| self.files.is_missing(file)) {
                 write_position.next_state_slot = index;
@@ -221,9 +216,8 @@ impl Disk {
         if std::mem::take(&mut write_position.has_vanished_files) {
             self.was_restored.store(true, Ordering::Relaxed);
         }
-        if let Some((lock_file, _)) = &self.lock {
-            // This needs no disk space, and a failure only makes a loss of the other files harder to detect.
-            let _ = lock_file.set_len(1);
+        if let Some(lock) = &self.lock {
+            lock.mark_directory_used();
         }
         Ok(())
     }

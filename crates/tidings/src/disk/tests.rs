@@ -1,5 +1,6 @@
 //! Tests of what a node recovers from its data directory after power cuts, damage and a full disk.
 
+use std::fs;
 use std::path::Path;
 
 use tidings_core::{Entry, Generation, Key, SavePayload, Value, Version};
@@ -580,4 +581,42 @@ fn a_save_restores_each_vanished_file_and_survives_a_power_cut() {
             assert_eq!(recovered.damage.recoverable_damage, [], "{file}");
         }
     }
+}
+
+/// Opens `dir` and saves a state in it, and then deletes all its files.
+#[cfg(unix)]
+fn open_and_empty(dir: &Path) -> Disk {
+    let disk = Disk::open(dir, &node_name(), None).unwrap().0;
+    disk.save_own_state(SavePayload::Whole(sample_state(5, 1, 9))).unwrap();
+    for entry in fs::read_dir(dir).unwrap() {
+        fs::remove_file(entry.unwrap().path()).unwrap();
+    }
+    disk
+}
+
+#[test]
+#[cfg(unix)]
+fn an_emptied_directory_is_locked_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = open_and_empty(dir.path());
+    disk.restore_own_state().unwrap();
+    assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
+    assert!(!disk.has_vanished_files());
+}
+
+#[test]
+#[cfg(unix)]
+fn saves_fail_while_another_node_has_taken_the_emptied_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = open_and_empty(dir.path());
+    let changes = sample_changes("key", 2, 9);
+    let other_disk = Disk::open(dir.path(), &node_name(), None).unwrap().0;
+    let error = disk.save_own_state(SavePayload::Changes(changes.clone())).unwrap_err();
+    assert!(error.to_string().contains("another node"), "{error}");
+
+    drop(other_disk);
+    disk.save_own_state(SavePayload::Changes(changes.clone())).unwrap();
+    drop(disk);
+    let recovered = Disk::open(dir.path(), &node_name(), None).unwrap().1;
+    assert_eq!(recovered.saved_state, Some(sample_state(5, 1, 9).with_changes([changes])));
 }

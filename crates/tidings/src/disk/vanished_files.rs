@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tidings_core::{SavePayload, SavedChanges, SavedState};
 
-use super::{Disk, JOURNAL_FILE, STATE_SLOT_FILES};
+use super::{DirectoryLock, Disk, JOURNAL_FILE, STATE_SLOT_FILES};
 
 /// What the files of the node's own state hold. It shares its keys and values with the protocol core, which hands
 /// out the full state only when the journal is full.
@@ -27,7 +27,8 @@ impl Disk {
     /// Returns whether a file has been deleted since the last full save, so that the next save must be a full one.
     pub(crate) fn has_vanished_files(&self) -> bool {
         let is_missing =
-            STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]).any(|file| self.files.is_missing(file));
+            STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]).any(|file| self.files.is_missing(file))
+                || self.lock.as_ref().is_some_and(DirectoryLock::is_lost);
         let mut write_position = self.lock_write_position();
         if is_missing && !std::mem::replace(&mut write_position.has_vanished_files, true) {
             tracing::warn!(

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
             let args: Vec<_> = args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
             return cli::habits::error_with_hint(&error, &args)
                 .unwrap_or_else(|| {
-                    let error = cli::escape_tip::remove_unlikely_escape_tip(error, &args);
+                    let error = cli::escape_tip::correct_escape_tip(error, &args);
                     cli::lookalike_tip::add_lookalike_tip(error).exit()
                 })
                 .report();

@@ -124,8 +124,12 @@ pub(crate) fn error_with_hint(error: &clap::Error, args: &[String]) -> Option<Cl
         let fix = format!("run `tidings service {action}`, without the final s");
         return usage_error("`tidings services` only lists instances".to_owned(), &fix);
     }
-    let flag = command_args.iter().find(|arg| arg.starts_with(&rejected_arg))?.split('=').next()?;
+    let position = command_args.iter().position(|arg| arg.starts_with(&rejected_arg))?;
+    let flag = command_args[position].split('=').next()?;
     let name = flag.strip_prefix('-')?.trim_start_matches('-');
+    if command_args[..position].iter().any(|arg| arg == "--") {
+        return usage_error(format!("{flag} follows `--`, so it is not a flag"), "put all flags before `--`");
+    }
     let mut definition = root.find_subcommand(command)?;
     definition = command_args.first().and_then(|arg| definition.find_subcommand(arg)).unwrap_or(definition);
     let message = format!("`tidings {command}` has no flag {flag}");

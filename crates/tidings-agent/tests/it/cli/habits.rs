@@ -66,6 +66,18 @@ fn only_a_value_or_a_message_gets_the_tip_to_escape_its_dash() {
 }
 
 #[test]
+fn following_the_tip_writes_a_value_that_begins_with_a_dash() {
+    let agent = Agent::start("a", &[]);
+    for value in ["-Xmx1g", "-hello", "--level=3"] {
+        agent.run_cli(&["set", "options", value]).assert_failed(2, &format!("to pass '{value}' as a value"));
+        agent.run_cli(&["set", "options", "--", value]).assert_failed(2, "--api follows `--`");
+        run_tidings(&["set", "options", "--api", &agent.api_endpoint, "--", value]);
+        assert_eq!(agent.run_cli_ok(&["get", "options"]).trim_end(), value);
+    }
+    assert!(agent.run_cli_ok(&["set", "options", "-h"]).contains("Usage:"));
+}
+
+#[test]
 fn common_flags_may_precede_the_command() {
     let agent = Agent::start("a", &[]);
     let output =

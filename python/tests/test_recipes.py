@@ -92,6 +92,10 @@ def test_rq_jobs_get_no_free_token(cleanup, redis_url, node):
     assert run_rq_jobs(cleanup, redis_url, "jobs.acquire", [0] * JOB_COUNT) == [False] * JOB_COUNT
 
 
+def test_rq_jobs_share_one_limit_without_another_process(cleanup, redis_url):
+    assert run_rq_jobs(cleanup, redis_url, "jobs.acquire", [0] * JOB_COUNT).count(True) <= 1
+
+
 @pytest.mark.slow
 def test_rq_job_that_waits_is_admitted(cleanup, redis_url, node):
     limit = node.rate_limit("partner", 2 / 60)

@@ -168,23 +168,32 @@ fn haproxy_discovers_all_instances_by_dns() {
         assert_eq!(output.exit_code, "0", "{machine}: {command}\n{}{}", output.stdout, output.stderr);
         output.stdout
     };
-    let register_script =
-        "for n in $(seq 40); do tidings service register web --address 10.0.0.7:$((9000 + n)) || exit; done";
-    write_and_run("api-1", register_script, &[]);
+    let mut registered_count = 0;
     let base_config = ("own.cfg", "global\n stats socket ipv4@127.0.0.1:9999\n");
     let fast_resolve_config =
         documented_config("server-template").replace("  accepted", "  timeout resolve 50ms\n  accepted");
-    // The second and third cases cover users who omit `tcp@`.
-    for (machine, server) in
-        [("api-1", "tcp@127.0.0.1:8600"), ("api-1", "127.0.0.1:8600"), ("api-2", "10.0.0.7:8600")]
-    {
+    // The second and third cases cover users who omit `tcp@`. In the last, the answer exceeds 8 KiB.
+    for (machine, server, instance_count, expected) in [
+        ("api-1", "tcp@127.0.0.1:8600", 40, "40\n"),
+        ("api-1", "127.0.0.1:8600", 40, "40\n"),
+        ("api-2", "10.0.0.7:8600", 40, "40\n"),
+        ("api-1", "tcp@127.0.0.1:8600", 200, "60\n"),
+    ] {
+        let register_script = format!(
+            "for n in $(seq {} {instance_count}); do
+                tidings service register web --address 10.0.0.7:$((9000 + n)) || exit
+            done",
+            registered_count + 1
+        );
+        write_and_run("api-1", &register_script, &[]);
+        registered_count = instance_count;
         let config = ("haproxy.cfg", &*fast_resolve_config.replace("tcp@127.0.0.1:8600", server));
         let command = "
             ask() { (exec 4<>/dev/tcp/127.0.0.1/9999 && echo \"$1\" >&4 && cat <&4); }
             haproxy -db -f own.cfg -f haproxy.cfg >haproxy.log 2>&1 &
             until ask 'show resolvers' | awk '$1 == \"valid:\" { answers += $2 } END { exit answers < 20 }'; do :; done
             ask 'show stat' | grep -c '^web,web.*,no check,'; kill $!; wait $!; grep 'going DOWN' haproxy.log; true";
-        assert_eq!(write_and_run(machine, command, &[base_config, config]), "40\n", "{server}");
+        assert_eq!(write_and_run(machine, command, &[base_config, config]), expected, "{server}");
     }
 }
 

@@ -141,6 +141,7 @@ regression_tests! {
     restarted_helper_is_asked_again: "restarted-helper-is-asked-again";
     new_node_detects_a_crash_at_a_short_interval: "new-node-detects-a-crash-at-a-short-interval";
     verdict_does_not_wait_for_an_overloaded_witness: "verdict-does-not-wait-for-an-overloaded-witness";
+    challenger_is_timed_after_its_pieces_fit: "challenger-is-timed-after-its-pieces-fit";
     joiner_gives_distant_peers_a_fair_trial: "joiner-gives-distant-peers-a-fair-trial";
     verdict_does_not_wait_for_a_witness_that_rejects_the_suspect: "verdict-does-not-wait-for-a-witness-that-rejects-the-suspect";
     superseded_process_hears_of_a_large_successor: "superseded-process-hears-of-a-large-successor";

@@ -32,7 +32,8 @@ const STARTUP_ROUND_TRIPS: u32 = 4;
 /// bottleneck cannot achieve that.
 const WINNING_SPEEDUP: u128 = 2;
 /// The time that a peer needs to notice that its pieces are too large for the path, and to send smaller ones.
-const PIECE_SIZING_TIME: Duration = Duration::from_secs(3);
+/// That takes five repeated requests, which can be a second apart.
+const PIECE_SIZING_TIME: Duration = Duration::from_secs(6);
 /// The number of challenges after which a silent challenger gets [`PIECE_SIZING_TIME`]. Until then, moving on
 /// to a source with a better path is more promising.
 const CHALLENGES_BEFORE_PIECE_SIZING: u32 = 2;
@@ -59,6 +60,8 @@ pub(super) struct Contender {
     /// When the fetch last brought something new.
     useful_at: Option<Moment>,
     unneeded_since: Option<Moment>,
+    /// Whether this challenger's trial is on hold, because its peer may still be looking for a size that fits.
+    is_sizing_pieces: bool,
 }
 
 impl Contender {
@@ -73,6 +76,7 @@ impl Contender {
             next_report_at: now + first_report_delay(round_trip_time),
             useful_at: None,
             unneeded_since: None,
+            is_sizing_pieces: false,
         }
     }
 
@@ -230,18 +234,29 @@ impl Race {
     /// Compares the two fetches if a trial is over. The trial of a faster challenger is extended until it
     /// has made up for the part of a frame that the leader has received.
     pub(super) fn judge(&mut self, now: Moment) -> Verdict {
-        let Some(challenger) = self.challenger.as_ref().filter(|_| now >= self.trial_ends_at) else {
+        let Some(challenger) = self.challenger.as_mut().filter(|_| now >= self.trial_ends_at) else {
             return Verdict::Undecided;
         };
+        let was_sizing_pieces = challenger.is_sizing_pieces;
+        challenger.is_sizing_pieces = challenger.is_silent()
+            && challenger.fetch.route.transport == Transport::Pieces
+            && self.challenge_count > CHALLENGES_BEFORE_PIECE_SIZING
+            && now.since(challenger.started_at) < PIECE_SIZING_TIME;
+        if challenger.is_sizing_pieces {
+            self.trial_ends_at = now + MIN_TRIAL;
+            return Verdict::Undecided;
+        }
+        if was_sizing_pieces && !challenger.is_silent() {
+            // The search for a size says nothing about the peer's speed, so the trial begins only now.
+            challenger.started_at = now;
+            self.trial_ends_at = now + MIN_TRIAL + self.startup_time;
+            return Verdict::Undecided;
+        }
         let leader_time = now.since(self.measured_since).as_micros();
         let challenger_time = now.since(challenger.started_at + self.startup_time / 2).as_micros();
         let is_faster = challenger.measured_bytes as u128 * leader_time
             > WINNING_SPEEDUP * self.leader.measured_bytes as u128 * challenger_time;
-        let may_be_sizing_pieces = challenger.is_silent()
-            && challenger.fetch.route.transport == Transport::Pieces
-            && self.challenge_count > CHALLENGES_BEFORE_PIECE_SIZING
-            && now.since(challenger.started_at) < PIECE_SIZING_TIME;
-        if (challenger.is_silent() || !is_faster) && !may_be_sizing_pieces {
+        if challenger.is_silent() || !is_faster {
             Verdict::LeaderWins
         } else if self.has_challenger_caught_up() {
             Verdict::ChallengerWins

@@ -32,15 +32,12 @@ pub(crate) fn correct_escape_tip(mut error: clap::Error, args: &[String]) -> cla
 
 /// Returns the whole argument that the parser stopped at.
 fn refused_argument<'a>(error: &clap::Error, args: &'a [String]) -> Option<&'a String> {
-    match error.kind() {
-        ErrorKind::UnknownArgument => {
-            let start = error.get(ContextKind::InvalidArg)?.to_string();
-            args.iter().find(|arg| arg.starts_with(&start))
-        }
+    if error.kind() == ErrorKind::DisplayHelp {
         // The parser reads `-hello` as a request for help, which would end the command with exit code 0.
-        ErrorKind::DisplayHelp => args.iter().find(|arg| arg.starts_with("-h") && *arg != "-h"),
-        _ => None,
+        return args.iter().find(|arg| arg.starts_with("-h") && *arg != "-h");
     }
+    let start = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument)?;
+    args.iter().find(|arg| arg.starts_with(&start.to_string()))
 }
 
 /// Returns whether `args` would be valid with other text in place of `refused`, and would take that as free text.

@@ -5,7 +5,9 @@
 //! stopped.
 
 use std::fs::{File, TryLockError};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tidings::Error;
@@ -18,6 +20,9 @@ const LOCK_FILE_NAME: &str = "agent.lock";
 /// within this time. A script may therefore start a new agent as soon as `tidings leave` returns.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The device and inode of the file that this process has locked.
+static LOCKED_FILE_ID: OnceLock<Option<(u64, u64)>> = OnceLock::new();
 
 /// Locks the agent's files in `dir` until the process exits.
 ///
@@ -32,6 +37,7 @@ pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
         let file = create_directory_durably(dir).and_then(open_lock_file).map_err(TryLockError::Error);
         match file.and_then(|file| file.try_lock().map(|()| file)) {
             Ok(file) => {
+                LOCKED_FILE_ID.get_or_init(|| file_id(&file));
                 // Never release the lock, because a write may still be running on a blocking thread when
                 // `main` returns.
                 std::mem::forget(file);
@@ -48,4 +54,16 @@ pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
             }
         }
     }
+}
+
+/// Returns whether another agent has locked `dir`, which it can do once this agent's lock file has been deleted.
+pub(super) fn is_held_by_another_agent(dir: &Path) -> bool {
+    File::open(dir.join(LOCK_FILE_NAME)).is_ok_and(|file| {
+        LOCKED_FILE_ID.get() != Some(&file_id(&file))
+            && matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+    })
+}
+
+fn file_id(file: &File) -> Option<(u64, u64)> {
+    file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }

@@ -11,7 +11,7 @@ use tidings::{DiskHealth, Member, MemberState, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
 
-use super::{node_error_to_cli_error, unresolved_node_builder};
+use super::{data_dir_lock, node_error_to_cli_error, unresolved_node_builder};
 use crate::config::{AgentConfig, AgentFlags, DEFAULT_GOSSIP_PORT};
 use crate::http::{BindError, Listeners};
 use crate::services::ServiceRegistry;
@@ -72,6 +72,9 @@ pub(super) async fn check_disk(
     registry: &ServiceRegistry,
     config: &AgentConfig,
 ) -> Result<(), CliError> {
+    if config.data_dir.as_deref().is_some_and(data_dir_lock::is_held_by_another_agent) {
+        return refuse("another agent has started in its data directory", "stop that agent");
+    }
     let status = node.status().await.map_err(|error| node_error_to_cli_error(&error))?;
     if status.disk == DiskHealth::Failing || registry.has_unsaved_changes().await {
         let message = "its disk is failing, so it would lose the recent changes to its services";

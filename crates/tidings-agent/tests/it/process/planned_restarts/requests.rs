@@ -151,6 +151,20 @@ fn command_refuses_a_data_directory_that_is_not_writable() {
 }
 
 #[test]
+fn command_refuses_a_data_directory_that_another_agent_has_locked() {
+    let machine = Machine::new();
+    let api = reserve_address().to_string();
+    let agent = Agent::start("api-1", &["--data-dir", machine.dir.path().to_str().unwrap(), "--api", &api]);
+    let lock_path = machine.dir.path().join("agent.lock");
+    fs::remove_file(&lock_path).unwrap();
+    let other_lock = fs::File::create(lock_path).unwrap();
+    other_lock.lock().unwrap();
+    agent.run_cli(&["restart"]).assert_failed(1, "another agent has started");
+    other_lock.unlock().unwrap();
+    agent.run_cli_ok(&["restart"]);
+}
+
+#[test]
 fn command_refuses_an_unusable_socket_and_a_cluster_name_that_hides_shared_keys() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("agent.toml");

@@ -62,7 +62,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: tidings
-          image: tidings:0.1.5
+          image: tidings:0.2.0
           env:
             # Pod addresses move between namespaces, and installations with the same cluster name would then merge.
             # Shared keys are stored under this name, so an existing installation must keep the name that it has.

@@ -58,9 +58,13 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: TIDINGS_LISTEN, value: "[$(POD_IP)]:8434"}
+            - {name: TIDINGS_KEY_FILE, value: /run/secrets/tidings/keys}
+            - {name: TIDINGS_ENCRYPTION, value: "on"}
+            # The probes and the hook use the socket, which never needs a token. The application uses the port.
+            - {name: TIDINGS_API, value: "unix:/run/tidings/api.sock,127.0.0.1:8435"}
             # The sidecar saves nothing. Kubernetes also runs its `preStop` hook when it restarts only this container, and
             # a saved drain would then never end. Peers would also expect a node with a disk to return.
-            - {name: TIDINGS_DATA_DIR, value: ""}
+            - {name: TIDINGS_DATA_DIR, value: "off"}
           # The application starts once the agent can answer its lookups.
           startupProbe:
             exec: {command: [tidings, wait, --ready, --timeout, 1s]}
@@ -93,6 +97,8 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: agent-config, mountPath: /etc/tidings, readOnly: true}
+            - {name: agent-keys, mountPath: /run/secrets/tidings, readOnly: true}
+            - {name: agent-socket, mountPath: /run/tidings}
       containers:
         # Put your application here. This one serves its pod's name, and exits on SIGTERM.
         - name: web
@@ -115,4 +121,7 @@ spec:
             - {name: www, mountPath: /www}
       volumes:
         - {name: agent-config, configMap: {name: web-agent}}
+        # The agent reads the file through the pod's `fsGroup`.
+        - {name: agent-keys, secret: {secretName: tidings-keys, defaultMode: 0440}}
+        - {name: agent-socket, emptyDir: {medium: Memory}}
         - {name: www, emptyDir: {}}

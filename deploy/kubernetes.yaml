@@ -1,5 +1,6 @@
 # A three-node Tidings cluster in which each node has a stable name and its own volume. See docs/containers.md.
 # Build deploy/Dockerfile, push the image to a registry that your cluster can pull from, set `image` below, and run:
+#   openssl rand -base64 32 | kubectl create secret generic tidings-keys --from-file=keys=/dev/stdin
 #   kubectl apply -f deploy/kubernetes.yaml
 apiVersion: v1
 # Agents use this Service as their seed. It is not for the API, because each request would reach a different agent.
@@ -59,12 +60,13 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        # By default, the kubelet would give the group access to the agent's private files at every start.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: tidings
           image: tidings:0.2.0
           env:
-            # Pod addresses move between namespaces, and installations with the same cluster name would then merge.
             # Shared keys are stored under this name, so an existing installation must keep the name that it has.
             - name: TIDINGS_CLUSTER
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
@@ -75,13 +77,16 @@ spec:
             # The agent accepts both IPv4 and IPv6 addresses in brackets.
             - {name: TIDINGS_LISTEN, value: "[$(POD_IP)]:8434"}
             - {name: TIDINGS_SEED, value: "tidings:8434"}
+            - {name: TIDINGS_KEY_FILE, value: /run/secrets/tidings/keys}
+            - {name: TIDINGS_ENCRYPTION, value: "on"}
+            # Probes and other commands inside the container use the socket, which never needs a token.
+            - {name: TIDINGS_API, value: "unix:/run/tidings/api.sock,127.0.0.1:8435"}
             # A pod that finds no peers must stay unready, so that a rolling update does not go on to replace the
             # pods that have the cluster's state. With `replicas: 1`, set this to "0s".
             - {name: TIDINGS_READY_ALONE_AFTER, value: never}
           ports:
             - {name: gossip, containerPort: 8434, protocol: UDP}
             - {name: gossip-streams, containerPort: 8434, protocol: TCP}
-          # The probes run commands instead of using HTTP, because the API has no token and so listens on loopback only.
           readinessProbe:
             exec: {command: [tidings, wait, --ready, --timeout, 1s]}
             periodSeconds: 5
@@ -104,6 +109,12 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/tidings}
+            - {name: agent-keys, mountPath: /run/secrets/tidings, readOnly: true}
+            - {name: agent-socket, mountPath: /run/tidings}
+      volumes:
+        # The agent reads the file through the pod's `fsGroup`.
+        - {name: agent-keys, secret: {secretName: tidings-keys, defaultMode: 0440}}
+        - {name: agent-socket, emptyDir: {medium: Memory}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -42,13 +42,18 @@ jobs:
     runs-on: ubuntu-24.04
     env:
       TEST_IMAGE: tidings:check
+      TEST_RELEASED_IMAGE: tidings:released
       TEST_DOCKER_HOST: unix:///var/run/docker.sock
       TEST_KUBECONFIG: /tmp/kind.kubeconfig
       TEST_REWIND_ADDRESSES: docker exec kind-control-plane find /run/cni-ipam-state -name 'last_reserved_ip.*' -delete
     steps:
       - uses: actions/checkout@v6
+        with:
+          # The checks upgrade from the last release.
+          fetch-depth: 0
       - run: docker build --file deploy/Dockerfile --tag "$TEST_IMAGE" .
+      - run: git archive "$(cat .ci/released)" | docker build --file deploy/Dockerfile --tag "$TEST_RELEASED_IMAGE" -
       - run: bash .ci/containers compose
       - run: kind create cluster --kubeconfig "$TEST_KUBECONFIG" --wait 5m
-      - run: kind load docker-image "$TEST_IMAGE"
+      - run: kind load docker-image "$TEST_IMAGE" "$TEST_RELEASED_IMAGE"
       - run: bash .ci/containers kubernetes

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use tidings::config::TopicOverflow;
 use tidings::shared::{SavedMap, SharedReader};
 use tidings::{Error, MemberState, Value};
 
@@ -42,7 +41,6 @@ pub(crate) fn start(
         .shared_keys(true)
         .remember_peers(false)
         .expect_others(true)
-        .topic_overflow(TopicOverflow::DropOldest)
         .dedicated_thread(true);
     let started = async move {
         let node = match builder.clone().start().await {

@@ -38,6 +38,9 @@ mod enabled {
         /// Overwrites a published message before its retention time has passed. Violates S12 (subscribers get
         /// every message or a gap).
         ReusesTopicSlotEarly,
+        /// Makes room for a message by dropping the oldest one of any topic. Violates S12 (a topic within its
+        /// share keeps its messages).
+        DropsFromQuietTopic,
         /// Does not tell a subscriber that it has missed published messages. Violates S12 (subscribers get
         /// every message or a gap).
         OmitsTopicGap,

@@ -290,8 +290,8 @@ const TOPIC_DELIVERY_DESCRIPTION: ExperimentDescription = ExperimentDescription 
     notes: &[
         "`datagrams` and `bytes` are totals over all nodes, excluding the traffic of the idle cluster. Each \
          time includes the 20 ms for which a publisher waits to batch further messages.",
-        "A rate counts as sustained if every subscriber receives every message and no node refuses to \
-         publish. The rate starts at 1,000 messages per second and rises in steps of 500 until it is no \
+        "A rate counts as sustained if every subscriber receives every message and every node retains \
+         its messages for the whole retention time. The rate starts at 1,000 messages per second and rises in steps of 500 until it is no \
          longer sustained. To keep the run short, both the retention time and the space for retained \
          messages are a twentieth of their defaults. CPU time is not simulated.",
     ],

@@ -7,7 +7,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, Delivery, EventKind, Key, Moment, Rng, SharedWriteState, TopicOverflow};
+use tidings_core::{Config, Delivery, EventKind, Key, Moment, Rng, SharedWriteState};
 use tidings_sim::{Links, NodeIndex, Simulation, ballast};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -68,10 +68,7 @@ fn start_cluster(load: Load) -> Simulation {
     let mut sim = Simulation::new(1);
     sim.network.latency = (Duration::from_micros(100), Duration::from_micros(200));
     sim.enable_shared_keys();
-    sim.start_with_known_members(
-        load.nodes,
-        &Config { topic_overflow: TopicOverflow::DropOldest, ..Config::new("sweep") },
-    );
+    sim.start_with_known_members(load.nodes, &Config::new("sweep"));
     sim.run(10 * SECOND);
     if let Some(uplink) = load.uplink {
         sim.network.limit_bandwidth(Links::FromAny([NodeIndex(0)].into()), uplink);

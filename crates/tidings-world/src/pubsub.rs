@@ -66,8 +66,8 @@ impl Simulation {
             });
             // The checker must know of the message before any subscriber receives it.
             if let Some(checker) = &mut self.checker {
-                let overflow = self.nodes[node_index.0].config.topic_overflow;
-                checker.on_publish(self.now, node_index, &topic, seq, value, overflow);
+                let config = &self.nodes[node_index.0].config;
+                checker.on_publish(self.now, node_index, &topic, seq, value, config);
             }
         }
         self.mark_node_for_recheck(node_index);

@@ -40,6 +40,16 @@ pub enum Delivery {
     Query(Query),
 }
 
+/// The result of publishing a message, as the agent reports it.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct PublishReceipt {
+    /// The sequence number of the message.
+    pub seq: u64,
+    /// The sequence number of this node's latest message on the topic that was dropped early.
+    pub last_dropped_seq: Option<u64>,
+}
+
 /// A reader of the messages on one topic. Created by [`Node::subscribe`](crate::Node::subscribe).
 ///
 /// Each publisher's messages arrive once and in order. A subscription does not keep the node running, so keep
@@ -69,8 +79,8 @@ pub enum Delivery {
 /// ```
 ///
 /// # Errors
-/// Reading never returns an error. If messages expire before they are read, the subscription delivers a
-/// [`Delivery::Gap`] in their place. It ends when the node stops.
+/// Reading never returns an error. If messages expire or are dropped before they are read, the subscription
+/// delivers a [`Delivery::Gap`] in their place. It ends when the node stops.
 ///
 /// # Cancel safety
 /// [`next`](Self::next) is cancel safe.

@@ -69,6 +69,10 @@ pub struct PublishReceiptBody {
     /// resumes while the message is retained.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_off: bool,
+    /// The sequence number of the node's latest message on this topic that was dropped within its retention
+    /// time, to make room for newer ones. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_dropped_seq: Option<u64>,
 }
 
 /// The name of the event that tells a subscriber that its agent is out of contact with the cluster.

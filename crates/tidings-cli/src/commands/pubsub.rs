@@ -39,7 +39,8 @@ pub struct PublishArgs {
     /// The message to publish. If omitted or `-`, the message is read from stdin
     #[arg(allow_negative_numbers = true)]
     message: Option<String>,
-    /// Publish each line of stdin as a separate message, and wait whenever the node has no room for more
+    /// Publish each line of stdin as a separate message, wait whenever the node has no room for more, and
+    /// warn if it drops some of these messages early
     #[arg(long, conflicts_with = "message")]
     lines: bool,
     #[command(flatten)]
@@ -129,7 +130,7 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
             _ => read_value_from_stdin()?,
         };
         let receipt = client.post_bytes(&topic_url_path(&topic), &message)?;
-        warn_if_newly_cut_off(&receipt, &mut false)?;
+        ReceiptWarnings::default().print_new(&receipt)?;
         return print_receipt(&receipt, &client_args);
     }
     if matches!(client_args.output_args.output, OutputFormat::Json | OutputFormat::Jsonl) {
@@ -163,7 +164,7 @@ fn publish_lines(
         // The note is best effort, because stderr may be closed.
         let _ = writeln!(io::stderr(), "{note}");
     };
-    let mut was_cut_off = false;
+    let mut warnings = ReceiptWarnings::default();
     let mut stdin = io::stdin().lock();
     loop {
         let mut line = Vec::new();
@@ -184,17 +185,37 @@ fn publish_lines(
             return Err(CliError::new(ExitKind::Failed, message, "publish shorter lines"));
         }
         let receipt = client.post_bytes_patiently(&topic_url_path(topic), message, &mut report_wait)?;
-        warn_if_newly_cut_off(&receipt, &mut was_cut_off)?;
+        warnings.print_new(&receipt)?;
         on_receipt(&receipt)?;
     }
 }
 
-fn warn_if_newly_cut_off(receipt: &str, was_cut_off: &mut bool) -> Result<(), CliError> {
-    let PublishReceiptBody { cut_off, .. } = output::parse_response(receipt)?;
-    if !std::mem::replace(was_cut_off, cut_off) && cut_off {
-        print_warning("the agent is cut off from its cluster, so other nodes may not get the message");
+/// Warns about what the receipts of one command reveal, without repeating a warning for every message.
+#[derive(Default)]
+struct ReceiptWarnings {
+    was_cut_off: bool,
+    /// The sequence number of the command's first message. Earlier messages belong to someone else.
+    first_seq: Option<u64>,
+    has_reported_drop: bool,
+}
+
+impl ReceiptWarnings {
+    fn print_new(&mut self, receipt: &str) -> Result<(), CliError> {
+        let PublishReceiptBody { seq, cut_off, last_dropped_seq, .. } = output::parse_response(receipt)?;
+        if !std::mem::replace(&mut self.was_cut_off, cut_off) && cut_off {
+            print_warning("the agent is cut off from its cluster, so other nodes may not get the message");
+        }
+        let first_seq = *self.first_seq.get_or_insert(seq);
+        if !self.has_reported_drop && last_dropped_seq.is_some_and(|dropped_seq| dropped_seq >= first_seq) {
+            self.has_reported_drop = true;
+            print_warning(
+                "the agent has dropped the oldest of these messages early to make room, so a subscriber that \
+                 falls behind or starts later misses them: to keep more, raise `topic_keys` and \
+                 `topic_bytes`, or set `topic_overflow` to `refuse`",
+            );
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn print_receipt(body: &str, client_args: &ClientArgs) -> Result<(), CliError> {

@@ -11,6 +11,7 @@ mod gossiper_methods;
 mod numbering;
 mod publisher;
 mod reader;
+mod retained;
 pub(crate) mod state;
 
 use std::collections::BTreeMap;
@@ -175,7 +176,8 @@ pub enum PublishError {
         /// The maximum length, in bytes.
         most: usize,
     },
-    /// The node's space for publications is full, and none is old enough to be dropped.
+    /// The node's space for publications is full, and none is old enough to be dropped. Unless the node is
+    /// set to [refuse](crate::TopicOverflow::Refuse), this means that dropping all of them would not help.
     #[error("this node's storage for topic messages is full: space becomes free in {} ms", wait.as_millis())]
     Full {
         /// The time until the oldest publication can be dropped.

@@ -107,8 +107,9 @@ pub struct Config {
     /// The maximum number of nodes that this node keeps state for. This limits the memory that forged
     /// messages can consume.
     pub max_nodes: usize,
-    /// The minimum time for which this node keeps the messages that it publishes. A node that was
-    /// disconnected for a shorter time still receives them.
+    /// How long this node keeps the messages that it publishes, unless it has to
+    /// [drop them early](Self::topic_overflow). A node that was disconnected for a shorter time still receives
+    /// them.
     pub retention: Duration,
     /// The maximum number of keys that this node's topics may use in total. Each retained publication uses
     /// one key, and so does each topic. These keys do not count towards [`max_keys`](Self::max_keys), but the
@@ -143,10 +144,10 @@ pub struct Config {
 #[non_exhaustive]
 pub enum TopicOverflow {
     /// Refuse the new message, so that every accepted message is kept for the whole retention time.
-    #[default]
     Refuse,
-    /// Drop the oldest messages, as soon as gossip has had time to spread them. A subscriber that has not
-    /// read them by then gets a gap.
+    /// Drop the oldest messages of the topic that holds the most, as soon as gossip has had time to spread
+    /// them. A subscriber that has not read them by then gets a gap.
+    #[default]
     DropOldest,
 }
 

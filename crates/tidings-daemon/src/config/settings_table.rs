@@ -674,8 +674,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "retention",
         value_name: "DURATION",
-        help: "The minimum time for which messages published to topics are kept, so that a node that was \
-               briefly disconnected can still receive them",
+        help: "How long messages published to topics are kept, so that a node that was briefly disconnected \
+               can still receive them. A busy topic's messages may be dropped sooner (see --topic-overflow)",
         valid_values_hint: "a duration such as 30s or 5m, from 100ms to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -722,8 +722,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "topic_overflow",
         value_name: "REFUSE|DROP-OLDEST",
         help: "What to do with a new message when this node has reached --topic-keys or --topic-bytes. \
-               `refuse` keeps every message for the --retention time. `drop-oldest` allows much higher \
-               message rates, but subscribers that fall behind miss messages",
+               `drop-oldest` drops the oldest messages of the topic that holds the most, and subscribers \
+               that have not read them get a gap. `refuse` keeps every message for the --retention time, \
+               which allows far fewer messages",
         valid_values_hint: "refuse or drop-oldest",
         is_repeatable: false,
         parse_into: |config, value| {

@@ -199,8 +199,8 @@ impl Problem {
         if !matches!(error, Error::Publish(PublishError::Full { .. })) {
             return error.into();
         }
-        let fix = "retry later, raise `topic_keys` and `topic_bytes`, or set `topic_overflow` to drop the \
-                   oldest messages instead (--topic-overflow drop-oldest)";
+        let fix = "retry later, raise `topic_keys` and `topic_bytes`, or, if `topic_overflow` is `refuse`, \
+                   drop the oldest messages instead (--topic-overflow drop-oldest)";
         Self {
             retry_after: error.retry_after(),
             ..Self::new(ProblemKind::RateLimited, error.to_string(), fix)

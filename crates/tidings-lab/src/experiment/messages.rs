@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidings_core::Config;
+use tidings_core::{Config, TopicOverflow};
 
 use crate::experiment::Experiment;
 use crate::findings::{Findings, Row};
@@ -160,7 +160,7 @@ fn measure_max_sustained_rate(lab: &Lab<'_>) -> Row {
 }
 
 /// Publishes at the given cluster-wide rate for longer than the retention time, so that a rate that is too
-/// high fills the nodes' message buffers.
+/// high fills the nodes' message buffers. Full nodes refuse messages instead of dropping them early.
 ///
 /// To keep the run short, the retention time and the buffer limits are a twentieth of their defaults.
 fn simulate_publishing_at_rate(messages_per_second: usize, rng: &mut LabRng) -> DeliveryStats {
@@ -169,6 +169,7 @@ fn simulate_publishing_at_rate(messages_per_second: usize, rng: &mut LabRng) -> 
         retention: defaults.retention / 20,
         topic_keys: defaults.topic_keys / 20,
         topic_bytes: defaults.topic_bytes / 20,
+        topic_overflow: TopicOverflow::Refuse,
         ..defaults
     };
     let mut workload = PublishWorkload::new(NODE_COUNT, &config, LINK_LATENCY, rng);

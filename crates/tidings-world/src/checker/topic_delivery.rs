@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidings_core::replication::StateSize;
 use tidings_core::{
-    Delivery, Generation, Gossiper, MemberState, Moment, NodeId, Topic, TopicOverflow, Value, Version,
+    Config, Delivery, Generation, Gossiper, MemberState, Moment, NodeId, Topic, TopicOverflow, Value, Version,
 };
 
 use super::{Checker, Promise};
@@ -27,8 +28,9 @@ pub(super) struct TopicOracle {
     /// The publishers whose disk was rolled back to an older state. Such a publisher no longer knows of the
     /// messages that it published after that state.
     rolled_back_publishers: BTreeSet<NodeId>,
-    /// The publishers that may drop messages before the retention period ends.
-    dropping_publishers: BTreeSet<NodeId>,
+    /// The publishers that may drop messages before the retention period ends, each with the size of its space
+    /// for topics.
+    dropping_publishers: BTreeMap<NodeId, StateSize>,
     /// The nodes at which a save has failed.
     nodes_with_failed_saves: BTreeSet<NodeIndex>,
     /// Whether any node's wall clock was changed. If so, a resuming subscriber may not know how long it was
@@ -87,8 +89,54 @@ struct ReadProgress {
 
 /// The tolerance for clock drift, as a divisor of the measured duration: 25 allows for 4%.
 const CLOCK_DRIFT_TOLERANCE_DIVISOR: u32 = 25;
+/// An upper bound on the bytes that a message takes beside its payload.
+const MESSAGE_OVERHEAD_BYTES: usize = 200;
+/// An upper bound on the bytes of a topic's record, plus those that a publisher reserves for a new message
+/// beside its payload.
+const TOPIC_OVERHEAD_BYTES: usize = 1_024;
 
 impl TopicOracle {
+    /// Returns the publications of publisher `id`, with one slice for each topic.
+    fn publications_by_topic(&self, id: NodeId) -> impl Iterator<Item = &[PublicationRecord]> {
+        let topics = self.publications.iter().filter(move |((_, publisher), _)| *publisher == id);
+        topics.map(|(_, publications)| publications.as_slice())
+    }
+
+    /// Returns whether publisher `id` was allowed to drop the first of `publications` early. The others are
+    /// the later ones on the same topic.
+    ///
+    /// A full publisher drops from the topic that holds the most (C5), and that topic has at least an equal
+    /// share of the space.
+    fn may_have_dropped_first(
+        &self,
+        id: NodeId,
+        publications: &[PublicationRecord],
+        retention: Duration,
+    ) -> bool {
+        let (Some(space), Some(first)) = (self.dropping_publishers.get(&id), publications.first()) else {
+            return false;
+        };
+        let max_age = retention + retention / CLOCK_DRIFT_TOLERANCE_DIVISOR;
+        let held = &publications
+            [..publications.partition_point(|later| later.published_at.since(first.published_at) <= max_age)];
+        let payload_len = |publication: &PublicationRecord| publication.value.as_bytes().len();
+        let max_payload_len = self.publications_by_topic(id).flatten().map(payload_len).max().unwrap_or(0);
+        let held_bytes = held.iter().map(payload_len).sum::<usize>() + held.len() * MESSAGE_OVERHEAD_BYTES;
+        // The topic's record and the new message need room too.
+        let keys = held.len() + 2;
+        let bytes = held_bytes + max_payload_len + TOPIC_OVERHEAD_BYTES;
+        let topic_count = self.publications_by_topic(id).count();
+        keys * topic_count > space.keys || bytes * topic_count > space.bytes
+    }
+
+    /// Returns whether publisher `id` was allowed to drop any message early.
+    fn may_have_dropped_any(&self, id: NodeId, retention: Duration) -> bool {
+        self.publications_by_topic(id).any(|publications| {
+            (0..publications.len())
+                .any(|start| self.may_have_dropped_first(id, &publications[start..], retention))
+        })
+    }
+
     /// Records that publisher `id` has started a new incarnation without a complete record of its earlier
     /// publications.
     fn record_unclean_restart(&mut self, id: NodeId) {
@@ -220,8 +268,9 @@ impl TopicOracle {
             .find(|publication| is_retained(publication));
         if is_exact
             && unclean_restarts == 0
-            && !self.dropping_publishers.contains(&id)
             && let Some(retained) = retained
+            && let Some(index) = publications.iter().rposition(|other| other.seq == retained.seq)
+            && !self.may_have_dropped_first(id, &publications[index..], subscriber.retention)
         {
             return Some(format!(
                 "missed message {}, which was still within the retention period",
@@ -241,7 +290,7 @@ impl Checker {
         topic: &Topic,
         seq: u64,
         value: Value,
-        overflow: TopicOverflow,
+        config: &Config,
     ) {
         let (Some(own_id), Some(own_heartbeat)) = (
             self.node_observations_mut(node_index).node_id,
@@ -249,8 +298,12 @@ impl Checker {
         ) else {
             return;
         };
-        if overflow == TopicOverflow::DropOldest {
-            self.topic_oracle.dropping_publishers.insert(own_id);
+        if config.topic_overflow == TopicOverflow::DropOldest {
+            let space = StateSize {
+                keys: config.topic_keys.min(config.max_keys / 2),
+                bytes: config.topic_bytes.min(config.max_bytes / 2),
+            };
+            self.topic_oracle.dropping_publishers.insert(own_id, space);
         }
         let publication = PublicationRecord {
             seq,
@@ -436,7 +489,7 @@ impl Checker {
             self.topic_oracle.unclean_restart_counts.get(&publisher).copied().unwrap_or_default();
         let may_have_missed_expired = !progress.has_received_message
             && (now.since(subscriber.subscribed_at) > subscriber.retention
-                || self.topic_oracle.dropping_publishers.contains(&publisher)
+                || self.topic_oracle.may_have_dropped_any(publisher, subscriber.retention)
                 || self.topic_oracle.was_wall_clock_changed);
         let key = format!("tidings/topic/{}", subscriber.topic);
         let was_topic_dropped =

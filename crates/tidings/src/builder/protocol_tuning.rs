@@ -183,8 +183,9 @@ impl Builder {
         self
     }
 
-    /// Sets the minimum time for which this node's topic messages are retained. A node that is cut off for
-    /// less than this time still receives them. The default is one minute.
+    /// Sets how long this node's topic messages are retained, unless they are
+    /// [dropped early](Self::topic_overflow). A node that is cut off for less than this time still receives
+    /// them. The default is one minute.
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
         self.config.retention = retention;
@@ -204,11 +205,12 @@ impl Builder {
     }
 
     /// Sets what happens to a new topic message when this node has reached its
-    /// [`topic_limits`](Self::topic_limits). By default, the message is refused.
+    /// [`topic_limits`](Self::topic_limits).
     ///
-    /// [`TopicOverflow::DropOldest`] allows much higher message rates, but no longer guarantees the
-    /// [`retention`](Self::retention) time. Publishing is then paced to the bytes per second of the
-    /// [`topic_budget`](Self::topic_budget), and a subscriber that falls behind gets a gap.
+    /// By default, the node drops the oldest messages of the topic that holds the most, and a subscriber that
+    /// has not read them gets a gap. Publishing is paced to the bytes per second of the
+    /// [`topic_budget`](Self::topic_budget). [`TopicOverflow::Refuse`] keeps every message for the
+    /// [`retention`](Self::retention) time instead, which by default allows 136 small messages a second.
     #[must_use]
     pub fn topic_overflow(mut self, overflow: TopicOverflow) -> Self {
         self.config.topic_overflow = overflow;

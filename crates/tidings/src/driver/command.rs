@@ -22,7 +22,7 @@ use crate::seeds::{self, Seed};
 use crate::shared::link::{WriteFn, WriteResult};
 use crate::testing::fault_injection::FaultInjector;
 use crate::topics::cluster_queries::QueryReplyReceiver;
-use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};
+use crate::topics::{PublishReceipt, StartPosition, SubscriptionInboxAndWakeup};
 
 /// A command from a `Node` handle to the driver. Most variants end with the channel for their reply.
 pub(crate) enum Command {
@@ -56,7 +56,7 @@ pub(crate) enum Command {
     /// Subscribes to a snapshot of the cluster, which the driver keeps up to date from then on.
     WatchSnapshot(oneshot::Sender<watch::Receiver<LiveSnapshot>>),
     /// Publishes a message on a topic, and replies with the message's sequence number.
-    Publish(Topic, Value, oneshot::Sender<Result<u64, Error>>),
+    Publish(Topic, Value, oneshot::Sender<Result<PublishReceipt, Error>>),
     /// Subscribes to a topic, starting at the given position.
     Subscribe(Topic, StartPosition, oneshot::Sender<Result<SubscriptionInboxAndWakeup, Error>>),
     /// Sends a query to the subscribers of a topic, and collects their replies until the given timeout.
@@ -263,7 +263,11 @@ impl Driver {
             }
             Command::WatchSnapshot(reply) => respond(reply, self.subscribe_to_live_snapshot(now)),
             Command::Publish(topic, value, reply) => {
-                respond(reply, self.core.publish(now, &topic, value).map_err(Error::from));
+                let receipt = self
+                    .core
+                    .publish(now, &topic, value)
+                    .map(|seq| PublishReceipt { seq, last_dropped_seq: self.core.last_dropped_seq(&topic) });
+                respond(reply, receipt.map_err(Error::from));
             }
             Command::Subscribe(topic, start_position, reply) => {
                 respond(reply, self.subscriptions.add(&self.core, now, topic, start_position));

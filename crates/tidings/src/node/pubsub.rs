@@ -10,7 +10,7 @@ use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
 use crate::topics::cluster_queries::{self, Answers};
-use crate::topics::{StartPosition, Subscription};
+use crate::topics::{PublishReceipt, StartPosition, Subscription};
 
 /// # Topics and queries
 ///
@@ -23,9 +23,9 @@ impl Node {
     /// data directory, it is saved together with the next write.
     ///
     /// Messages are retained for nodes that are temporarily unreachable, by default for a minute: see
-    /// [`Builder::retention`](crate::Builder::retention). If the retained messages are at their limit, this
-    /// method waits up to three seconds for space. For high message rates, see
-    /// [`Builder::topic_overflow`](crate::Builder::topic_overflow).
+    /// [`Builder::retention`](crate::Builder::retention). If the retained messages are at their limit, the
+    /// node [drops the oldest](crate::Builder::topic_overflow) of the topic that holds the most. This method
+    /// waits up to three seconds for that space.
     ///
     /// # Examples
     /// ```
@@ -51,6 +51,16 @@ impl Node {
     /// # Cancel safety
     /// The message may still be published if the future is dropped, so a retry can publish it twice.
     pub async fn publish(&self, topic: impl AsRef<str>, message: impl Into<Value>) -> Result<u64, Error> {
+        Ok(self.publish_with_receipt(topic, message).await?.seq)
+    }
+
+    /// Publishes like [`publish`](Self::publish), and also reports which messages were dropped early.
+    #[doc(hidden)]
+    pub async fn publish_with_receipt(
+        &self,
+        topic: impl AsRef<str>,
+        message: impl Into<Value>,
+    ) -> Result<PublishReceipt, Error> {
         let topic = Topic::new(topic.as_ref())?;
         let value = message.into();
         self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {

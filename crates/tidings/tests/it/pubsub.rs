@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings::config::TopicOverflow;
 use tidings::topics::{Delivery, PublishError, Subscription};
 use tidings::{Builder, Error, Node};
 
@@ -48,9 +49,25 @@ async fn subscription_delivers_in_order_and_resumes_on_another_node() {
     assert!(resumed_subscription.next().await.is_none());
 }
 
+/// Returns the builder of a node that has room for three messages, and refuses more.
+fn refusing_builder() -> Builder {
+    node_builder("ann", &[]).topic_limits(4, 1_000_000).topic_overflow(TopicOverflow::Refuse)
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_node_accepts_more_messages_than_it_can_retain() {
+    let network = tidings::testing::Network::new();
+    let ann = Node::builder("ann").network(&network).start().await.unwrap();
+    let mut subscription = ann.subscribe("news").await.unwrap();
+    for index in 0..9_000 {
+        ann.publish("news", index.to_string()).await.unwrap();
+        assert_eq!(next_delivery_text(&mut subscription).await, format!("ann {index}"));
+    }
+}
+
 #[tokio::test]
 async fn over_limit_publish_fails_and_keeps_retained_messages() {
-    let ann = node_builder("ann", &[]).topic_limits(4, 1_000_000).start().await.unwrap();
+    let ann = refusing_builder().start().await.unwrap();
     let mut subscription = ann.subscribe("news").await.unwrap();
     for index in 0..3 {
         ann.publish("news", index.to_string()).await.unwrap();
@@ -70,8 +87,7 @@ async fn over_limit_publish_fails_and_keeps_retained_messages() {
 #[tokio::test]
 async fn publishing_to_full_storage_waits_for_message_expiry() {
     let short_retention = Duration::from_secs(1);
-    let ann =
-        node_builder("ann", &[]).topic_limits(4, 1_000_000).retention(short_retention).start().await.unwrap();
+    let ann = refusing_builder().retention(short_retention).start().await.unwrap();
     let mut subscription = ann.subscribe("news").await.unwrap();
     for index in 0..6 {
         ann.publish("news", index.to_string()).await.unwrap();

@@ -5,13 +5,18 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Delivery, Gap, Gossiper, PublishError, Time, Topic, TopicReader, Value, WallClock,
+    Config, Delivery, Gap, Gossiper, PublishError, Time, Topic, TopicOverflow, TopicReader, Value, WallClock,
 };
 
 use crate::network::{TestNetwork, restart_node, start_node, time_at_millis, topic};
 
 fn config() -> Config {
-    Config { retention: Duration::from_secs(10), topic_keys: 8, ..Config::new("test") }
+    Config {
+        retention: Duration::from_secs(10),
+        topic_keys: 8,
+        topic_overflow: TopicOverflow::Refuse,
+        ..Config::new("test")
+    }
 }
 
 /// Runs the nodes from `start_millis` to `end_millis`, in steps of ten milliseconds.
@@ -156,6 +161,25 @@ fn topic_keeps_retained_messages_and_counts_missed_messages() {
         "-1",
         "the message expired before it was read"
     );
+}
+
+#[test]
+fn restarted_publisher_still_drops_from_its_largest_topic() {
+    let config = || Config { durable: true, topic_keys: 6, ..Config::new("test") };
+    let quiet = Topic::new("quiet").unwrap();
+    let mut ann = start_node("ann", config(), 0);
+    complete_save(&mut ann, 0);
+    let mut busy_reader = ann.topic_reader(time_at_millis(0), topic(), Duration::ZERO);
+    let mut quiet_reader = ann.topic_reader(time_at_millis(0), quiet.clone(), Duration::ZERO);
+    ann.publish(time_at_millis(0), &quiet, Value::from("kept")).unwrap();
+    publish(&mut ann, 1_000, &["a", "b", "c"]);
+    ann.leave(time_at_millis(1_000));
+    let saved_state = complete_save(&mut ann, 1_000);
+    let mut ann = restart_node("ann", Some(saved_state), config(), 2_000);
+    complete_save(&mut ann, 2_000);
+    publish(&mut ann, 3_000, &["d", "e"]);
+    assert_eq!(read_as_text(&ann, &mut busy_reader, &ann, 3_000), "-2 c d e");
+    assert_eq!(read_as_text(&ann, &mut quiet_reader, &ann, 3_000), "kept");
 }
 
 /// Reports the pending save of `node` as successful, and returns the saved state.

@@ -54,7 +54,7 @@ fn assert_rejects_invalid_requests(agent: &Agent) {
 
 #[test]
 fn publish_and_subscribe_commands_exchange_messages() {
-    let ann = Agent::start("ann", &["--topic-keys", "5"]);
+    let ann = Agent::start("ann", &["--topic-keys", "5", "--topic-overflow", "refuse"]);
     assert!(ann.run_cli_ok(&["publish", "news", "-5"]).starts_with("published to topic news\n"));
     let jsonl_subscriber = start_subscriber(&ann, &["news", "--since", "1m", "-o", "jsonl"]);
     let table_subscriber = start_subscriber(&ann, &["news", "--since", "1m"]);
@@ -138,15 +138,16 @@ fn subscribers_answer_queries_via_cli_and_http() {
 
 #[test]
 fn full_topic_storage_names_the_setting_that_drops_old_messages() {
-    let refusing = Agent::start("ann", &["--topic-keys", "2"]);
+    let refusing = Agent::start("ann", &["--topic-keys", "2", "--topic-overflow", "refuse"]);
     publish(&refusing, "news", b"old");
     let response = refusing.request("POST", "/v1/topics/news", b"new");
     assert!(response.body.contains("--topic-overflow drop-oldest"), "{}", response.body);
     response.assert_problem_json(429, "too-fast");
 
-    let dropping = Agent::start("bob", &["--topic-keys", "2", "--topic-overflow", "drop-oldest"]);
-    publish(&dropping, "news", b"old");
-    publish(&dropping, "news", b"new");
+    let dropping = Agent::start("bob", &["--topic-keys", "2"]);
+    let old = publish(&dropping, "news", b"old");
+    assert_eq!(old.get("last_dropped_seq"), None);
+    assert_eq!(publish(&dropping, "news", b"new")["last_dropped_seq"], old["seq"]);
     let mut events = EventStream::open_route(dropping.api_address, "/v1/topics/news?since=1m", None);
     assert_eq!(events.next_event().expect("a message")["value"], "new");
 }
@@ -155,7 +156,8 @@ fn full_topic_storage_names_the_setting_that_drops_old_messages() {
 fn full_publisher_says_so_but_stays_healthy() {
     let dir = tempfile::tempdir().unwrap();
     let log_path = dir.path().join("log");
-    let agent = Agent::start_with_log_file("ann", &["--topic-keys", "2", "--log-level", "warn"], &log_path);
+    let flags = ["--topic-keys", "2", "--topic-overflow", "refuse", "--log-level", "warn"];
+    let agent = Agent::start_with_log_file("ann", &flags, &log_path);
     let assert_refusals = |count: u32| {
         assert_eq!(agent.run_cli_ok(&["status"]).contains("`topic_overflow`"), count > 0);
         let metrics = agent.request("GET", "/metrics", b"").body;
@@ -193,11 +195,53 @@ fn publish_numbers(agent: &Agent, count: u32) -> String {
 #[test]
 fn publishing_lines_waits_for_room_and_says_so() {
     // The agent itself waits for up to three seconds, so the retention has to be longer.
-    let ann = Agent::start("ann", &["--topic-keys", "3", "--retention", "6s"]);
+    let ann = Agent::start("ann", &["--topic-keys", "3", "--retention", "6s", "--topic-overflow", "refuse"]);
     let mut events = EventStream::open_route(ann.api_address, "/v1/topics/log", None);
     let stderr = publish_numbers(&ann, 4);
     assert!(stderr.starts_with("waiting ") && stderr.contains("--topic-overflow drop-oldest"), "{stderr}");
     for number in 0..4 {
         assert_eq!(events.next_event().expect("a message")["value"], number.to_string());
+    }
+}
+
+#[test]
+fn publishing_lines_says_once_that_its_own_messages_were_dropped_early() {
+    let ann = Agent::start("ann", &["--topic-keys", "4"]);
+    assert_eq!(publish_numbers(&ann, 3), "");
+    // These displace only the messages of the first command.
+    assert_eq!(publish_numbers(&ann, 3), "");
+    let stderr = publish_numbers(&ann, 6);
+    assert_eq!(stderr.matches("dropped the oldest of these messages early").count(), 1, "{stderr}");
+}
+
+#[test]
+fn default_agents_carry_a_busy_topic_past_a_paused_subscriber() {
+    const COUNT: u32 = 9_000;
+    // Two of the 8,192 keys are the topics' records, and one is the quiet message.
+    const RETAINED: u32 = 8_189;
+    // With the default retention, a slow machine could let messages expire.
+    let ann = Agent::start("ann", &["--retention", "1h"]);
+    let bob = Agent::start_with_seed("bob", &ann, &[]);
+    bob.wait_for_live_members(2);
+    let mut busy = EventStream::open_route(bob.api_address, "/v1/topics/log", None);
+    let mut quiet = EventStream::open_route(bob.api_address, "/v1/topics/quiet", None);
+    publish(&ann, "log", b"ready");
+    assert_eq!(busy.next_event().expect("a message")["value"], "ready");
+    bob.signal("STOP");
+    publish(&ann, "quiet", b"kept");
+    assert!(publish_numbers(&ann, COUNT).contains("early"));
+    bob.signal("CONT");
+    assert_eq!(quiet.next_event().expect("a message")["value"], "kept");
+    // The first messages may have waited in the socket of the paused agent.
+    let mut next_number = 0;
+    while next_number < u64::from(COUNT) {
+        let event = busy.next_event().expect("a message or a gap");
+        if let Some(missed) = event.get("missed") {
+            next_number += missed.as_u64().expect("an exact gap");
+            assert!(next_number <= u64::from(COUNT - RETAINED), "{event}");
+        } else {
+            assert_eq!(event["value"], next_number.to_string());
+            next_number += 1;
+        }
     }
 }

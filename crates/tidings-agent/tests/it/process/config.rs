@@ -144,7 +144,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("retention", "30s"),
         ("topic_keys", "9"),
         ("topic_bytes", "32KiB"),
-        ("topic_overflow", "drop-oldest"),
+        ("topic_overflow", "refuse"),
         ("topic_datagrams", "10"),
         ("topic_rate", "16KiB"),
         ("flow_control", "off"),
@@ -262,7 +262,7 @@ fn config_table_shows_the_origin_of_each_value() {
         retention                   1m                  default
         topic_keys                  8192                default
         topic_bytes                 2MiB                default
-        topic_overflow              refuse              default
+        topic_overflow              drop-oldest         default
         topic_datagrams             2048                default
         topic_rate                  2MiB                default
         flow_control                on                  default

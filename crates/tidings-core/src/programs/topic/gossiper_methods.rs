@@ -22,7 +22,8 @@ use crate::wire::WireError;
 /// for each publisher that [`poll_topic_update`](Self::poll_topic_update) returns.
 impl Gossiper {
     /// Publishes `value` on `topic`, and returns its sequence number. The message is visible immediately, is
-    /// saved with the next write, and is kept for the [retention](crate::Config::retention) time.
+    /// saved with the next write, and is kept for the [retention](crate::Config::retention) time, unless
+    /// it is [dropped early](crate::Config::topic_overflow).
     ///
     /// # Errors
     /// Returns a [`PublishError`], and publishes nothing, if the value is too long, if the node's space for
@@ -38,6 +39,13 @@ impl Gossiper {
             kernel.write_immediately(write);
             Ok(seq)
         })
+    }
+
+    /// Returns the sequence number of this node's latest message on `topic` that was
+    /// [dropped early](crate::TopicOverflow::DropOldest). All earlier ones are gone too.
+    #[must_use]
+    pub fn last_dropped_seq(&self, topic: &Topic) -> Option<u64> {
+        self.topics().last_dropped_seq(topic)
     }
 
     /// Returns a summary of each known node's publications on each topic, sorted by topic and then by node.
@@ -87,7 +95,10 @@ impl Gossiper {
         topic: Topic,
         position: &[u8],
     ) -> Result<TopicReader, WireError> {
-        TopicReader::resume(topic, position, self.config().retention, now)
+        let cluster = self.cluster();
+        let replicas =
+            cluster.endpoints().ids().iter().filter_map(|&id| Some((id, cluster.endpoint(id)?.replica())));
+        TopicReader::resume(topic, position, replicas, self.config().retention, now)
     }
 
     /// Returns the messages and gaps from `publisher` that `reader` has not had yet, and advances the reader.

@@ -3,9 +3,10 @@
 //! Each publication occupies a numbered key, called a slot, until it expires. Slots are then reused, which
 //! keeps the number of keys bounded.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::retained::{OccupiedMessageSlot, RetainedPublications};
 use super::{CleanShutdownHistory, PublicationEntry, PublishError, SequenceRange, Topic, numbering};
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
@@ -22,8 +23,7 @@ use crate::types::version::{Generation, Version};
 /// Invariant: each index below `slot_count` appears exactly once in either `occupied_slots` or `free_slots`.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    /// The slots that hold retained publications, oldest first.
-    occupied_slots: VecDeque<OccupiedMessageSlot>,
+    occupied_slots: RetainedPublications,
     free_slots: BTreeSet<u32>,
     slot_count: u32,
     /// The topics that this node has published on, each with the time of its last publication.
@@ -52,14 +52,8 @@ pub(crate) struct Publisher {
 struct TopicActivity {
     last_published_at: Moment,
     entry_bytes: usize,
-}
-
-/// One of this node's numbered message keys (slots) that holds a publication.
-#[derive(Debug, Clone, Copy)]
-struct OccupiedMessageSlot {
-    index: u32,
-    published_at: Moment,
-    entry_bytes: usize,
+    /// The sequence number of the topic's latest publication that was dropped within its retention time.
+    last_dropped_seq: Option<u64>,
 }
 
 /// How far sequence numbers jump ahead when peers report an incarnation of this node that this node has no
@@ -99,8 +93,9 @@ impl Publisher {
         let clean_shutdowns = shutdown_values
             .rfind(|value| CleanShutdownHistory::decode(value).is_ok_and(ends_with_saved_generation));
         entries.retain(|(key, _)| key.as_str() != Key::CLEAN_SHUTDOWN_KEY);
+        let mut restored_slots = Vec::new();
         for (key, entry) in &entries {
-            publisher.restore_entry(key, entry);
+            restored_slots.extend(publisher.restore_entry(key, entry));
         }
         publisher.begin_incarnation(generation);
         if let Some(encoded_shutdowns) = clean_shutdowns {
@@ -120,34 +115,49 @@ impl Publisher {
                 publisher.topics.values().map(|activity| activity.entry_bytes).sum::<usize>();
             publisher.topics.clear();
         }
-        publisher.occupied_slots.make_contiguous().sort_unstable_by_key(|slot| slot.published_at);
-        let used_slots: BTreeSet<_> = publisher.occupied_slots.iter().map(|slot| slot.index).collect();
+        restored_slots.sort_unstable_by_key(|slot| (slot.published_at, slot.seq));
+        let used_slots: BTreeSet<_> = restored_slots.iter().map(|slot| slot.index).collect();
+        for slot in restored_slots {
+            publisher.occupied_slots.push(slot);
+        }
         publisher.slot_count = used_slots.last().map_or(0, |last_index| last_index + 1);
         publisher.free_slots = (0..publisher.slot_count).filter(|slot| !used_slots.contains(slot)).collect();
         (publisher, entries)
     }
 
-    fn restore_entry(&mut self, key: &Key, entry: &Entry) {
+    /// Accounts for a saved entry, and returns its slot if the entry is a publication.
+    fn restore_entry(&mut self, key: &Key, entry: &Entry) -> Option<OccupiedMessageSlot> {
         let entry_bytes = key_value_bytes(key, entry.value.as_ref());
         let slot_index =
             key.as_str().strip_prefix(Key::PUBLICATION_PREFIX).and_then(|digits| digits.parse().ok());
         if let (Some(index), Some((publication, published_at))) =
             (slot_index, PublicationEntry::from_entry(entry))
         {
-            self.occupied_slots.push_back(OccupiedMessageSlot { index, published_at, entry_bytes });
-            self.highest_seq = self.highest_seq.max(publication.seq);
+            let PublicationEntry { topic, seq, .. } = publication;
+            self.highest_seq = self.highest_seq.max(seq);
             self.total_bytes += entry_bytes;
-        } else if let (Some(topic), Some(range)) = (Topic::from_key(key), SequenceRange::from_entry(entry)) {
-            self.topics.insert(topic, TopicActivity { last_published_at: Moment::default(), entry_bytes });
+            return Some(OccupiedMessageSlot { index, topic, seq, published_at, entry_bytes });
+        }
+        if let (Some(topic), Some(range)) = (Topic::from_key(key), SequenceRange::from_entry(entry)) {
+            let activity =
+                TopicActivity { last_published_at: Moment::default(), entry_bytes, last_dropped_seq: None };
+            self.topics.insert(topic, activity);
             self.highest_seq = self.highest_seq.max(range.last);
             self.total_bytes += entry_bytes;
         }
+        None
+    }
+
+    /// Returns the sequence number of the latest publication on `topic` that was dropped within its retention
+    /// time.
+    pub(crate) fn last_dropped_seq(&self, topic: &Topic) -> Option<u64> {
+        self.topics.get(topic)?.last_dropped_seq
     }
 
     /// Returns how many keys and bytes of this node's state are used by topics at `now`. `ttl` is how long a
     /// publication is retained.
     pub(crate) fn state_usage(&self, ttl: Duration, now: Moment) -> StateSize {
-        let expired_count = self.occupied_slots.partition_point(|slot| now.since(slot.published_at) >= ttl);
+        let expired_count = self.occupied_slots.count_expired(ttl, now);
         let keys = self.occupied_slots.len() - expired_count + self.topics.len() + self.pending_deletes.len();
         let pending_delete_bytes: usize =
             self.pending_deletes.iter().map(|(_, entry_bytes)| entry_bytes).sum();
@@ -183,8 +193,8 @@ impl Publisher {
     ///
     /// # Errors
     /// Returns [`PublishError::Full`] if everything that could be dropped is younger than the retention time.
-    /// With [`TopicOverflow::DropOldest`], returns [`WriteError::Busy`] instead while the oldest publication
-    /// is still spreading.
+    /// With [`TopicOverflow::DropOldest`], returns [`WriteError::Busy`] instead while the publication that
+    /// has to make room is still spreading.
     pub(crate) fn ensure_capacity(
         &mut self,
         config: &Config,
@@ -194,41 +204,42 @@ impl Publisher {
     ) -> Result<(), PublishError> {
         let limits = config.topic_limits();
         let is_new_topic = !self.topics.contains_key(topic);
-        let needed = StateSize {
-            keys: 1 + usize::from(is_new_topic),
-            bytes: payload_len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN,
-        };
+        let needed =
+            StateSize { keys: 1 + usize::from(is_new_topic), bytes: Self::max_bytes_of(payload_len) };
         loop {
             let keys = self.occupied_slots.len() + self.topics.len() + needed.keys;
             let is_full = keys > limits.keys || self.total_bytes + needed.bytes > limits.bytes;
-            let oldest = self.occupied_slots.front().map(|slot| (slot.published_at, slot.index));
+            let oldest = self.occupied_slots.oldest().map(|slot| (slot.published_at, slot.topic.clone()));
             match oldest {
-                Some((published_at, slot_index))
+                Some((published_at, oldest_topic))
                     if now.since(published_at) >= config.retention_with_margin() =>
                 {
-                    self.release_oldest_slot(slot_index);
+                    self.release_oldest_slot(&oldest_topic);
                 }
-                Some((published_at, slot_index))
+                Some((published_at, oldest_topic))
                     if is_full && now.since(published_at) >= config.retention =>
                 {
-                    self.delete_oldest_publication(slot_index);
+                    self.delete_oldest_publication(&oldest_topic);
                 }
-                Some((_, slot_index)) if planted!(ReusesTopicSlotEarly) && self.occupied_slots.len() > 2 => {
-                    self.release_oldest_slot(slot_index);
+                Some((_, oldest_topic))
+                    if planted!(ReusesTopicSlotEarly) && self.occupied_slots.len() > 2 =>
+                {
+                    self.release_oldest_slot(&oldest_topic);
                 }
                 _ if !is_full => return Ok(()),
-                _ if self.drop_idle_topic(topic, config.retention, now) => {}
-                Some((published_at, slot_index))
+                Some(_)
                     if config.topic_overflow == TopicOverflow::DropOldest
                         && self.fits_without_publications(needed, limits) =>
                 {
-                    let wait = (published_at + self.spread_time(config)).since(now);
-                    if !wait.is_zero() {
-                        return Err(WriteError::Busy { wait }.into());
+                    // Dropping an idle topic gives its readers a gap, so a busy topic must not cause that.
+                    let has_many_topics = !self
+                        .range_usage()
+                        .is_within(StateSize { keys: limits.keys / 2, bytes: limits.bytes / 2 });
+                    if !(has_many_topics && self.drop_idle_topic(topic, config.retention, now)) {
+                        self.drop_from_largest_topic(config, topic, payload_len, now)?;
                     }
-                    self.delete_oldest_publication(slot_index);
-                    self.has_dropped_early = true;
                 }
+                _ if self.drop_idle_topic(topic, config.retention, now) => {}
                 oldest => {
                     let free_at = oldest.map_or(now, |(published_at, _)| published_at) + config.retention;
                     return Err(PublishError::Full {
@@ -239,11 +250,57 @@ impl Publisher {
         }
     }
 
+    /// Returns the space that the sequence ranges of all topics take.
+    fn range_usage(&self) -> StateSize {
+        let bytes = self.topics.values().map(|activity| activity.entry_bytes).sum();
+        StateSize { keys: self.topics.len(), bytes }
+    }
+
     /// Returns whether dropping all publications would leave room for `needed`.
     fn fits_without_publications(&self, needed: StateSize, limits: StateSize) -> bool {
-        let range_bytes: usize = self.topics.values().map(|activity| activity.entry_bytes).sum();
-        StateSize { keys: self.topics.len() + needed.keys, bytes: range_bytes + needed.bytes }
-            .is_within(limits)
+        let ranges = self.range_usage();
+        StateSize { keys: ranges.keys + needed.keys, bytes: ranges.bytes + needed.bytes }.is_within(limits)
+    }
+
+    /// Drops the oldest publication of the topic that holds the most, to make room for `payload_len` bytes on
+    /// `new_topic`. Topics are compared by bytes if bytes are short, and otherwise by keys. The new
+    /// publication counts towards its topic.
+    ///
+    /// # Errors
+    /// Returns [`WriteError::Busy`] while that publication is still spreading. Taking an older one from
+    /// another topic instead would let a burst evict a quiet topic.
+    fn drop_from_largest_topic(
+        &mut self,
+        config: &Config,
+        new_topic: &Topic,
+        payload_len: usize,
+        now: Moment,
+    ) -> Result<(), WriteError> {
+        let lacks_bytes = self.total_bytes + Self::max_bytes_of(payload_len) > config.topic_limits().bytes;
+        let weigh = |topic: &Topic, held: StateSize| {
+            if planted!(DropsFromQuietTopic) {
+                return 0;
+            }
+            let new_count = usize::from(topic == new_topic);
+            if lacks_bytes { held.bytes + new_count * payload_len } else { held.keys + new_count }
+        };
+        let OccupiedMessageSlot { topic, seq, published_at, .. } =
+            self.occupied_slots.oldest_of_largest_topic(weigh).expect("a slot is occupied").clone();
+        let wait = (published_at + self.spread_time(config)).since(now);
+        if !wait.is_zero() {
+            return Err(WriteError::Busy { wait });
+        }
+        self.delete_oldest_publication(&topic);
+        self.has_dropped_early = true;
+        if let Some(activity) = self.topics.get_mut(&topic) {
+            activity.last_dropped_seq = Some(seq);
+        }
+        Ok(())
+    }
+
+    /// Returns the most that a publication of `payload_len` bytes can add to this node's state.
+    fn max_bytes_of(payload_len: usize) -> usize {
+        payload_len + PublicationEntry::MAX_OVERHEAD_BYTES + 2 * Key::MAX_LEN
     }
 
     /// Returns how long a publication is kept before it may be dropped early.
@@ -260,20 +317,19 @@ impl Publisher {
         (announce_time + FETCH_ALLOWANCE).max(transfer_time).min(config.retention)
     }
 
-    /// Frees the slot of the oldest publication, which must be `slot_index`, before that publication expires.
-    /// The next publication overwrites or deletes its entry.
-    fn delete_oldest_publication(&mut self, slot_index: u32) {
-        let entry_bytes = self.release_oldest_slot(slot_index);
-        self.pending_deletes.push((PublicationEntry::slot_key(slot_index), entry_bytes));
+    /// Frees the slot of the oldest publication on `topic`, before that publication expires. The next
+    /// publication overwrites or deletes its entry.
+    fn delete_oldest_publication(&mut self, topic: &Topic) {
+        let slot = self.release_oldest_slot(topic);
+        self.pending_deletes.push((PublicationEntry::slot_key(slot.index), slot.entry_bytes));
     }
 
-    /// Frees the slot of the oldest publication, which must be `slot_index`, and returns the size of its
-    /// entry in bytes.
-    fn release_oldest_slot(&mut self, slot_index: u32) -> usize {
-        let entry_bytes = self.occupied_slots.pop_front().map_or(0, |slot| slot.entry_bytes);
-        self.total_bytes -= entry_bytes;
-        self.free_slots.insert(slot_index);
-        entry_bytes
+    /// Frees the slot of the oldest publication on `topic`, and returns that slot.
+    fn release_oldest_slot(&mut self, topic: &Topic) -> OccupiedMessageSlot {
+        let slot = self.occupied_slots.remove_oldest_of(topic);
+        self.total_bytes -= slot.entry_bytes;
+        self.free_slots.insert(slot.index);
+        slot
     }
 
     /// Drops the stored sequence numbers of the topic that has been idle longest, if it has been idle for at
@@ -325,8 +381,10 @@ impl Publisher {
         let key = PublicationEntry::slot_key(slot_index);
         let value = publication.encode();
         let entry_bytes = key_value_bytes(&key, Some(&value));
-        self.occupied_slots.push_back(OccupiedMessageSlot {
+        self.occupied_slots.push(OccupiedMessageSlot {
             index: slot_index,
+            topic: topic.clone(),
+            seq,
             published_at: now.moment,
             entry_bytes,
         });
@@ -334,6 +392,7 @@ impl Publisher {
         let activity = TopicActivity {
             last_published_at: now.moment,
             entry_bytes: key_value_bytes(topic.sequence_key(), Some(&encoded_range)),
+            last_dropped_seq: self.last_dropped_seq(topic),
         };
         let previous_entry_bytes =
             self.topics.insert(topic.clone(), activity).map_or(0, |previous| previous.entry_bytes);

@@ -53,8 +53,8 @@ pub struct TopicReader {
     /// How long this node retains publications.
     retention: Duration,
     publishers: BTreeMap<NodeId, PublisherProgress>,
-    /// The nodes that were known when this reader was created and had not published on the topic, in
-    /// ascending order.
+    /// The nodes that were known when this reader was created or resumed and had not published on the
+    /// topic, in ascending order.
     initial_non_publishers: Arc<Vec<NodeId>>,
 }
 
@@ -167,10 +167,12 @@ impl TopicReader {
             .insert(message.node.id(), PublisherProgress { cursor, ..PublisherProgress::default() });
     }
 
-    /// Creates a reader that continues from an encoded [`position`](Self::position).
-    pub(crate) fn resume(
+    /// Creates a reader that continues from an encoded [`position`](Self::position). `replicas` are those of
+    /// the known nodes, in ascending order of id.
+    pub(crate) fn resume<'a>(
         topic: Topic,
         position: &[u8],
+        replicas: impl Iterator<Item = (NodeId, &'a Replica)>,
         retention: Duration,
         now: Time,
     ) -> Result<Self, WireError> {
@@ -195,14 +197,23 @@ impl TopicReader {
         let started_wall_time =
             WallClock(now.wall.0.saturating_sub(saturating_millis(time_away + reader_age)));
         let started_at = Time { moment: position_taken_at - reader_age, wall: started_wall_time };
-        Ok(Self {
+        let mut resumed = Self {
             topic,
             started_at,
             replay_from: position_taken_at - replay_window,
             retention,
             publishers,
             initial_non_publishers: Arc::default(),
-        })
+        };
+        // A full position may omit a publisher that was already read, and whose messages this node still lacks.
+        if cursor_count < MAX_CURSORS_PER_POSITION {
+            let non_publishers = replicas.filter(|(_, replica)| {
+                resumed.sequence_range(replica).is_none()
+                    && resumed.publications_after(replica, Version(0)).is_empty()
+            });
+            resumed.initial_non_publishers = Arc::new(non_publishers.map(|(id, _)| id).collect());
+        }
+        Ok(resumed)
     }
 
     /// Sets the starting cursor for a node that is already known when the reader is created. Nodes must be

@@ -103,6 +103,11 @@ impl TopicsState {
         self.publisher.publish(own_replica, topic, value, config.retention_with_margin(), now)
     }
 
+    /// See [`Publisher::last_dropped_seq`].
+    pub(crate) fn last_dropped_seq(&self, topic: &Topic) -> Option<u64> {
+        self.publisher.last_dropped_seq(topic)
+    }
+
     /// Returns the write that records a clean shutdown. It tells readers that this incarnation published
     /// nothing beyond what `own_replica` shows.
     pub(crate) fn clean_shutdown_write(&self, own_replica: &Replica, now: Moment) -> WriteBatch {

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::topics::{Delivery, Subscription};
+use tidings::topics::{Delivery, PublishReceipt, Subscription};
 use tidings_api::bodies::topics::{
     CUT_OFF_EVENT, DeliveryBody, IN_CONTACT_EVENT, PublishReceiptBody, QueryResultBody, TopicBody,
 };
@@ -99,11 +99,17 @@ pub(crate) async fn publish(
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
     let cut_off = state.catalog.is_cut_off().await?;
-    let result = state.node.publish(&topic, message).await;
-    let seq = result
+    let result = state.node.publish_with_receipt(&topic, message).await;
+    let PublishReceipt { seq, last_dropped_seq } = result
         .inspect_err(|error| state.publish_refusals.record(error))
         .map_err(Problem::from_publish_error)?;
-    Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq, cut_off }))
+    Ok(Json(PublishReceiptBody {
+        topic,
+        node: state.node.name().to_string(),
+        seq,
+        cut_off,
+        last_dropped_seq,
+    }))
 }
 
 /// Handles `GET /v1/topics/{topic}`: streams the topic's messages, resuming after `Last-Event-ID` if the

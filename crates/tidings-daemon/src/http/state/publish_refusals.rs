@@ -12,7 +12,8 @@ use tokio::time::Instant;
 /// How long the status mentions a refusal. The log reports a new one only after such a pause.
 const NOTICE_TIME: Duration = Duration::from_secs(300);
 const NOTICE: &str = "this agent has refused messages in the last five minutes, because its space for them was \
-                      full: set `topic_overflow` to `drop-oldest`, or raise `topic_keys` and `topic_bytes`";
+                      full: raise `topic_keys` and `topic_bytes`, or, if `topic_overflow` is `refuse`, set it \
+                      to `drop-oldest`";
 
 #[derive(Debug, Default)]
 pub(crate) struct PublishRefusals(Mutex<Refusals>);

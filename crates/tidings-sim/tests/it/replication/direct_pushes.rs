@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, EventKind, ExtendedConfig, Key, SharedWriteState, TopicOverflow};
+use tidings_core::{Config, EventKind, ExtendedConfig, Key, SharedWriteState};
 use tidings_sim::scenario::ScenarioFile;
 use tidings_sim::{Links, NodeIndex, PausedDelivery, PerMille, Simulation};
 
@@ -134,8 +134,7 @@ fn a_flooding_publisher_stays_within_the_request_limits_of_all_nodes() {
     for (count, bytes, rate) in [(3, 64, 10_000), (3, 500, 2_000), (3, 2_000, 500), (10, 64, 5_000)] {
         let mut sim = Simulation::new(offset_seed(7));
         sim.network.latency = (MILLISECOND / 10, MILLISECOND / 5);
-        let config = Config { topic_overflow: TopicOverflow::DropOldest, ..config() };
-        let nodes = start_cluster(&mut sim, count, &config);
+        let nodes = start_cluster(&mut sim, count, &config());
         for number in 0..3 * rate {
             // The publisher may be throttled.
             let _ = sim.try_publish(nodes[0], "topic", &"x".repeat(bytes));

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, ExtendedConfig, MemberState, TopicOverflow};
+use tidings_core::{Config, ExtendedConfig, MemberState};
 use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster, value_text};
@@ -129,8 +129,7 @@ fn health_overtakes_topic_messages() {
         }
     };
     for seed in 0..10 {
-        let config = Config { topic_overflow: TopicOverflow::DropOldest, ..config() };
-        let mut sim = start(Simulation::new(seed), &config, OBSERVER, 1_000);
+        let mut sim = start(Simulation::new(seed), &config(), OBSERVER, 1_000);
         if seed % 2 == 1 {
             disturb_observer(&mut sim, LinkFault::Streams(StreamFault::Refused));
         }

@@ -9,3 +9,5 @@ mod reconfiguration;
 pub(crate) mod resilience;
 mod sd_notify;
 mod signals;
+#[cfg(feature = "consul")]
+mod stored_data;

@@ -13,7 +13,7 @@ const FULL_STORE_ADVICE: &str = "store fewer and smaller values, and reuse the n
     the keys to a cluster with a new name frees deleted names";
 
 /// Advice that replaces the library's, for each problem whose message contains the given words.
-const ADVICE: [(&str, &str); 9] = [
+const ADVICE: [(&str, &str); 10] = [
     (
         "encrypt",
         "pass the same `key` on every host, give agents a key file with the same content, and keep \
@@ -26,6 +26,7 @@ const ADVICE: [(&str, &str); 9] = [
     ("Address already in use", "stop the process that uses this port, or pass another port in `listen`"),
     ("cannot listen for gossip", "pass an IP address of this host in `listen`, with a port above 1023"),
     ("waiting for them from", "start those nodes, because they may have the only copies"),
+    ("a seed that has not answered", "start a node there, or take that host out of `seeds`"),
     ("has not joined its cluster", ""),
     ("would exceed their limit", FULL_STORE_ADVICE),
     ("full or nearly full", FULL_STORE_ADVICE),

@@ -37,6 +37,7 @@ pub(crate) fn start(
         .data_dir(data_dir)
         .listen(listen.parse::<SocketAddr>()?)
         .seeds(seeds)
+        .seeds_are_hosts()
         .encryption_keys(key)
         .shared_keys(true)
         .remember_peers(false)

@@ -5,10 +5,11 @@ import shutil
 import signal
 import socket
 import stat
+import sys
 from pathlib import Path
 
 import pytest
-from harness import KEY, OTHER_KEY, free_port, wait_until
+from harness import KEY, OTHER_KEY, PATIENCE, free_port, wait_until
 
 import tidings
 
@@ -180,3 +181,24 @@ def start_error(node):
     with pytest.raises(tidings.NotReady) as error:
         node.start(0.1)
     return str(error.value)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+def test_new_hosts_wait_for_a_silent_host_but_not_for_its_other_ports(new_node):
+    port = free_port()
+    seeds = [f"127.0.0.{host}:{port}" for host in (1, 2, 3)]
+    with new_node(data_dir="old", listen=seeds[2], key=KEY) as old:
+        old.set("db/url", "real")
+    first, second, old = (
+        new_node(data_dir=name, listen=listen, seeds=seeds, key=KEY)
+        for name, listen in zip(["first", "second", "old"], seeds, strict=True)
+    )
+    start_error(second)
+    wait_until(lambda: f"has not answered ({seeds[2]}): start a node there" in start_error(first))
+    old.start()
+    assert first.start(PATIENCE).get("db/url") == b"real"
+
+    seeds = [f"127.0.0.{host}:{port}" for host in (4, 5)]
+    new_hosts = [new_node(data_dir=seed, listen=seed, seeds=seeds, key=KEY) for seed in seeds]
+    start_error(new_hosts[0])
+    assert new_hosts[1].start(PATIENCE).get("db/url") is None

@@ -66,8 +66,8 @@ pub struct NodeDescription {
     /// Releases before 0.1.4 do not report this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// A seed of the node that has never answered, while the node knows of no shared key. Releases before 0.1.5
-    /// do not report this.
+    /// The node's seeds that have never answered, separated by `, `, while the node knows of no shared key.
+    /// Releases before 0.1.5 do not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unheard_seed: Option<String>,
 }

@@ -66,7 +66,7 @@ use self::network_io::NetworkIo;
 use self::pending_replies::PendingReplies;
 use self::persistence::Persistence;
 use self::seed_retry_socket::SeedRetrySocket;
-use self::unheard_seed::UnheardSeedSync;
+use self::unheard_seed::SeedCheck;
 
 /// The sending half of the channel that returns the result of a write to its caller.
 type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
@@ -100,7 +100,8 @@ pub(crate) struct Driver {
     shared_keys: shared_keys::SharedKeysIo,
     persistence: Persistence,
     missing_member_sync: MissingMemberSync,
-    unheard_seed_sync: UnheardSeedSync,
+    /// `None` once the shared keys no longer depend on silent seeds.
+    seed_check: Option<SeedCheck>,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
     /// `None` if they all match.
     maintenance_sync_at: Option<Instant>,
@@ -195,7 +196,7 @@ impl Driver {
             shared_keys: shared_keys::SharedKeysIo::default(),
             persistence: Persistence::new(disk),
             missing_member_sync: MissingMemberSync::Done,
-            unheard_seed_sync: UnheardSeedSync::FirstCheck,
+            seed_check: None,
             maintenance_sync_at: Some(Instant::now()),
             replies: PendingReplies::default(),
             change_request_handler: None,
@@ -282,8 +283,15 @@ impl Driver {
         self
     }
 
-    pub(crate) fn enable_shared_keys(&mut self, data_dir: Option<&Path>) -> SharedLink {
-        self.shared_keys.enable(&mut self.core, self.clock.now(), &mut self.stats, data_dir)
+    pub(crate) fn enable_shared_keys(
+        &mut self,
+        data_dir: Option<&Path>,
+        are_seeds_hosts: bool,
+    ) -> SharedLink {
+        self.stats.are_seeds_hosts = are_seeds_hosts;
+        let link = self.shared_keys.enable(&mut self.core, self.clock.now(), &mut self.stats, data_dir);
+        self.begin_seed_check();
+        link
     }
 
     /// Spawns the driver as a tokio task.
@@ -389,6 +397,7 @@ impl Driver {
                 addresses = next_seed_addresses(&mut self.contact_points.resolved) => {
                     let now = self.clock.now();
                     self.contact_points.apply_to_core(&mut self.core, now, addresses);
+                    self.stats.has_seed_news = true;
                 }
             }
         }
@@ -453,7 +462,8 @@ impl Driver {
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();
         self.publish_missing_members_if_due();
-        self.publish_unheard_seed_if_due();
+        self.retry_seeds_that_reached_self().await;
+        self.review_seeds_if_due();
         self.emit_events();
         self.sync_maintenance_if_due();
         let now = self.clock.now();
@@ -463,7 +473,6 @@ impl Driver {
         self.replies.queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
         self.save_peers_after_join();
-        self.retry_seeds_that_reached_self().await;
         while let Some(action) = self.core.poll_network_action() {
             match action {
                 NetworkAction::Datagram { to, envelope } => {
@@ -500,6 +509,7 @@ impl Driver {
     /// node. Such a seed may be a load balancer, which may route traffic from the new port to another node.
     async fn retry_seeds_that_reached_self(&mut self) {
         while let Some(seed) = self.core.poll_self_seed() {
+            self.stats.has_seed_news = true;
             // When all nodes share one seed list, one seed really is this node, and another port would not
             // help.
             if seed.port() == self.core.address().port() && is_local_ip(seed.ip()) == Some(true) {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tidings_core::{AddressFamily, Gossiper, Time};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -140,18 +140,23 @@ pub(crate) struct ContactPoints {
 /// A flag, shared with the resolver task, that is true while the node knows no other live node.
 ///
 /// Names are then resolved more often, because other nodes may just be starting and appear in DNS one by one.
+/// The driver can also ask for lookups at once.
 #[derive(Debug, Clone)]
-pub(crate) struct NoLivePeersFlag(Arc<AtomicBool>);
+pub(crate) struct NoLivePeersFlag(Arc<AtomicBool>, Arc<Notify>);
 
 impl Default for NoLivePeersFlag {
     fn default() -> Self {
-        Self(Arc::new(AtomicBool::new(true)))
+        Self(Arc::new(AtomicBool::new(true)), Arc::default())
     }
 }
 
 impl NoLivePeersFlag {
     pub(crate) fn set(&self, is_alone: bool) {
         self.0.store(is_alone, Ordering::Relaxed);
+    }
+
+    pub(crate) fn request_lookups(&self) {
+        self.1.notify_one();
     }
 
     fn get(&self) -> bool {
@@ -342,6 +347,11 @@ async fn run_resolver<R>(
                 resolved.send_modify(|current| current.fill_in(std::mem::take(&mut saved_answers)));
             }
             () = sleep_until(next_lookup_at) => {}
+            () = isolation.1.notified() => {
+                for lookup_at in schedules.iter_mut().filter_map(|schedule| schedule.next_lookup_at.as_mut()) {
+                    *lookup_at = now;
+                }
+            }
             () = resolved.closed() => return,
         }
     }
@@ -563,6 +573,23 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(70)).await;
         assert_eq!(*lookup_times.lock().unwrap(), [0, 1, 3, 7, 15, 45, 75]);
         drop(resolved);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_ends_the_backoff_of_a_name_that_did_not_resolve() {
+        let appears_at = Instant::now() + Duration::from_secs(100);
+        let resolve = move |_| async move {
+            let has_appeared = Instant::now() >= appears_at;
+            has_appeared.then(|| vec![([10, 0, 0, 1], 1).into()]).ok_or(io::ErrorKind::NotFound.into())
+        };
+        let seeds = vec![Seed::new("late:1").unwrap()];
+        let (sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
+        let isolation = NoLivePeersFlag::default();
+        tokio::spawn(run_resolver(seeds, SavedAnswers::new(), sender, isolation.clone(), resolve));
+        sleep_until(appears_at).await;
+        isolation.request_lookups();
+        resolved.wait_for(|seeds| !seeds.addresses().is_empty()).await.unwrap();
+        assert_eq!(Instant::now(), appears_at);
     }
 
     #[tokio::test(start_paused = true)]

@@ -59,8 +59,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A handle to the cluster's shared keys, from [`Node::shared`]. It keeps the node running.
 ///
 /// Until the node has the keys, reads and writes wait for up to two seconds, and then fail with
-/// [`SharedError::NotJoined`] or [`SharedError::NotReady`]. A node without seeds first waits out
-/// [`SharedError::Founding`]. All methods fail with [`Error::Stopped`] once the node has stopped.
+/// [`SharedError::NotJoined`], [`SharedError::SilentSeeds`] or [`SharedError::NotReady`]. A node without seeds first
+/// waits out [`SharedError::Founding`]. All methods fail with [`Error::Stopped`] once the node has stopped.
 #[derive(Debug, Clone)]
 pub struct SharedKeys {
     node: Node,
@@ -118,12 +118,16 @@ impl SharedKeys {
     /// # Errors
     /// Fails like [`set`](Self::set) if any key is invalid, or if the keys together do not fit.
     pub async fn set_all(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
-        let write = move |core: &mut Gossiper, now| {
-            let writes =
-                keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags));
-            core.write_shared_batch(now, writes)
-        };
-        Ok(self.apply(write).await?.into_iter().map(|record| self.new_write(Some(record))).collect())
+        let records = self.apply(move |core, now| core.write_shared_batch(now, to_writes(&keys))).await?;
+        Ok(records.into_iter().map(|record| self.new_write(Some(record))).collect())
+    }
+
+    /// Restores keys from a backup. Unlike [`set_all`](Self::set_all), this also works if the node waits only because a
+    /// seed is silent, or because the only saved keys are damaged. It ends that wait, and the imported values replace
+    /// any that turn up later.
+    pub async fn import(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
+        let records = self.apply(move |core, now| core.import_shared(now, to_writes(&keys))).await?;
+        Ok(records.into_iter().map(|record| self.new_write(Some(record))).collect())
     }
 
     /// Deletes the shared key `name`, also if the map is full. Its name goes on counting towards the limit.
@@ -290,7 +294,12 @@ impl SharedKeys {
         F: Future<Output = Result<Result<T, SharedError>, Error>>,
     {
         match attempt().await? {
-            Err(SharedError::NotJoined | SharedError::NotReady { .. } | SharedError::Overgrown) => {}
+            Err(
+                SharedError::NotJoined
+                | SharedError::SilentSeeds { .. }
+                | SharedError::NotReady { .. }
+                | SharedError::Overgrown,
+            ) => {}
             Err(SharedError::Founding) => {
                 self.wait_for(|core| (core.check_shared_ready() != Err(SharedError::Founding)).then_some(()))
                     .await?;
@@ -336,6 +345,10 @@ impl SharedKeys {
             changes.changed().await.map_err(|_| Error::Stopped)?;
         }
     }
+}
+
+fn to_writes(keys: &[(String, Value, u64)]) -> impl Iterator<Item = (&str, Option<&[u8]>, u64)> {
+    keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags))
 }
 
 #[doc(hidden)]

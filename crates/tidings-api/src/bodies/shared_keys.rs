@@ -112,7 +112,7 @@ pub struct SharedWriteBody {
 pub struct SharedStatusBody {
     /// Whether this node has the cluster's shared keys.
     pub ready: bool,
-    /// The nodes from which this node expects the keys, if it has joined but is not ready.
+    /// The nodes or seeds from which this node expects the keys, if it has joined but is not ready.
     pub waiting_for: Vec<String>,
     /// A number that changes whenever a shared key does.
     pub index: u64,
@@ -169,6 +169,7 @@ impl SharedStatusBody {
             ready: status.not_ready.is_none(),
             waiting_for: match &status.not_ready {
                 Some(SharedError::NotReady { awaited }) => names(awaited),
+                Some(SharedError::SilentSeeds { seeds }) => seeds.clone(),
                 _ => Vec::new(),
             },
             index: status.index,

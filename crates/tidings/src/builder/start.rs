@@ -171,7 +171,7 @@ impl Builder {
             stop_cause,
         });
         let data_dir = self.data_dir.as_deref();
-        let signals = (weak_events, self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir)));
+        let shared = self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir, self.are_seeds_hosts));
         driver
             .with_damage_report(damage)
             .with_previous_peers(peers, self.expects_other_nodes)
@@ -182,7 +182,8 @@ impl Builder {
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
         let simulation = (self.network, rng_seed);
-        let node = Node::new(name, cluster, shared_address, commands, signals, runtime, simulation);
+        let node =
+            Node::new(name, cluster, shared_address, commands, (weak_events, shared), runtime, simulation);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),

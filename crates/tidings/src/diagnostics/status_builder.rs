@@ -97,6 +97,10 @@ pub(crate) struct DriverStats {
     /// Whether the cluster is known to have other nodes. If so, this node does not count as joined merely
     /// because all of its seeds are its own addresses.
     pub(crate) expects_other_nodes: bool,
+    /// Whether a seed has answered once any port of its host has.
+    pub(crate) are_seeds_hosts: bool,
+    /// Whether something has happened that can change which seeds count as silent.
+    pub(crate) has_seed_news: bool,
     /// Samples of the drop counters over the last few minutes, so that warnings cover only recent drops.
     pub(crate) recent_message_drops: RecentMessageDrops,
     /// The sender and arrival time of the last rejected datagram, by reason for the rejection.

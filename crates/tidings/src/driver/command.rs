@@ -314,6 +314,7 @@ impl Driver {
             Command::Join(address) => self.core.handle_join(now, address),
             Command::Found(reply) => {
                 self.core.found(now);
+                self.end_seed_check();
                 self.shared_keys.flush(&mut self.core);
                 respond(reply, ());
             }
@@ -402,6 +403,7 @@ impl Driver {
             ))
         };
         self.stats.seeds.clone_from(&resolved_seeds);
+        self.stats.has_seed_news = true;
         let addresses =
             resolved_seeds.as_ref().map_or_else(Vec::new, |receiver| receiver.borrow().addresses());
         self.contact_points.resolved = resolved_seeds;

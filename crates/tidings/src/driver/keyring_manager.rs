@@ -191,6 +191,7 @@ impl KeyringManager<'_> {
             let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, .. } =
                 NodeDescription::from_value(&description);
             adopt_missing_members(self.core, self.stats, &node);
+            self.stats.has_seed_news = true;
             if disk {
                 self.stats.nodes_with_disk.insert(node.clone());
             } else {

@@ -154,20 +154,6 @@ impl Driver {
         }
     }
 
-    /// Tells the other nodes about a seed that has never answered.
-    pub(super) fn publish_unheard_seed_if_due(&mut self) {
-        if !self.unheard_seed_sync.is_due(&self.core) {
-            return;
-        }
-        let now = self.clock.now();
-        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
-        let seed = self.unheard_seed_sync.next_seed(&view);
-        if seed != self.own_description.unheard_seed {
-            self.own_description.unheard_seed = seed;
-            publish_own_description(&mut self.core, now, &self.own_description);
-        }
-    }
-
     /// Waits for pending saves, so that nothing is written after the node has stopped. Gives up after
     /// [`SHUTDOWN_SAVE_TIMEOUT`], so that a hung disk cannot block the shutdown.
     pub(super) async fn shut_down(mut self) {

@@ -187,6 +187,7 @@ impl Driver {
                 self.record_contact(sender, is_reply, now.moment);
                 if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
+                    self.stats.has_seed_news = true;
                 }
             }
             Ok(None) => {}

@@ -54,6 +54,7 @@ impl Error {
             | Self::Shared(
                 SharedError::NotJoined
                 | SharedError::Founding
+                | SharedError::SilentSeeds { .. }
                 | SharedError::NotReady { .. }
                 | SharedError::Overgrown,
             ) => ErrorKind::NotReady,

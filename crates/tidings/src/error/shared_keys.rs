@@ -17,6 +17,10 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
             "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \
              seeds and run `tidings reload`, and `tidings remove` each that is missing"
         }
+        SharedError::SilentSeeds { .. } => {
+            "start a node there, or take it out of the seeds and run `tidings reload`; if its keys are lost, restore \
+             them with `tidings shared import`"
+        }
         SharedError::NotReady { awaited } if awaited.is_empty() => {
             "try again later, or start a node that has them; if a node's status reports the only copy as damaged, \
              repair its disk, restart it to use what is left, and import a backup"

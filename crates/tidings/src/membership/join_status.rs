@@ -22,6 +22,14 @@ const SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE: u32 = 10;
 /// How often the warning that seeds do not answer is repeated in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 
+/// The seeds that have never answered.
+#[derive(Debug, Default)]
+pub(crate) struct UnheardSeeds {
+    pub(crate) names: Vec<String>,
+    /// Their silent addresses that this node can contact.
+    pub(crate) addresses: BTreeSet<SocketAddr>,
+}
+
 /// The time at which a warning about silent seeds was last logged. `None` while the seeds answer.
 #[derive(Debug, Default)]
 pub(crate) struct SeedWarningLogThrottle(Option<Instant>);
@@ -89,25 +97,42 @@ impl DriverStateView<'_> {
     ///
     /// A name can stand for several nodes, so each of its addresses must have answered or belong to a member. One IP
     /// version is enough, because a machine with both has two addresses but one node.
-    pub(crate) fn unheard_seeds(&self) -> Vec<String> {
-        let Some(seeds) = &self.stats.seeds else { return Vec::new() };
-        let member_addresses: BTreeSet<_> =
-            self.core.members(self.now.moment).into_iter().map(|member| member.address).collect();
-        let is_heard = |address: &SocketAddr| {
-            member_addresses.contains(address)
-                || self.core.has_seed_answered(*address)
-                || self.core.is_self_seed(*address)
+    pub(crate) fn unheard_seeds(&self) -> UnheardSeeds {
+        let mut unheard = UnheardSeeds::default();
+        let Some(seeds) = &self.stats.seeds else { return unheard };
+        let seeds = seeds.borrow();
+        let own = self.core.address();
+        let identify =
+            |address: SocketAddr| (address.ip(), (!self.stats.are_seeds_hosts).then_some(address.port()));
+        let has_answered = |address: &SocketAddr| {
+            // Many machines resolve their own name to a loopback address, on which this node does not listen.
+            let is_own_name = address.ip().is_loopback()
+                && !own.ip().is_loopback()
+                && identify(*address).1 == identify(own).1;
+            is_own_name || self.core.has_seed_answered(*address) || self.core.is_self_seed(*address)
         };
+        let answered = seeds.seeds.iter().flat_map(|(_, addresses)| addresses).copied().filter(has_answered);
+        let members = self.core.members(self.now.moment).into_iter().map(|member| member.address);
+        let heard: BTreeSet<_> = answered.chain(members).map(identify).collect();
+        let is_heard = |address: &SocketAddr| heard.contains(&identify(*address));
         let are_all_heard = |addresses: &[SocketAddr], is_ipv4: bool| {
             let mut of_version = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();
             of_version.peek().is_some() && of_version.all(is_heard)
         };
-        let seeds = seeds.borrow();
-        let unheard = seeds
-            .seeds
-            .iter()
-            .filter(|(_, addresses)| !are_all_heard(addresses, true) && !are_all_heard(addresses, false));
-        unheard.map(|(name, _)| name.clone()).collect()
+        let mut named_hosts = BTreeSet::new();
+        for (name, addresses) in &seeds.seeds {
+            let host = name.rsplit_once(':').map_or(name.as_str(), |(host, _)| host);
+            if are_all_heard(addresses, true)
+                || are_all_heard(addresses, false)
+                || self.stats.are_seeds_hosts && !named_hosts.insert(host)
+            {
+                continue;
+            }
+            unheard.names.push(name.clone());
+            let family = self.core.config().reach;
+            unheard.addresses.extend(addresses.iter().filter(|to| family.covers(**to) && !is_heard(to)));
+        }
+        unheard
     }
 
     /// Returns a warning if all other nodes are unreachable. Otherwise, returns any warning about seeds that

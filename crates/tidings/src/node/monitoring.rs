@@ -134,7 +134,7 @@ impl Node {
     /// Returns the seeds that have never answered and are no known members. It is public only for the agent.
     #[doc(hidden)]
     pub async fn unheard_seeds(&self) -> Result<Vec<String>, Error> {
-        self.inspect_state(|view| view.unheard_seeds()).await
+        self.inspect_state(|view| view.unheard_seeds().names).await
     }
 
     /// Returns the gossip exchanges that this node initiated recently, oldest first.

@@ -57,6 +57,7 @@ fn new_agents_name_a_silent_seed_and_never_deny_its_keys() {
     let _second = start_new(&dir, "b", seeds[1], &seeds);
     first.run_cli_ok(&["wait", "--ready"]);
     assert_names_the_seed(&first);
+    assert_eq!(kv_status(&first, "PUT", "app"), 500);
 
     old.signal("CONT");
     wait_until("the key has arrived", || {

@@ -59,12 +59,17 @@ fn accepts_imports(client: &AgentClient) -> Result<bool, CliError> {
 
 /// Fails if `keys` certainly do not fit. Only the agent knows which of them would reuse a deleted name.
 fn check_capacity(client: &AgentClient, keys: &[(String, Value, u64)]) -> Result<(), CliError> {
-    let list: SharedListBody = output::parse_response(&client.get("/v1/shared")?)?;
     let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
     let map = status.shared.ok_or_else(earlier_agent_error)?;
+    // An agent that cannot list its keys may still accept an import.
+    let existing = if map.ready {
+        output::parse_response::<SharedListBody>(&client.get("/v1/shared")?)?.keys
+    } else {
+        Vec::new()
+    };
     let mut value_lens = BTreeMap::new();
     value_lens.extend(
-        list.keys.iter().map(|entry| (&entry.key, entry.value.to_bytes().map_or(0, |value| value.len()))),
+        existing.iter().map(|entry| (&entry.key, entry.value.to_bytes().map_or(0, |value| value.len()))),
     );
     value_lens.extend(keys.iter().map(|(name, value, _)| (name, value.len())));
     let bytes: usize = value_lens.iter().map(|(name, len)| name.len() + len + KEY_OVERHEAD_BYTES).sum();

@@ -140,6 +140,10 @@ impl Gossiper {
         lags.filter_map(|(id, lag)| Some((self.cluster.endpoint(id)?.name().clone(), lag))).collect()
     }
 
+    pub(crate) fn awaited_owners(&self) -> impl Iterator<Item = NodeId> {
+        self.transfers.needs.awaited_owners()
+    }
+
     /// Returns how much longer the death certificate of node `id` is kept, or `None` if there is no
     /// certificate.
     #[must_use]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::keeper::KEEPER_COUNT;
 use super::map::UNWRITTEN_INDEX;
-use super::readiness::awaited_nodes;
+use super::readiness::{Doubt, awaited_nodes};
 use super::survey::Survey;
 use super::{
     Circumstances, Participant, SharedError, SharedRecord, SharedState, SharedStatus, SharedUpdate,
@@ -16,6 +16,7 @@ use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
 use crate::types::node_name::{NodeId, NodeName};
+use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 
 /// # Shared keys
@@ -48,11 +49,35 @@ impl Gossiper {
         });
     }
 
+    /// Keeps this node from taking its cluster for new, until a later call passes `None`. Meanwhile, a node that knows
+    /// of no shared key fails with [`SharedError::SilentSeeds`], which names `seeds`.
+    pub fn set_silent_seeds(&mut self, now: Time, seeds: Option<Vec<String>>) {
+        self.run_program::<SharedState, _>(now, |kernel| {
+            if let Some(participant) = kernel.context().state
+                && participant.readiness.silent_seeds != seeds
+            {
+                participant.readiness.silent_seeds = seeds;
+                participant.reviewed_in = None;
+            }
+        });
+    }
+
+    /// Returns whether this node is still fetching the state of a node that may turn out to have the shared keys.
+    #[must_use]
+    pub fn may_miss_shared_holder(&self) -> bool {
+        let Some(participant) = self.shared_state() else { return false };
+        let cluster = self.cluster();
+        self.awaited_owners().any(|id| {
+            cluster.member_state(id).is_none_or(|state| state == MemberState::Live)
+                && participant.peers.get(&id).is_none_or(|peer| peer.header.is_none())
+        })
+    }
+
     /// Checks that this node has the cluster's shared keys.
     ///
     /// # Errors
     /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`], [`SharedError::Founding`],
-    /// [`SharedError::Overgrown`] or [`SharedError::NotReady`].
+    /// [`SharedError::Overgrown`], [`SharedError::SilentSeeds`] or [`SharedError::NotReady`].
     pub fn check_shared_ready(&self) -> Result<(), SharedError> {
         let participant = self.shared_state().ok_or(SharedError::Disabled)?;
         if participant.readiness.is_ready() {
@@ -66,6 +91,10 @@ impl Gossiper {
         }
         if participant.map.is_overgrown() {
             return Err(SharedError::Overgrown);
+        }
+        if participant.readiness.doubt == Some(Doubt::SilentSeeds) {
+            let seeds = participant.readiness.silent_seeds.clone().unwrap_or_default();
+            return Err(SharedError::SilentSeeds { seeds });
         }
         let mut awaited = self.names_of(awaited_nodes(&self.survey(participant)));
         if awaited.is_empty() {
@@ -99,12 +128,35 @@ impl Gossiper {
         now: Time,
         writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
     ) -> Result<Vec<SharedRecord>, SharedError> {
+        self.write_shared_if(now, writes, self.check_shared_ready())
+    }
+
+    /// Restores keys from a backup. Unlike [`write_shared_batch`](Self::write_shared_batch), this also works if the
+    /// node waits only because a seed is silent, or because the only saved map is damaged. It ends that wait.
+    ///
+    /// # Errors
+    /// Fails with any [`SharedError`], and then changes nothing.
+    pub fn import_shared<'a>(
+        &mut self,
+        now: Time,
+        writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
+    ) -> Result<Vec<SharedRecord>, SharedError> {
+        let has_only_doubt = self.shared_state().is_some_and(|state| state.readiness.doubt.is_some());
+        self.write_shared_if(now, writes, if has_only_doubt { Ok(()) } else { self.check_shared_ready() })
+    }
+
+    fn write_shared_if<'a>(
+        &mut self,
+        now: Time,
+        writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
+        readiness: Result<(), SharedError>,
+    ) -> Result<Vec<SharedRecord>, SharedError> {
         let mut by_key = BTreeMap::new();
         for (name, value, flags) in writes {
             SharedRecord::validate(name, value.unwrap_or_default())?;
             by_key.insert(SharedRecord::key_of(name)?, (value, flags));
         }
-        self.check_shared_ready()?;
+        readiness?;
         self.run_program::<SharedState, _>(now, |kernel| {
             kernel.check_writable().map_err(|_| SharedError::Leaving)?;
             let ProgramContext { cluster, state, .. } = kernel.context();

@@ -25,6 +25,24 @@ pub(super) struct Readiness {
     pub complete_at: Option<u64>,
     /// Until when a founder without a map expects that an existing cluster may contact it.
     pub founder_waits_until: Option<Moment>,
+    /// The seeds that may have the map. Until this is `None`, the node does not take the cluster for new.
+    pub silent_seeds: Option<Vec<String>>,
+    /// Why this node is not ready, although it knows of no node with a copy.
+    pub doubt: Option<Doubt>,
+}
+
+/// A sign that the cluster is not new. An import overrides it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Doubt {
+    LostMap,
+    SilentSeeds,
+}
+
+enum Completeness {
+    Whole,
+    Unknown,
+    /// No known node has a copy.
+    NoCopy,
 }
 
 impl Readiness {
@@ -36,6 +54,8 @@ impl Readiness {
             has_lost_map,
             complete_at: None,
             founder_waits_until: Some(founder_waits_until),
+            silent_seeds: None,
+            doubt: None,
         }
     }
 
@@ -69,8 +89,17 @@ impl Readiness {
         // Without peers, writes are acknowledged unconfirmed, so later nodes have to wait for them.
         self.is_provisional &= !survey.live.is_empty() && survey.working_keepers().next().is_none();
         let was_ready = self.is_ready;
-        self.is_ready =
-            !map.has_overflowed && (was_ready && self.is_holder || self.has_whole_map(survey, is_keeper));
+        self.doubt = None;
+        self.is_ready = !map.has_overflowed
+            && (was_ready && self.is_holder
+                || match self.completeness(survey, is_keeper) {
+                    Completeness::Whole => true,
+                    Completeness::Unknown => false,
+                    Completeness::NoCopy => {
+                        self.doubt = self.find_doubt(survey, map);
+                        self.doubt.is_none()
+                    }
+                });
         if self.is_ready && !map.is_empty() {
             self.is_holder = true;
             self.complete_at.get_or_insert(map.index());
@@ -78,27 +107,36 @@ impl Readiness {
         self.is_ready != was_ready
     }
 
-    fn has_whole_map(&self, survey: &Survey<'_>, is_keeper: bool) -> bool {
+    fn completeness(&self, survey: &Survey<'_>, is_keeper: bool) -> Completeness {
         if survey.join_stage == JoinStage::Joining {
-            return false;
+            return Completeness::Unknown;
         }
         if survey.keepers().any(|keeper| keeper.is_sealed_as_ready() && keeper.is_copy_whole()) {
-            return true;
+            return Completeness::Whole;
         }
         if survey.join_stage == JoinStage::Contacted {
-            return false;
+            return Completeness::Unknown;
         }
         if survey.holders().next().is_some() {
             let own = incarnation(survey.cluster.local_id(), survey.cluster.own_endpoint().generation());
-            return is_keeper && survey.holders().all(|holder| endorses(holder.replica, own));
+            let is_endorsed = is_keeper && survey.holders().all(|holder| endorses(holder.replica, own));
+            return if is_endorsed { Completeness::Whole } else { Completeness::Unknown };
+        }
+        if self.is_holder {
+            return Completeness::Whole;
         }
         let may_have_map = survey.keepers().next().is_some()
             || !survey.absent_holders.is_empty()
             || survey.has_rejected_owners
-            || self.has_lost_map
-            || survey.live.iter().any(|peer| peer.header.has_lost_map)
             || survey.join_stage == JoinStage::Alone && self.founder_waits_until.is_some();
-        self.is_holder || !may_have_map
+        if may_have_map { Completeness::Unknown } else { Completeness::NoCopy }
+    }
+
+    fn find_doubt(&self, survey: &Survey<'_>, map: &SharedMap) -> Option<Doubt> {
+        if self.has_lost_map || survey.live.iter().any(|peer| peer.header.has_lost_map) {
+            return Some(Doubt::LostMap);
+        }
+        (self.silent_seeds.is_some() && map.is_empty()).then_some(Doubt::SilentSeeds)
     }
 }
 

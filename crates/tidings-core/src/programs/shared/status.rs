@@ -111,6 +111,19 @@ pub enum SharedError {
     /// The node is not ready, and its limits are too low for it to become a keeper.
     #[error("the shared keys are unavailable, because they are too large for this node's limits")]
     Overgrown,
+    /// No known node has a shared key, but not every seed has answered, so the cluster may not be new.
+    #[error(
+        "the shared keys are not known yet, because they may be at a seed that has not answered{}",
+        list_seeds(seeds)
+    )]
+    SilentSeeds {
+        /// The silent seeds of this node, or else those of a peer, as in `10.0.0.9:8434, which is a seed of web-1`.
+        seeds: Vec<String>,
+    },
+}
+
+fn list_seeds(seeds: &[String]) -> String {
+    if seeds.is_empty() { String::new() } else { format!(" ({})", seeds.join(", ")) }
 }
 
 fn list_nodes(nodes: &[NodeName]) -> String {

@@ -132,6 +132,14 @@ impl Needs {
         });
     }
 
+    /// Returns the owners, known or not, whose updates this node expects to receive.
+    pub(crate) fn awaited_owners(&self) -> impl Iterator<Item = NodeId> {
+        let is_awaited = |need: &Need| {
+            need.rejection.is_none() && (need.lag.is_some() || need.pull.is_some() || need.fetch.is_some())
+        };
+        self.by_owner.iter().filter(move |(_, need)| is_awaited(need)).map(|(owner, _)| *owner)
+    }
+
     fn get(&self, owner: NodeId) -> Option<&Need> {
         self.by_owner.get(&owner).map(Box::as_ref)
     }

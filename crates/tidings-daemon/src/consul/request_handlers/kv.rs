@@ -110,7 +110,6 @@ impl ConsulApi {
                 Ok(SharedRead { listing, .. }) if is_new || !listing.is_never_written => return read,
                 Ok(_) if !has_waited => {}
                 Ok(_) => {
-                    check.refuse_if_seeds_are_unheard().await?;
                     let detail = "this node knows of no shared key, but has only just met its cluster";
                     return Err(Problem::new(
                         ProblemKind::SharedKeysUnknown,
@@ -118,12 +117,7 @@ impl ConsulApi {
                         "try again in a few seconds",
                     ));
                 }
-                Err(_) => {
-                    if !self.catalog.state_gaps().await?.has_joined {
-                        check.refuse_if_seeds_are_unheard().await?;
-                    }
-                    return read;
-                }
+                Err(_) => return read,
             }
             let wait = deadline.saturating_duration_since(Instant::now());
             self.app_state.block_on_shared(wait, check.ended().map(Ok)).await?;

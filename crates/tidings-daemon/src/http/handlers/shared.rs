@@ -185,7 +185,7 @@ pub(crate) async fn import_shared_keys(
     let keys =
         read_import(body, map.limit.bytes.max(map.size.bytes).saturating_mul(MAX_JSON_EXPANSION)).await?;
     let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
-    let writes = shared.set_all(keys).await?;
+    let writes = shared.import(keys).await?;
     let confirmation = state.confirm_shared(&writes, options.wait).await;
     let (status, warning) = status_and_warning(confirmation);
     let confirmed = confirmation == Confirmation::Confirmed;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings::Error;
-use tidings::shared::{SharedKeys, SharedListing, SharedScope, SharedWrite};
+use tidings::shared::{SharedError, SharedKeys, SharedListing, SharedScope, SharedWrite};
 use tokio::time::timeout;
 
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -64,8 +64,16 @@ impl AppState {
                 "possibly stale: this node has not joined its cluster, so these are the keys that it saved";
             return Ok(SharedRead { listing, warning: Some(warning) });
         }
-        let listing = shared.list_scope(scope.clone()).await?;
-        Ok(SharedRead { listing, warning: self.staleness_warning().await? })
+        match shared.list_scope(scope.clone()).await {
+            Ok(listing) => Ok(SharedRead { listing, warning: self.staleness_warning().await? }),
+            Err(error @ Error::Shared(SharedError::NotJoined)) => {
+                let seeds = self.node.unheard_seeds().await?.join(", ");
+                let cause = if seeds.is_empty() { seeds } else { format!(" (no answer from {seeds})") };
+                let fix = error.suggested_fix().unwrap_or_default();
+                Err(Problem::new(ProblemKind::SharedKeysUnknown, format!("{error}{cause}"), &fix))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Deletes a shared key.

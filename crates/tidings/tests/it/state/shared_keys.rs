@@ -335,3 +335,89 @@ async fn lost_journal_denies_no_key_until_a_restart_accepts_the_rest() -> Result
     assert!(!format!("{:?}", node.status().await?).contains("were damaged"));
     Ok(())
 }
+
+/// Starts two nodes without keys whose third seed, `old`, is down.
+async fn start_beside_silent_seed(network: &Network) -> Result<[Node; 2], Error> {
+    let ann = builder("ann", network).seeds(["ann", "bob", "old"]).start().await?;
+    let bob = builder("bob", network).seeds(["ann"]).start().await?;
+    sleep(MINUTE).await;
+    Ok([ann, bob])
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_cannot_replace_the_value_of_a_silent_seed() -> Result<(), Error> {
+    // A seed with much state of its own is a member long before its role arrives.
+    for own_key_count in [0, 2_000] {
+        let dir = TempDir::new().unwrap();
+        let network = Network::new();
+        let old = builder("old", &network).data_dir(dir.path());
+        let first_run = old.clone().start().await?;
+        first_run.shared()?.set("db/url", "real").await?;
+        for index in 0..own_key_count / 100 {
+            first_run.set_many((0..100).map(|key| (format!("{index}/{key}"), "x".repeat(100)))).await?;
+        }
+        let address = first_run.address().to_string();
+        first_run.stop().await;
+
+        let nodes = start_beside_silent_seed(&network).await?;
+        for node in &nodes {
+            let shared = node.shared()?;
+            for error in [
+                shared.get("db/url").await.unwrap_err(),
+                shared.reader()?.list("").unwrap_err(),
+                shared.set("db/url", "default").await.unwrap_err(),
+                shared.set_all(numbered_keys(1)).await.unwrap_err(),
+                shared.delete("db/url").await.unwrap_err(),
+            ] {
+                assert!(matches!(error, Error::Shared(SharedError::SilentSeeds { .. })), "{error}");
+                assert!(error.to_string().contains(&address), "{error}");
+            }
+        }
+        let first_read = async |node: &Node| {
+            let mut watch = node.shared().unwrap().watch("db/");
+            watch.next().await.unwrap().records.pop().map(|record| record.value().to_vec())
+        };
+        let (ann, bob, old) =
+            tokio::join!(first_read(&nodes[0]), first_read(&nodes[1]), old.seeds(["ann"]).start());
+        old?;
+        assert_eq!([ann, bob], [(); 2].map(|()| Some(b"real".to_vec())));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_or_shorter_seed_list_ends_the_wait_for_a_silent_seed() -> Result<(), Error> {
+    let [ann, bob] = start_beside_silent_seed(&Network::new()).await?;
+    assert!(bob.shared()?.import(Vec::new()).await?.is_empty() && bob.shared()?.get("app/0").await.is_err());
+    bob.shared()?.import(numbered_keys(1)).await?[0].confirmed().await?;
+    assert!(ann.shared()?.get("app/0").await?.is_some());
+
+    let [ann, bob] = start_beside_silent_seed(&Network::new()).await?;
+    ann.set_seeds(["bob"]).await?;
+    assert_eq!(bob.shared()?.get("app/0").await?, None);
+    // The conclusion is final, so a new seed does not interrupt reads.
+    ann.add_seeds(["new"]).await?;
+    sleep(MINUTE).await;
+    for node in [ann, bob] {
+        assert_eq!(node.shared()?.get("app/0").await?, None);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_cluster_is_ready_as_soon_as_its_last_seed_is_a_member() -> Result<(), Error> {
+    let network = Network::new();
+    let start = |name| builder(name, &network).seeds(["ann", "bob", "cid"]).start();
+    let ann = start("ann").await?;
+    let bob = start("bob").await?;
+    sleep(MINUTE).await;
+    let delay_at = async |node: &Node| {
+        node.live_nodes().await?.wait_for(|nodes| nodes.len() == 3).await?;
+        let complete_at = Instant::now();
+        assert_eq!(node.shared()?.get("color").await?, None);
+        Ok::<_, Error>(complete_at.elapsed())
+    };
+    let (ann, bob, _cid) = tokio::try_join!(delay_at(&ann), delay_at(&bob), start("cid"))?;
+    assert_eq!([ann, bob], [Duration::ZERO; 2]);
+    Ok(())
+}

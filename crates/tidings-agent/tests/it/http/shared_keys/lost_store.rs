@@ -103,3 +103,54 @@ fn survivor_does_not_wait_for_a_missing_member_that_had_left() {
     assert_eq!(ann.get_json("/v1/status")["missing"], json!(["bob"]));
     ann.run_cli_ok(&["shared", "set", "color", "green"]);
 }
+
+/// Starts two agents with the same `seeds`, the first two of which are their own addresses.
+fn start_two_of_three(seeds: &[String; 3]) -> [Agent; 2] {
+    let list = seeds.join(",");
+    let agents = [("ann", &seeds[0]), ("bob", &seeds[1])]
+        .map(|(name, address)| Agent::start(name, &["--listen", address, "--seed", &list]));
+    agents[0].run_cli_ok(&["wait", "--at-least", "2"]);
+    agents
+}
+
+#[test]
+fn default_cannot_replace_the_value_of_a_silent_seed() {
+    let old = Agent::start("old", &[]);
+    old.run_cli_ok(&["shared", "set", "db/url", "real"]);
+    old.signal("STOP");
+    let seeds = [reserve_address(), reserve_address(), old.gossip_address].map(|seed| seed.to_string());
+    let [ann, _bob] = start_two_of_three(&seeds);
+    ann.request("GET", "/v1/shared/db/url", b"").assert_problem_json(503, "shared-unknown");
+    ann.run_cli(&["shared", "get", "db/url"]).assert_failed(1, &seeds[2]);
+    ann.run_cli(&["shared", "set", "db/url", "default"]).assert_failed(1, &seeds[2]);
+    assert_eq!(ann.get_json("/v1/status")["shared"]["waiting_for"], json!([seeds[2]]));
+
+    old.signal("CONT");
+    ann.run_cli_ok(&["wait", "--shared"]);
+    assert_eq!(ann.run_cli_ok(&["shared", "get", "db/url"]).trim(), "real");
+}
+
+#[test]
+fn first_write_succeeds_once_the_last_seed_has_joined() {
+    let mut seeds = [(); 3].map(|()| reserve_address().to_string());
+    let listen = seeds[2].clone();
+    seeds[2] = listen.replace("127.0.0.1", "localhost");
+    let [ann, _bob] = start_two_of_three(&seeds);
+    let _cid = Agent::start("cid", &["--listen", &listen, "--seed", &seeds.join(",")]);
+    ann.run_cli_ok(&["wait", "--at-least", "3"]);
+    ann.run_cli_ok(&["shared", "set", "color", "red"]);
+}
+
+#[test]
+fn import_does_not_wait_for_a_silent_seed() {
+    let [ann, bob] = start_two_of_three(&[(); 3].map(|()| reserve_address().to_string()));
+    import_color(&ann);
+    assert_eq!(bob.run_cli_ok(&["shared", "get", "color"]).trim(), "red");
+}
+
+fn import_color(agent: &Agent) {
+    let dir = TempDir::new().unwrap();
+    let backup = dir.path().join("backup.json");
+    fs::write(&backup, r#"{"keys": [{"key": "color", "value": "red"}]}"#).unwrap();
+    agent.run_cli_ok(&["shared", "import", backup.to_str().unwrap()]);
+}

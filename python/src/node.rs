@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use tidings::shared::{SavedMap, SharedReader};
+use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, Value};
 
 use crate::counters;
@@ -159,12 +159,6 @@ impl Node {
 
     fn has_keys(&self) -> PyResult<Future> {
         self.call(async |node| Ok(node.shared()?.status().await?.is_holder))
-    }
-
-    fn found_damage(&self) -> PyResult<bool> {
-        let saved_map =
-            self.node.get()?.shared().and_then(|shared| shared.saved_map()).map_err(to_exception)?;
-        Ok(saved_map == SavedMap::Damaged)
     }
 
     fn has_key_mismatch(&self) -> PyResult<Future> {

@@ -83,8 +83,20 @@ def test_damaged_keys_are_not_taken_for_the_whole_store(new_node, directory, fil
     for _ in range(2):
         with pytest.raises(tidings.NotReady, match=f"{saved_keys}.*backup"):
             node.get("color")
-    shutil.rmtree(saved_keys)
-    assert node.get("color") is None
+    (saved_keys / "damaged").unlink()
+    assert node.get_prefix() == ({"size": b"9"} if files == "journal" else {})
+
+
+def test_intact_slot_repairs_a_slot_that_is_marked_as_damaged(new_node, directory):
+    with new_node() as first, new_node():
+        first.set("color", "red")
+    [saved_keys] = directory.glob("slot-0/shared-*")
+    (saved_keys / "damaged").touch()
+    with new_node() as node:
+        assert node.get("color") == b"red"
+        node.set("size", "9")
+    shutil.rmtree(directory / "slot-1")
+    assert new_node().get_prefix() == {"color": b"red", "size": b"9"}
 
 
 def test_directory_of_another_user_is_refused(node, directory, monkeypatch):

@@ -7,7 +7,6 @@ It has these files:
 - `key` is the generated encryption key.
 - `counters` exists once a process has used the counters.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
-- `slot-N/shared-*/damaged` marks keys that were found damaged, whose remains must not pass for the whole store.
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node.
 """
 
@@ -95,13 +94,6 @@ class Directory:
     def data_dir(self, slot: int) -> Path:
         return self.path / f"slot-{slot}"
 
-    def mark_as_damaged(self, slot: int) -> None:
-        for keys_dir in self.data_dir(slot).glob("shared-*"):
-            (keys_dir / "damaged").touch()
-
-    def damage_mark(self, slot: int) -> Path | None:
-        return next(self.data_dir(slot).glob("shared-*/damaged"), None)
-
     def counters_mark(self) -> Path:
         return self.path / "counters"
 
@@ -131,7 +123,7 @@ class Directory:
         """
         for slot in itertools.count():
             descriptor = os.open(self.path / f"slot-{slot}.lock", os.O_RDWR | os.O_CREAT, 0o600)
-            if not self.damage_mark(slot) and _try_lock(descriptor, fcntl.LOCK_EX):
+            if _try_lock(descriptor, fcntl.LOCK_EX):
                 break
             os.close(descriptor)
         return slot, descriptor

@@ -11,7 +11,6 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
 from . import _native
 from ._directory import Directory, FileLock
@@ -54,8 +53,6 @@ class Member:
                 if node is None or first_seeds.isdisjoint(peers.values()):
                     first_seeds = set(peers.values())
                     node = self._node = self._start_node(peers)
-                    if node.found_damage():
-                        self._directory.mark_as_damaged(self._slot)
                     self._merge_saved_keys(node, peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)
@@ -121,9 +118,6 @@ class Member:
         return [*warnings, reason] if reason else warnings
 
     def _announce(self, node: _native.Node) -> _native.Node:
-        # An intact copy has replaced any damaged keys.
-        if mark := self._directory.damage_mark(self._slot):
-            mark.unlink()
         self._announcement = self._directory.announce(self._slot, node.address, self._pause)
         return node
 
@@ -158,12 +152,8 @@ class Member:
 
     def _merge_saved_keys(self, node: _native.Node, peers: dict[int, str]) -> None:
         """Loads the keys of the slots without a running node, any of which may have the only copy of a write."""
-        failures: list[tuple[Path, str] | None] = []
-        for slot in self._directory.slots():
-            if mark := self._directory.damage_mark(slot):
-                failures.append((mark.parent, "they are damaged"))
-            elif slot not in peers:
-                failures.append(wait(node.merge_saved(self._directory.data_dir(slot))))
+        vacant_slots = [slot for slot in self._directory.slots() if slot not in peers]
+        failures = [wait(node.merge_saved(self._directory.data_dir(slot))) for slot in vacant_slots]
         self._damage = [
             f"cannot read the saved keys in {path} ({reason}): restore that directory from a backup, or delete it to "
             "go on without them, and then restart"

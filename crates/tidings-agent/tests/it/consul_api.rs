@@ -25,7 +25,7 @@ mod dns;
 mod force_leave;
 mod generated_definitions;
 mod http_checks;
-mod kv;
+pub(crate) mod kv;
 mod lookups;
 mod migration;
 mod new_cluster;

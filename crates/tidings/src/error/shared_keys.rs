@@ -23,7 +23,7 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         }
         SharedError::NotReady { awaited } if awaited.is_empty() => {
             "try again later, or start a node that has them; if a node's status reports the only copy as damaged, \
-             repair its disk, restart it to use what is left, and import a backup"
+             repair its disk and run `tidings shared import`, or accept the loss as that status says"
         }
         SharedError::NotReady { .. } => {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \

@@ -9,10 +9,12 @@ use std::{fs, io};
 
 use tidings_core::{Entry, NodeName, SavedChanges, SavedState, SharedRecord, Version};
 
-use crate::disk::{Disk, RecoveredState, fsync};
+use crate::disk::{Disk, FileSystem as _, OsDirectory, RecoveredState, fsync};
 use crate::error::Error;
 
 const DIR_PREFIX: &str = "shared-";
+/// The file that keeps the remains of a damaged map from passing for the whole map, until a complete one is saved.
+const DAMAGE_MARKER: &str = "damaged";
 /// The version of every saved entry. Records have their own order.
 const VERSION: Version = Version(1);
 
@@ -23,7 +25,7 @@ pub enum SavedMap {
     NoDataDir,
     /// No map was ever saved there.
     Absent,
-    /// There is a map of this cluster. It is empty if an earlier start found it damaged.
+    /// There is a map of this cluster. It is empty if the operator has accepted the loss of all its records.
     Present,
     /// There is a map of a cluster with another name.
     OtherCluster,
@@ -40,6 +42,8 @@ pub(crate) struct SharedStore {
     records: BTreeMap<String, SharedRecord>,
     /// Whether the directory had a map that could not be loaded whole.
     has_lost_map: bool,
+    /// Whether the saved records are only the remains of a damaged map.
+    is_incomplete: bool,
     /// What the operator should know about the files that were found at startup.
     pub(crate) warnings: Vec<String>,
 }
@@ -58,8 +62,15 @@ impl SharedStore {
         let warnings: Vec<_> = warnings.collect();
         let own_map = if dir.exists() { SavedMap::Present } else { SavedMap::Absent };
         let saved_map = if warnings.is_empty() { own_map } else { SavedMap::OtherCluster };
-        let mut store =
-            Self { saved_map, dir, disk: None, records: BTreeMap::new(), has_lost_map: false, warnings };
+        let mut store = Self {
+            saved_map,
+            dir,
+            disk: None,
+            records: BTreeMap::new(),
+            has_lost_map: false,
+            is_incomplete: false,
+            warnings,
+        };
         if store.dir.exists()
             && let Err(error) = store.open()
         {
@@ -91,6 +102,8 @@ impl SharedStore {
         self.restore_vanished_files()?;
         let disk =
             self.disk.as_ref().ok_or_else(|| io::Error::other("they could not be loaded at the start"))?;
+        // A node saves nothing until it has a peer's copy or an import, but a retry can be empty.
+        let completes_map = self.is_incomplete && !records.is_empty();
         records.sort_unstable();
         records.retain(|record| self.records.get(record.name()) < Some(record));
         let changes = by_name(records);
@@ -104,6 +117,11 @@ impl SharedStore {
             }
         }
         self.records.extend(changes);
+        if completes_map {
+            // If this fails, the next start only waits for a copy again.
+            let files = OsDirectory(self.dir.clone());
+            self.is_incomplete = files.remove(DAMAGE_MARKER).and_then(|()| files.sync_directory()).is_err();
+        }
         Ok(())
     }
 
@@ -115,30 +133,43 @@ impl SharedStore {
             fs::create_dir(&self.dir)?;
             self.dir.parent().map_or(Ok(()), fsync::sync_dir)?;
         }
+        self.save_all(disk)
+    }
+
+    fn save_all(&self, disk: &Disk) -> io::Result<()> {
+        if self.is_incomplete {
+            let files = OsDirectory(self.dir.clone());
+            files.write(DAMAGE_MARKER, 0, b"")?;
+            files.sync_directory()?;
+        }
         disk.save(&to_state(&self.records))
     }
 
     /// Opens the directory. What is left of a damaged map is not used alone, because the node would deny the
-    /// lost keys. It is saved again, so the next start uses it like an old backup.
+    /// lost keys. It is saved again beside the marker, so that deleting the marker accepts the loss.
     fn open(&mut self) -> Result<(), Error> {
         let (disk, RecoveredState { saved_state, damage, .. }) = Disk::open(&self.dir, &owner_name(), None)?;
         // The warning below names the right remedy.
         if !damage.is_state_missing() {
             damage.log();
         }
-        let is_damaged =
-            saved_state.is_none() && disk.has_been_used() || !damage.lost_write_warnings().is_empty();
+        let is_damaged = is_marked_as_damaged(&self.dir)
+            || saved_state.is_none() && disk.has_been_used()
+            || !damage.lost_write_warnings().is_empty();
         self.records = by_name(to_records(saved_state.unwrap_or_default()));
         if is_damaged {
             self.saved_map = SavedMap::Damaged;
             self.has_lost_map = true;
+            self.is_incomplete = true;
             self.warnings.push(format!(
-                "the shared keys in {} were damaged, so writes that no other node has are lost: check the disk, \
-                 and then restart this node",
-                self.dir.display()
+                "the shared keys in {} were damaged, so writes that no other node has are lost: check the disk, get \
+                 the keys from another node or a backup or else delete {} to accept the loss, and then restart this \
+                 node",
+                self.dir.display(),
+                self.dir.join(DAMAGE_MARKER).display()
             ));
             // If this fails, the next start reports the damage again.
-            let _ = disk.save(&to_state(&self.records));
+            let _ = self.save_all(&disk);
         }
         self.disk = Some(disk);
         Ok(())
@@ -147,6 +178,7 @@ impl SharedStore {
 
 /// Returns the records in the `shared-` directory `dir`, which stays as it is. Fails if any may be missing.
 pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
+    refuse_if_marked(dir)?;
     let is_named_like_map =
         dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIR_PREFIX));
     let records = match Disk::inspect(dir, owner_name()) {
@@ -166,14 +198,26 @@ pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
 /// Returns the records of `cluster` in the data directory of another node, which may be running.
 pub(super) fn read_records_of_other_node(data_dir: &Path, cluster: &str) -> Result<Vec<SharedRecord>, Error> {
     let dir = map_dir(data_dir, cluster);
-    let source = match Disk::inspect_completed_writes(&dir, owner_name()).map(|state| state.map(to_records)) {
-        Ok(Some(records)) if records.is_empty() => {
-            io::Error::new(io::ErrorKind::InvalidData, "an earlier start found its shared keys damaged")
-        }
-        Ok(records) => return Ok(records.unwrap_or_default()),
-        Err(error) => error,
-    };
-    Err(Error::DataDir { path: dir, source })
+    // The marker is written before the remains are saved, so it is checked after they are read.
+    match Disk::inspect_completed_writes(&dir, owner_name())
+        .and_then(|state| refuse_if_marked(&dir).map(|()| state))
+    {
+        Ok(state) => Ok(state.map(to_records).unwrap_or_default()),
+        Err(source) => Err(Error::DataDir { path: dir, source }),
+    }
+}
+
+fn is_marked_as_damaged(dir: &Path) -> bool {
+    dir.join(DAMAGE_MARKER).exists()
+}
+
+fn refuse_if_marked(dir: &Path) -> io::Result<()> {
+    if is_marked_as_damaged(dir) {
+        let reason =
+            format!("the keys are damaged, and deleting the file `{DAMAGE_MARKER}` there uses what is left");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(())
 }
 
 fn map_dir(data_dir: &Path, cluster: &str) -> PathBuf {

@@ -45,7 +45,7 @@ fn keys_are_unknown_until_the_first_write_and_then_read_as_in_consul() {
     assert_eq!(status("DELETE", "kv/unknown?recurse"), 500);
 }
 
-pub(super) fn kv_status(agent: &Agent, method: &str, path: &str) -> u16 {
+pub(crate) fn kv_status(agent: &Agent, method: &str, path: &str) -> u16 {
     consul_request(agent, method, &format!("kv/{path}"), &json!(1)).status
 }
 

@@ -79,7 +79,7 @@ async fn damaged_map_is_not_taken_for_an_empty_one() -> Result<(), Error> {
     assert!(matches!(bob.shared()?.merge_saved(ann_dir.path()).await, Err(Error::DataDir { .. })));
     let ann = start_founder("ann", ann_dir.path()).await?;
     assert_eq!(read(&ann, "color").unwrap_err().kind(), ErrorKind::NotReady);
-    // That start has replaced the damaged map with an empty one.
+    // That start has replaced the damaged map with an empty one and a marker.
     assert!(matches!(bob.shared()?.merge_saved(ann_dir.path()).await, Err(Error::DataDir { .. })));
     Ok(())
 }

@@ -36,6 +36,10 @@ fn map_dir(data_dir: &Path) -> PathBuf {
     fs::read_dir(data_dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap()
 }
 
+fn accept_loss(data_dir: &TempDir) {
+    fs::remove_file(map_dir(data_dir.path()).join("damaged")).unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn watch_follows_only_its_prefix_and_survives_cancellation() -> Result<(), Error> {
     let (ann, bob) = start_pair(&Network::new()).await?;
@@ -257,6 +261,7 @@ async fn damaged_map_is_unknown_rather_than_empty() -> Result<(), Error> {
     node.set("own", "works").await?;
     assert!(matches!(node.shared()?.get("color").await, Err(Error::Shared(SharedError::NotReady { .. }))));
     node.stop().await;
+    accept_loss(&dir);
     assert_eq!(start_on_disk(&dir, "shop").await?.shared()?.get("color").await?, None);
     Ok(())
 }
@@ -281,6 +286,7 @@ async fn empty_peer_of_a_damaged_map_does_not_take_the_cluster_for_new() -> Resu
         sleep(Duration::from_millis(100)).await;
     }
     ann.stop().await;
+    accept_loss(&dir);
     let _ann = on_disk.rng_seed(1).start().await?;
     sleep(MINUTE).await;
     assert!(bob.shared()?.get("in-slot").await?.is_some());
@@ -310,12 +316,14 @@ async fn remains_of_a_damaged_map_are_added_to_a_peers_older_copy() -> Result<()
         let listing = node.shared()?.list("").await?;
         let names: Vec<_> = listing.records.iter().map(SharedRecord::name).collect();
         assert_eq!(names, ["only-ann", "only-bob"]);
+        node.stop().await;
     }
+    assert_eq!(read_saved_records(&map_dir(dirs[0].path())).unwrap().len(), 2);
     Ok(())
 }
 
 #[tokio::test]
-async fn lost_journal_denies_no_key_until_a_restart_accepts_the_rest() -> Result<(), Error> {
+async fn lost_journal_denies_no_key_until_the_loss_is_accepted() -> Result<(), Error> {
     let dir = TempDir::new().unwrap();
     let node = start_on_disk(&dir, "shop").await?;
     node.shared()?.set("in-slot", "").await?;
@@ -324,12 +332,17 @@ async fn lost_journal_denies_no_key_until_a_restart_accepts_the_rest() -> Result
     let journal = map_dir(dir.path()).join("journal");
     fs::remove_file(&journal).unwrap();
     assert!(read_saved_records(&map_dir(dir.path())).is_err() && !journal.exists());
-    let node = start_on_disk(&dir, "shop").await?;
-    let read = node.shared()?.get("in-journal").await;
-    assert!(matches!(read, Err(Error::Shared(SharedError::NotReady { .. }))), "{read:?}");
-    assert!(format!("{:?}", node.status().await?).contains("were damaged"));
-    node.stop().await;
+    for _ in 0..2 {
+        let node = start_on_disk(&dir, "shop").await?;
+        let read = node.shared()?.get("in-journal").await;
+        assert!(matches!(read, Err(Error::Shared(SharedError::NotReady { .. }))), "{read:?}");
+        assert!(format!("{:?}", node.status().await?).contains("were damaged"));
+        assert!(node.shared()?.import(Vec::new()).await?.is_empty());
+        node.stop().await;
+        assert!(read_saved_records(&map_dir(dir.path())).is_err());
+    }
 
+    accept_loss(&dir);
     let node = start_on_disk(&dir, "shop").await?;
     assert_eq!(node.shared()?.list("").await?.records[0].name(), "in-slot");
     assert!(!format!("{:?}", node.status().await?).contains("were damaged"));

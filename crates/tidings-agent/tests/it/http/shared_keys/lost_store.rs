@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::consul_api::kv::kv_status;
 use crate::harness::process::Process;
 use crate::harness::{Agent, reserve_address, tidings_command, wait_for_log};
 
@@ -77,6 +78,7 @@ fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
     }
     // The first start replaces the damaged files.
     drop(start("export-staging"));
+    fs::remove_file(map.join("damaged")).unwrap();
     start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "none is left");
 
     let renamed = start("export-production");
@@ -153,4 +155,34 @@ fn import_color(agent: &Agent) {
     let backup = dir.path().join("backup.json");
     fs::write(&backup, r#"{"keys": [{"key": "color", "value": "red"}]}"#).unwrap();
     agent.run_cli_ok(&["shared", "import", backup.to_str().unwrap()]);
+}
+
+#[test]
+fn damage_outlasts_restarts_until_an_import() {
+    let dir = TempDir::new().unwrap();
+    let flags = ["--data-dir", dir.path().to_str().unwrap(), "--consul", "127.0.0.1:0", "--consul-kv", "on"];
+    let agent = Agent::start("ann", &flags);
+    for key in ["in-slot", "color"] {
+        agent.run_cli_ok(&["shared", "set", key, "1"]);
+    }
+    drop(agent);
+    let map =
+        fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
+    fs::write(map.join("journal"), "").unwrap();
+    drop(Agent::start("ann", &flags));
+
+    let agent = Agent::start("ann", &flags);
+    agent.request("GET", "/v1/shared/color", b"").assert_problem_json(503, "shared-unknown");
+    assert_eq!(kv_status(&agent, "GET", "color"), 500);
+    agent.run_cli(&["shared", "export"]).assert_failed(1, "damaged");
+    assert!(agent.run_cli(&["status"]).stdout.contains(map.join("damaged").to_str().unwrap()));
+    import_color(&agent);
+    agent.poll_json_until("/v1/shared", |listing| listing["keys"][1].is_object());
+    // This write is saved after the remains.
+    agent.run_cli_ok(&["shared", "set", "size", "9"]);
+    drop(agent);
+
+    let export = Agent::start("ann", &flags).run_cli_json(&["shared", "export"]);
+    let values: Vec<_> = export["keys"].as_array().unwrap().iter().map(|key| &key["value"]).collect();
+    assert_eq!(values, ["red", "1", "9"]);
 }

@@ -43,6 +43,20 @@ pub fn redact_url_credentials(text: &str) -> String {
     redacted
 }
 
+/// Replaces the credentials and the query string of every URL in `text`, and the query string of every path, which
+/// many servers repeat in an error: `Cannot GET /health?token=x` becomes `Cannot GET /health?***`.
+pub fn redact_url_secrets(text: &str) -> String {
+    let text = redact_url_credentials(text);
+    let mut redacted = String::new();
+    for word in text.split_inclusive(|c: char| c.is_whitespace() || c == '"') {
+        let query_start = word.find('/').and_then(|slash| Some(slash + word[slash..].find('?')? + 1));
+        let (path, rest) = word.split_at(query_start.unwrap_or(word.len()));
+        let query = rest.trim_end_matches(|c: char| c.is_whitespace() || "\"')".contains(c));
+        redacted.extend([path, if query.is_empty() { "" } else { "***" }, &rest[query.len()..]]);
+    }
+    redacted
+}
+
 /// Formats a count with its noun, which is plural unless the count is 1: `1 node`, `2 nodes`.
 pub fn format_count(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
@@ -146,6 +160,19 @@ mod tests {
         }
         for invalid in ["25", "91%", "-1%", "%", "", "NaN"] {
             assert!(parse_loss_rate(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn redacts_query_strings() {
+        for (text, expected) in [
+            ("https://ann:word@db/h?a=b&c=it's tls-skip-verify", "https://***@db/h?*** tls-skip-verify"),
+            ("status 500 (http://db?a=/b?c)", "status 500 (http://db?***)"),
+            (r#"{"path":"/h?a=é","up":false}"#, r#"{"path":"/h?***","up":false}"#),
+            ("is the db up? or its i/o?\n", "is the db up? or its i/o?\n"),
+        ] {
+            assert_eq!(redact_url_secrets(text), expected);
+            assert_eq!(redact_url_secrets(expected), expected);
         }
     }
 

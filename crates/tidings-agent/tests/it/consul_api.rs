@@ -43,7 +43,7 @@ mod spring;
 const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];
 
 /// Sends a request for `/v1/{path}` to the agent's Consul API. A null `body` is sent as an empty body.
-fn consul_request(agent: &Agent, method: &str, path: &str, body: &Value) -> HttpResponse {
+pub(crate) fn consul_request(agent: &Agent, method: &str, path: &str, body: &Value) -> HttpResponse {
     let consul_address = agent.consul_address.expect("it serves Consul's API");
     let body = if body.is_null() { String::new() } else { body.to_string() };
     http_request(

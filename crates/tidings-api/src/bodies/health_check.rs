@@ -35,7 +35,8 @@ pub struct HealthCheckResultBody {
     /// check passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
-    /// The definition of the check as it was registered, with passwords in URLs redacted.
+    /// The definition of the check as it was registered, without a command's arguments or a URL's password and
+    /// query string.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub what: Option<String>,
     /// The interval between health checks in milliseconds. For a TTL check, this is the longest time allowed

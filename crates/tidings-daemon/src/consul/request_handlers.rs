@@ -18,7 +18,7 @@ use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tidings::services::{Directory, Label, LookupState};
-use tidings_api::text_format::redact_url_credentials;
+use tidings_api::text_format::redact_url_secrets;
 use tidings_consul::{
     AgentCommand, ApiRequest, KvRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError,
     WatchScope,
@@ -194,7 +194,7 @@ impl ConsulApi {
         let local_instances = self.registry.consul_instances().await;
         for instance in local_instances.iter().filter_map(|local| local.consul_instance()) {
             for check in instance.checks() {
-                outputs.insert(instance.id(), &check.id, check.status, redact_url_credentials(&check.output));
+                outputs.insert(instance.id(), &check.id, check.status, redact_url_secrets(&check.output));
             }
         }
         outputs

@@ -12,7 +12,7 @@ use tidings::services::{Instance, Label};
 use tidings::topics::Delivery;
 use tidings::{Error, MemberState, Node, Value};
 use tidings_api::bodies::health_check::HealthCheckResultBody;
-use tidings_api::text_format::redact_url_credentials;
+use tidings_api::text_format::redact_url_secrets;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -52,13 +52,13 @@ pub(crate) async fn serve_check_queries(node: Node, registry: Weak<ServiceRegist
     }
 }
 
-/// Returns the latest checks of this node's instances of `service`, by instance ID, with passwords redacted.
+/// Returns the latest checks of this node's instances of `service`, by instance ID, with secrets redacted.
 async fn local_check_results(
     registry: &ServiceRegistry,
     service: &str,
 ) -> BTreeMap<String, HealthCheckResultBody> {
     let checks = registry.latest_check_results(service).await.into_iter();
-    checks.map(|(id, check)| (id, redact_passwords(check))).collect()
+    checks.map(|(id, check)| (id, redact_secrets(check))).collect()
 }
 
 /// Encodes `checks` as JSON of at most [`Value::MAX_LEN`] bytes.
@@ -194,18 +194,35 @@ fn truncate_output(mut check: HealthCheckResultBody, max_bytes: usize) -> Health
     check
 }
 
-/// Removes the credentials from URLs in the description and the output of `check`, so that anyone may see it.
-fn redact_passwords(mut check: HealthCheckResultBody) -> HealthCheckResultBody {
+/// Removes a command's arguments, and the credentials and query strings of URLs, from the description and the output of
+/// `check`, so that anyone may see it.
+fn redact_secrets(mut check: HealthCheckResultBody) -> HealthCheckResultBody {
+    check.what = check.what.as_deref().map(redact_definition);
     for text in [&mut check.what, &mut check.output] {
-        *text = text.take().map(|text| redact_url_credentials(&text));
+        *text = text.take().map(|text| redact_url_secrets(&text));
     }
     check
 }
 
-/// Applies this node's own limits to a check received from another node: redacts passwords, truncates text
+fn redact_definition(definition: &str) -> String {
+    let Some((kind @ ("cmd" | "script"), command)) = definition.split_once(':') else {
+        // Unlike a URL in an output, this one may have spaces or quotes in its query string.
+        return definition
+            .split_once('?')
+            .map_or_else(|| definition.to_owned(), |(url, _)| format!("{url}?***"));
+    };
+    let program = command.split_whitespace().next().unwrap_or_default();
+    // Any other first word may be a secret too, as in `PGPASSWORD=word psql`.
+    if !program.chars().all(|c| c.is_alphanumeric() || "/._-+~".contains(c)) {
+        return format!("{kind}:***");
+    }
+    format!("{kind}:{program}{}", if program == command { "" } else { " ***" })
+}
+
+/// Applies this node's own limits to a check received from another node: redacts secrets, truncates text
 /// and replaces unknown states.
 fn sanitize_remote_check(check: HealthCheckResultBody) -> HealthCheckResultBody {
-    let mut check = redact_passwords(check);
+    let mut check = redact_secrets(check);
     for text in [&mut check.at, &mut check.what] {
         *text = text.take().map(|text| truncate_to_bytes(&text, MAX_TEXT_FIELD_BYTES).to_owned());
     }
@@ -236,6 +253,22 @@ mod tests {
             let decoded: BTreeMap<String, HealthCheckResultBody> =
                 serde_json::from_slice(&encoded).expect("our own answer");
             assert_eq!(decoded.len(), expected_count, "of {count}");
+        }
+    }
+
+    #[test]
+    fn definition_keeps_only_the_program_or_the_path() {
+        for (definition, expected) in [
+            ("cmd:/bin/true", "cmd:/bin/true"),
+            ("cmd:mysqladmin -pWORD ping", "cmd:mysqladmin ***"),
+            ("cmd:PGPASSWORD='a b' psql", "cmd:***"),
+            ("cmd:grep<<<WORD", "cmd:***"),
+            ("script:check -pWORD", "script:check ***"),
+            ("http://:80/h?token=a b", "http://:80/h?***"),
+            ("grpc://:80/shop.Cart", "grpc://:80/shop.Cart"),
+        ] {
+            assert_eq!(redact_definition(definition), expected);
+            assert_eq!(redact_definition(expected), expected);
         }
     }
 

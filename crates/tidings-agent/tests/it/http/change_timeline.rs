@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use tidings::Node;
 use tidings::services::Registration;
 
+use crate::consul_api::consul_request;
 use crate::harness::Agent;
+use crate::harness::stub_server::RecordingServer;
+use crate::harness::wait::wait_until;
 
 /// Returns the given `fields` of each change in `timeline` that satisfies `condition`.
 fn select_timeline_changes(
@@ -215,4 +218,44 @@ fn key_entry_shows_the_time_of_receipt() {
     assert!(second_entry["at"].as_str() > first_time.as_str(), "{second_entry}");
     let nodes = ann.poll_json_until("/v1/kv", |nodes| nodes[0]["entries"][0]["at"].is_string());
     assert_eq!(nodes[0]["entries"][0]["at"], second_entry["at"]);
+}
+
+#[test]
+fn secrets_of_checks_stay_on_their_machine() {
+    let server = RecordingServer::start(|_| {
+        "HTTP/1.1 500 Error\r\ncontent-length: 26\r\n\r\nCannot GET /h?token=SECRET".to_owned()
+    });
+    let silent_server = RecordingServer::start_ok();
+    silent_server.set_status(500);
+    let [echoing_url, silent_url] =
+        [&server, &silent_server].map(|server| format!("http://{}/h?token=SECRET", server.address));
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("tidings.toml");
+    let checks = ["cmd:false -pSECRET", "cmd:WORD=SECRET false", &echoing_url, &silent_url];
+    let services = checks.iter().enumerate().map(|(index, check)| {
+        format!("[[service]]\nname = \"pay\"\naddress = \":8{index}\"\ncheck = {check:?}\n")
+    });
+    std::fs::write(&config, services.collect::<String>()).unwrap();
+    let ann = Agent::start("ann", &["--config", config.to_str().unwrap(), "--consul", "127.0.0.1:0"]);
+    let definition = json!({"Name": "pay", "Port": 90, "Check": {"HTTP": echoing_url, "Interval": "1s"}});
+    assert_eq!(consul_request(&ann, "PUT", "agent/service/register", &definition).status, 200);
+
+    let bob = Agent::start_with_seed("bob", &ann, &["--consul", "127.0.0.1:0"]);
+    let instances = bob.poll_json_until("/v1/services/pay?checks=true", |instances| {
+        (0..5).all(|index| {
+            instances[index]["check"]["passed"] == false && instances[index]["check"]["at"].is_string()
+        })
+    });
+    assert_eq!(instances[0]["check"]["what"], "cmd:false ***");
+    assert_eq!(instances[2]["check"]["what"], echoing_url.replace("token=SECRET", "***"));
+    let consul_health = || consul_request(&bob, "GET", "health/service/pay", &Value::Null).body;
+    wait_until("the output has been gossiped", || consul_health().contains("Cannot GET"));
+    for text in [
+        instances.to_string(),
+        consul_health(),
+        bob.run_cli_ok(&["services", "pay", "--checks", "-o", "json"]),
+        bob.run_cli_ok(&["state", "-o", "json"]),
+    ] {
+        assert!(!text.contains("SECRET"), "{text}");
+    }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings::services::Registration;
 use tidings::topics::WallClock;
 use tidings_api::bodies::health_check::HealthCheckResultBody;
-use tidings_api::text_format::redact_url_credentials;
+use tidings_api::text_format::redact_url_secrets;
 use tidings_api::timestamps::{format_timestamp, saturating_millis};
 use tidings_consul::{Check, Instance, Status};
 use tokio::time::Instant;
@@ -253,7 +253,7 @@ impl ConsulChecks {
         effects: &mut Effects,
     ) {
         // Every node can read the output.
-        let output = &redact_url_credentials(output);
+        let output = &redact_url_secrets(output);
         let has_changed =
             self.instance.record_check_result(check_id, status, output, now.unix_ms) == Some(true);
         let Some((check, progress)) = self.instance.find_check(check_id).zip(self.progress.get_mut(check_id))

@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use tidings_api::text_format::redact_url_credentials;
+use tidings_api::text_format::redact_url_secrets;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
@@ -58,15 +58,15 @@ impl OutputCapture {
     }
 
     pub(super) fn first_line(&self) -> String {
-        let text = redact_url_credentials(&String::from_utf8_lossy(&self.head));
+        let text = redact_url_secrets(&String::from_utf8_lossy(&self.head));
         let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
         truncate_to_bytes(line, MAX_FIRST_LINE_BYTES).replace(char::is_control, "")
     }
 
-    /// Returns the end of the output, in at most `max_bytes`. Passwords are removed first, because a URL that has
+    /// Returns the end of the output, in at most `max_bytes`. Secrets are removed first, because a URL that has
     /// been cut is no longer recognised.
     pub(super) fn end(&self, max_bytes: usize) -> String {
-        let text = redact_url_credentials(&String::from_utf8_lossy(&self.tail));
+        let text = redact_url_secrets(&String::from_utf8_lossy(&self.tail));
         let mut starts = text.len().saturating_sub(max_bytes)..text.len();
         starts.find_map(|start| text.get(start..)).unwrap_or_default().to_owned()
     }

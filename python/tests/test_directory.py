@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import KEY, OTHER_KEY, PATIENCE, free_port, wait_until
+from harness import KEY, OTHER_KEY, PATIENCE, free_port, run_script, wait_until
 
 import tidings
 
@@ -214,3 +214,13 @@ def test_new_hosts_wait_for_a_silent_host_but_not_for_its_other_ports(new_node):
     new_hosts = [new_node(data_dir=seed, listen=seed, seeds=seeds, key=KEY) for seed in seeds]
     start_error(new_hosts[0])
     assert new_hosts[1].start(PATIENCE).get("db/url") is None
+
+
+@pytest.mark.parametrize("ending", ["pass", "os._exit(0)"])
+def test_each_run_of_a_lone_script_does_not_get_a_new_burst(ending):
+    script = f"""
+        limit = tidings.Node("shop").rate_limit("api", 5 / 3600, burst=3600)
+        print(sum(limit.acquire() for _ in range(9)), flush=True)
+        {ending}
+    """
+    assert [int(run_script(script)[0]) for _ in range(3)] == [5, 0, 0]

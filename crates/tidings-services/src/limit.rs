@@ -132,6 +132,8 @@ pub struct Quota {
     burst: Duration,
     /// Whether this node has held the whole limit from the start, and has had no request.
     is_unused_and_alone: bool,
+    /// The most that such a node can have saved up before its start.
+    initial_savings: f64,
     /// The other members, if the limit is strict.
     strict_membership: Option<Membership>,
     strict_claim: Option<StrictClaim>,
@@ -272,6 +274,7 @@ impl Quota {
             waiting_request: None,
             burst: DEFAULT_BURST,
             is_unused_and_alone: is_alone,
+            initial_savings: f64::INFINITY,
             strict_membership: None,
             strict_claim: None,
             applied_limit: limit,
@@ -296,12 +299,32 @@ impl Quota {
     /// Lets the nodes together save up `burst` worth of the limit while it is unused, with effect from the next
     /// [`update`](Self::update). The default is 50 ms.
     ///
-    /// A node that is alone, and has had no request yet, gets the whole burst at once.
+    /// A node that is alone, and has had no request yet, gets the whole burst at once, or what it has saved up in
+    /// its [idle time](Self::set_idle_seconds).
     pub fn set_burst(&mut self, burst: Duration) {
         self.burst = burst;
         if self.is_unused_and_alone {
-            self.bucket.fill(self.limit * burst.as_secs_f64());
+            self.bucket.fill(self.limit * burst.as_secs_f64(), self.initial_savings);
         }
+    }
+
+    /// Tells a node that is alone for how long the limit has been unused since an earlier run. A negative time is a
+    /// debt that this run has to repay. Call this before the first request.
+    pub fn set_idle_seconds(&mut self, seconds: f64) {
+        self.initial_savings = self.limit * seconds;
+        self.bucket.limit_tokens(self.initial_savings);
+    }
+
+    /// Returns how long the whole limit would need to repay the debt of a request that is made now, or `None` if this
+    /// node has no capacity for the request.
+    pub fn repayment_time(&mut self, cost: u32, now: Moment) -> Option<Duration> {
+        let cost = Some(f64::from(cost)).filter(|cost| *cost > 0.0 && *cost <= self.max_cost())?;
+        Duration::try_from_secs_f64(self.bucket.debt_after(cost, now)? / self.limit).ok()
+    }
+
+    fn max_cost(&self) -> f64 {
+        // The product of a rate and a burst may have been rounded down.
+        (60.0 * self.limit.max(1.0)).max((self.limit * self.burst.as_secs_f64()).round())
     }
 
     /// Returns the [burst](Self::set_burst).
@@ -333,8 +356,7 @@ impl Quota {
         if cost <= 0.0 {
             return Ok(());
         }
-        // The product of a rate and a burst may have been rounded down.
-        if cost > (60.0 * self.limit.max(1.0)).max((self.limit * self.burst.as_secs_f64()).round()) {
+        if cost > self.max_cost() {
             return Err(Duration::MAX);
         }
         self.is_unused_and_alone = false;

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use tidings_services::limit::{Quota, validate_rate};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::last_use::{COVERED_TIME, LastUseFile};
+use crate::disk::OsDirectory;
 use crate::error::Error;
 use crate::node::Node;
 use crate::runtime::NodeRuntime;
@@ -24,6 +27,7 @@ pub use counters::{Count, ExpiringCounters};
 pub use tidings_services::limit::InvalidLimit;
 
 mod counters;
+mod last_use;
 mod share_confirmation;
 mod sync_task;
 
@@ -67,6 +71,8 @@ struct SharedRateLimit {
     name: String,
     state: Mutex<RateLimitState>,
     sync_task_signal: Arc<SyncTaskSignal>,
+    /// `None` unless the node has a data directory, and was alone when it created the limit.
+    last_use_file: Option<Arc<LastUseFile>>,
     runtime: NodeRuntime,
 }
 
@@ -84,6 +90,8 @@ struct RateLimitState {
     needs_initial_share: bool,
     /// When the limit was created, or last had a request.
     last_used_at: Moment,
+    /// Until when the saved last use covers requests and their debts.
+    covered_until: Moment,
 }
 
 /// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
@@ -96,6 +104,8 @@ struct RateLimitRegistryState {
     /// The signal that wakes the background task that synchronises the limits. `None` until the first limit
     /// spawns that task.
     sync_task_signal: Option<Arc<SyncTaskSignal>>,
+    data_dir: Option<PathBuf>,
+    last_use_file: Option<Arc<LastUseFile>>,
 }
 
 /// Wakes the background task that synchronises rate limits between nodes. Also holds the start time from
@@ -138,21 +148,27 @@ impl RateLimit {
         let status = node.status_without_digest().await?;
         let is_alone = status.joined && status.live + status.unreachable == 1;
         let uptime = node.inspect_state(|view| view.now.moment.since(Moment::default())).await?;
+        let last_use_file = if is_alone { node.rate_limits().load_last_use_file(node).await? } else { None };
         let rng_seed = node.next_rng_seed();
         let task_signal = node.rate_limits().ensure_sync_task(node);
         let mut quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
         quota.set_uptime(uptime, status.live, task_signal.now());
+        if let Some(seconds) = last_use_file.as_ref().and_then(|file| file.idle_seconds(name)) {
+            quota.set_idle_seconds(seconds);
+        }
         let state = Mutex::new(RateLimitState {
             local_quota: Some(quota),
             unreachable_share_ttl: Some(DEFAULT_UNREACHABLE_SHARE_TTL),
             is_idle: false,
             needs_initial_share: true,
             last_used_at: task_signal.now(),
+            covered_until: Moment::default(),
         });
         let limit = Self(Arc::new(SharedRateLimit {
             name: name.to_owned(),
             state,
             sync_task_signal: task_signal,
+            last_use_file,
             runtime: node.runtime().clone(),
         }));
         Ok(node.rate_limits().insert_or_get(limit, per_second))
@@ -174,6 +190,7 @@ impl RateLimit {
         if std::mem::take(&mut state.is_idle) {
             self.0.sync_task_signal.wake.notify_one();
         }
+        self.0.record_use(&mut state, permits, now);
         state
             .local_quota
             .as_mut()
@@ -195,6 +212,7 @@ impl RateLimit {
     /// demand.
     pub async fn acquire_timeout(&self, permits: u32, timeout: Duration) -> Result<(), Duration> {
         let started_at = Instant::now();
+        self.0.save_use(permits).await;
         let mut result = self.try_acquire(permits);
         while let Err(retry_delay) = result {
             if retry_delay == Duration::MAX || started_at.elapsed().saturating_add(retry_delay) > timeout {
@@ -207,8 +225,11 @@ impl RateLimit {
             if self.0.runtime.sleep(retry_delay).await.is_err() {
                 return Err(RETRY_DELAY_AFTER_STOP);
             }
+            self.0.save_use(permits).await;
             let now = self.0.sync_task_signal.now();
-            result = match &mut self.0.lock_state().local_quota {
+            let mut state = self.0.lock_state();
+            self.0.record_use(&mut state, permits, now);
+            result = match &mut state.local_quota {
                 Some(quota) => quota.retry_acquire(permits, now),
                 None => Err(RETRY_DELAY_AFTER_STOP),
             };
@@ -231,7 +252,8 @@ impl RateLimit {
     /// share is below 20 a second, it rejects a third of random requests at half the limit.
     ///
     /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
-    /// each. A node without seeds or known peers starts with the whole burst, and so gets another one in each restart.
+    /// each. A node without seeds or known peers starts with what it has saved up since it last used the limit. That is
+    /// the whole burst in a new data directory, or without one.
     /// Any other node starts with nothing saved up, and gets its one extra request only once it has run for as long as
     /// its share, or an equal one, needs to earn it, or for four minutes.
     #[must_use]
@@ -298,6 +320,29 @@ impl SharedRateLimit {
         state
     }
 
+    /// Records a request that is about to be admitted, unless an earlier record covers it. Returns whether it did.
+    fn record_use(&self, state: &mut RateLimitState, permits: u32, now: Moment) -> bool {
+        let (Some(file), Some(quota)) = (&self.last_use_file, &mut state.local_quota) else { return false };
+        let Some(repayment_time) = quota.repayment_time(permits, now) else { return false };
+        if now + repayment_time < state.covered_until {
+            return false;
+        }
+        state.covered_until = now + repayment_time + COVERED_TIME;
+        // A bucket holds at least one permit.
+        let permit_time = Duration::try_from_secs_f64(quota.limit().recip()).unwrap_or(Duration::MAX);
+        file.record(&self.name, repayment_time, quota.burst().max(permit_time));
+        true
+    }
+
+    /// Writes the record for a request before it is admitted, because the process may end right afterwards.
+    async fn save_use(&self, permits: u32) {
+        let Some(file) = &self.last_use_file else { return };
+        let is_recorded = self.record_use(&mut self.lock_state(), permits, self.sync_task_signal.now());
+        if is_recorded {
+            file.flush().await;
+        }
+    }
+
     fn set_rate(&self, per_second: f64) {
         // A program may ask for the limit in every request, which must not wake the task each time.
         if let Some(quota) = &mut self.lock_state().local_quota
@@ -325,6 +370,34 @@ impl SyncTaskSignal {
 impl RateLimitRegistry {
     fn lock(&self) -> MutexGuard<'_, RateLimitRegistryState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_data_dir(&self, data_dir: Option<PathBuf>) {
+        self.lock().data_dir = data_dir;
+    }
+
+    async fn load_last_use_file(&self, node: &Node) -> Result<Option<Arc<LastUseFile>>, Error> {
+        let data_dir = {
+            let registry = self.lock();
+            match (&registry.last_use_file, &registry.data_dir) {
+                (None, Some(data_dir)) => data_dir.clone(),
+                (file, _) => return Ok(file.clone()),
+            }
+        };
+        let file = Arc::new(LastUseFile::load(node, &data_dir).await?);
+        let start_writer = || {
+            node.runtime().spawn(Arc::clone(&file).write_changes(OsDirectory(data_dir)));
+            file
+        };
+        Ok(Some(Arc::clone(self.lock().last_use_file.get_or_insert_with(start_writer))))
+    }
+
+    /// Waits briefly until the last uses of the limits are saved.
+    pub(crate) async fn flush(&self) {
+        let file = self.lock().last_use_file.clone();
+        if let Some(file) = file {
+            file.flush().await;
+        }
     }
 
     /// Returns the limits that are in use.

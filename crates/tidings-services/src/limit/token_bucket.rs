@@ -35,10 +35,22 @@ impl TokenBucket {
         self.capacity = capacity.max(1.0);
     }
 
-    /// Sets the capacity, and fills the bucket.
-    pub(super) fn fill(&mut self, capacity: f64) {
+    /// Sets the capacity, and fills the bucket to `tokens` if it has fewer.
+    pub(super) fn fill(&mut self, capacity: f64, tokens: f64) {
         self.capacity = capacity.max(1.0);
-        self.tokens = self.capacity;
+        self.tokens = self.tokens.max(tokens).min(self.capacity);
+    }
+
+    pub(super) fn limit_tokens(&mut self, max_tokens: f64) {
+        self.tokens = self.tokens.min(max_tokens);
+    }
+
+    /// Returns the debt that admitting a request would leave, or `None` if the request would be rejected.
+    pub(super) fn debt_after(&mut self, cost: f64, now: Moment) -> Option<f64> {
+        self.refill(now);
+        // Tolerate a microsecond's worth of missing tokens, because waits are rounded to whole microseconds.
+        let has_tokens = cost.min(self.capacity) - self.tokens <= 1e-6 * self.rate.max(1.0);
+        has_tokens.then(|| (cost - self.tokens).max(0.0))
     }
 
     pub(super) fn capacity(&self) -> f64 {
@@ -59,13 +71,11 @@ impl TokenBucket {
     /// A request that costs more than the capacity is admitted only when the bucket is full. It makes the
     /// token count negative, and later requests wait until refills have repaid that debt.
     pub(super) fn try_acquire(&mut self, cost: f64, now: Moment) -> Result<(), Duration> {
-        self.refill(now);
-        // Tolerate a microsecond's worth of missing tokens, because waits are rounded to whole microseconds.
-        let missing_tokens = cost.min(self.capacity) - self.tokens;
-        if missing_tokens <= 1e-6 * self.rate.max(1.0) {
+        if self.debt_after(cost, now).is_some() {
             self.tokens -= cost;
             return Ok(());
         }
+        let missing_tokens = cost.min(self.capacity) - self.tokens;
         // Stagger the retries, because callers that return at the same time would find tokens for only one of
         // them.
         let time_to_refill = |tokens: f64| {

@@ -184,6 +184,7 @@ impl Builder {
         let simulation = (self.network, rng_seed);
         let node =
             Node::new(name, cluster, shared_address, commands, (weak_events, shared), runtime, simulation);
+        node.rate_limits().set_data_dir(self.data_dir.clone());
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),

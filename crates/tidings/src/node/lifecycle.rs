@@ -96,6 +96,7 @@ impl Node {
         let _ = tokio::join!(
             self.drain_all_instances(),
             self.hand_over_shared_keys(),
+            self.rate_limits().flush(),
             ExpiringCounters::save_last_changes(self)
         );
         self.send_command(Command::Leave).await?;
@@ -118,6 +119,7 @@ impl Node {
     /// # Cancel safety
     /// The node may still stop if the future is dropped.
     pub async fn stop_for_restart(&self) -> Result<(), Error> {
+        self.rate_limits().flush().await;
         ExpiringCounters::save_last_changes(self).await;
         self.send_command(Command::StopForRestart).await?;
         self.stopped().await;
@@ -130,6 +132,7 @@ impl Node {
     /// # Cancel safety
     /// The node may still stop if the future is dropped. It is safe to call this method again.
     pub async fn stop(&self) {
+        self.rate_limits().flush().await;
         // If the command cannot be sent, the node has stopped already.
         let _ = self.send_command(Command::Stop).await;
         self.stopped().await;

@@ -1,6 +1,8 @@
 //! Rate limits with a burst, under requests that arrive at random.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
 use tidings::Node;
@@ -92,4 +94,45 @@ async fn partition_does_not_enlarge_the_burst() {
     let drain = |(_, limit): &(Node, RateLimit)| (0..200).filter(|_| limit.try_acquire(1).is_ok()).count();
     let admitted: usize = nodes.iter().map(drain).sum();
     assert!((96..=104).contains(&admitted), "{admitted}");
+}
+
+/// Runs a lone node that offers `costs` to a limit of five a minute, and returns how many it admits.
+async fn run_script(network: &Network, data_dir: &Path, costs: &[u32]) -> usize {
+    let node = Node::builder("job").network(network).data_dir(data_dir).start().await.unwrap();
+    let limit = node.rate_limit("api", 5.0 / 60.0).await.unwrap().with_burst(60 * SECOND);
+    let admitted = costs.iter().filter(|cost| limit.try_acquire(**cost).is_ok()).count();
+    node.stop().await;
+    admitted
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_node_gets_only_what_it_has_earned_since_its_last_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let network = Network::new();
+    // Runs that admit nothing do not count as a use.
+    for (pause, expected) in [(0, 5), (0, 0), (7, 0), (7, 1), (26, 2), (3_600, 5)] {
+        sleep(pause * SECOND).await;
+        assert_eq!(run_script(&network, dir.path(), &[1; 9]).await, expected, "after {pause} s");
+    }
+    sleep(62 * SECOND).await;
+    // This request leaves a debt of two minutes.
+    assert_eq!(run_script(&network, dir.path(), &[15]).await, 1);
+    for (pause, expected) in [(100, 0), (35, 1)] {
+        sleep(pause * SECOND).await;
+        assert_eq!(run_script(&network, dir.path(), &[1; 9]).await, expected, "after {pause} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_use_is_written_ahead_and_once_a_second() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder("job").network(&Network::new()).data_dir(dir.path()).start().await.unwrap();
+    let limit = node.rate_limit("api", 1_000.0).await.unwrap();
+    let mut versions = BTreeSet::new();
+    for _ in 0..300 {
+        limit.acquire_timeout(1, Duration::ZERO).await.unwrap();
+        versions.insert(std::fs::read(dir.path().join("rate-limits")).unwrap());
+        sleep(SECOND / 100).await;
+    }
+    assert_eq!(versions.len(), 3);
 }

@@ -127,6 +127,9 @@ fn each_store_reports_files_that_were_deleted_while_the_agent_was_stopped() {
             assert_eq!(agent.get_json("/v1/status")["disk"], "damaged", "{prefixes:?}");
         }
         leave(agent);
+        if is_shared {
+            delete(&store, &["damaged"]);
+        }
         assert!(!start(&dir).get_json("/v1/status").to_string().contains(warning), "{prefixes:?}");
     }
 }

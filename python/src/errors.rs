@@ -46,7 +46,17 @@ pub(crate) fn reword(message: &str) -> String {
 }
 
 pub(crate) fn describe(error: &tidings::Error) -> String {
-    error.suggested_fix().map_or_else(|| error.to_string(), |fix| reword(&format!("{error}: {fix}")))
+    match error {
+        tidings::Error::OtherInstallation { fingerprint, .. } => format!(
+            "{error}: pass a separate data_dir for each installation, and the same key to all its processes; if this \
+             installation's key was replaced, pass adopt_key={fingerprint:?}, or set TIDINGS_ADOPT_KEY={fingerprint}"
+        ),
+        tidings::Error::LoopbackStore { fingerprint, .. } => format!(
+            "{error}: to discard them, stop the program and delete that directory; to keep them, pass \
+             adopt_key={fingerprint:?}, or set TIDINGS_ADOPT_KEY={fingerprint}"
+        ),
+        _ => error.suggested_fix().map_or_else(|| error.to_string(), |fix| reword(&format!("{error}: {fix}"))),
+    }
 }
 
 pub(crate) fn to_exception(error: impl Into<tidings::Error>) -> PyErr {

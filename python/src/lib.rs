@@ -40,8 +40,8 @@ mod _native {
     }
 
     #[pyfunction]
-    fn validate_key(key: &str) -> PyResult<()> {
+    fn fingerprints(key: &str) -> PyResult<Vec<String>> {
         let to_error = |error: std::io::Error| pyo3::exceptions::PyValueError::new_err(error.to_string());
-        tidings::config::fingerprints(key).map(drop).map_err(to_error)
+        tidings::config::fingerprints(key).map_err(to_error)
     }
 }

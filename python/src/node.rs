@@ -31,9 +31,11 @@ pub(crate) fn start(
     listen: &str,
     seeds: Vec<String>,
     key: &str,
+    adopted_key: Option<String>,
 ) -> PyResult<Future> {
-    let builder = tidings::Node::builder(name)
+    let mut builder = tidings::Node::builder(name)
         .cluster(cluster)
+        .installation_dir(data_dir.parent().unwrap_or(&data_dir))
         .data_dir(data_dir)
         .listen(listen.parse::<SocketAddr>()?)
         .seeds(seeds)
@@ -43,6 +45,9 @@ pub(crate) fn start(
         .remember_peers(false)
         .expect_others(true)
         .dedicated_thread(true);
+    if let Some(fingerprint) = adopted_key {
+        builder = builder.adopt_key(fingerprint);
+    }
     let started = async move {
         let node = match builder.clone().start().await {
             // The host has been renamed since this slot was last used.

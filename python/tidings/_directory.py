@@ -5,6 +5,7 @@ It has these files:
 - `start.lock` is held while a process decides whom to join. It contains that process's reasons for waiting.
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `key` is the generated encryption key.
+- `installation` has the fingerprints of the encryption keys that any slot has been used with.
 - `counters` exists once a process has used the counters.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node.
@@ -158,10 +159,13 @@ class Directory:
             _replace(path, _native.random_key() + "\n")
         key = _read(path)
         try:
-            _native.validate_key(key)
+            _native.fingerprints(key)
         except ValueError as error:
             raise Error(f"{path} is damaged ({error}): stop the program, and delete that file") from None
         return key
+
+    def is_generated_key(self, key: str) -> bool:
+        return key.strip() == _read(self.path / "key").strip()
 
     def _is_locked(self, name: str) -> bool:
         with closing(FileLock(self.path / name)) as lock:

@@ -133,9 +133,13 @@ class Member:
         name = f"{self._host_prefix}-{self._slot}"
         data_dir = self._directory.data_dir(self._slot)
         key = settings.key or self._directory.key()
+        adopted_key = settings.adopted_key()
+        # Whoever passes this directory's own key is extending its cluster to other hosts.
+        if settings.key and self._directory.is_generated_key(key):
+            adopted_key = _native.fingerprints(key)[0]
 
         def start(address: Address) -> _native.Node:
-            return wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key))
+            return wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key))
 
         if settings.listen:
             return start(Address(resolve_listen_host(settings.listen.host), settings.listen.port + self._slot))

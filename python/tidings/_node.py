@@ -41,6 +41,8 @@ class Node:
             default, the node listens only on loopback.
         seeds: The `listen` addresses of some or all hosts, or the gossip addresses of agents.
         key: The cluster's encryption key, as 32 random bytes in base64. `listen` requires one.
+        adopt_key: The fingerprint of a new `key`, under which the directory keeps its contents. A directory otherwise
+            refuses a key that it has never been used with. The default is `$TIDINGS_ADOPT_KEY`.
     """
 
     def __init__(
@@ -51,8 +53,9 @@ class Node:
         listen: str | None = None,
         seeds: Sequence[str] = (),
         key: str | None = None,
+        adopt_key: str | None = None,
     ) -> None:
-        self._lifecycle = Lifecycle(Settings(cluster, data_dir, listen, seeds, key))
+        self._lifecycle = Lifecycle(Settings(cluster, data_dir, listen, seeds, key, adopt_key))
         self._rate_limits = RateLimits(self._lifecycle)
         self._counters = Counters(self._lifecycle)
         self._offer_as_main_node()

@@ -41,6 +41,7 @@ class Settings:
         listen: str | None,
         seeds: Sequence[str],
         key: str | None,
+        adopt_key: str | None = None,
     ) -> None:
         if not re.fullmatch(r"\w[\w.-]*", _arguments.text("cluster", cluster)) or len(cluster.encode()) > 64:
             raise ValueError(
@@ -55,12 +56,16 @@ class Settings:
         self.listen = None if listen is None else Address.parse(_arguments.text("listen", listen), "listen")
         self.seeds = [Address.parse(_arguments.text("a seed", seed), "a seed") for seed in seeds]
         self.key = None if key is None else _check_key(key)
+        self._adopt_key = None if adopt_key is None else _check_fingerprint(adopt_key)
         if self.listen is None and self.seeds:
             raise ValueError("seeds need listen: pass an address of this host, as in listen='10.0.0.7:9400'")
         if self.listen is not None and self.listen.host in ("0.0.0.0", "::"):
             raise ValueError(f"other hosts cannot connect to {listen!r}: pass this host's own address in listen")
         if self.listen is not None and self.key is None:
-            raise ValueError("listen needs key: pass the same output of `openssl rand -base64 32` on every host")
+            raise ValueError(
+                "listen needs key: on every host, pass the contents of the file `key` in the first host's directory, "
+                "or for a new cluster the same output of `openssl rand -base64 32`"
+            )
 
     def directory(self) -> Path:
         """Returns the application's directory. The default is looked up late, so that tests can redirect it."""
@@ -70,6 +75,10 @@ class Settings:
             if os.path.isabs(state_home):
                 return Path(state_home, "tidings", self.cluster)
         raise Error("this user has no home directory: pass a persistent directory in data_dir")
+
+    def adopted_key(self) -> str | None:
+        """Returns the fingerprint of a key that the directory accepts, although it has not been used with it."""
+        return self._adopt_key or os.environ.get("TIDINGS_ADOPT_KEY")
 
     def seed_ports(self) -> list[str]:
         """Returns all addresses that the seeds stand for, with the most promising ones first."""
@@ -99,7 +108,13 @@ def is_loopback(ip: str) -> bool:
 
 def _check_key(key: str) -> str:
     try:
-        _native.validate_key(_arguments.text("key", key))
+        _native.fingerprints(_arguments.text("key", key))
     except ValueError as error:
         raise ValueError(f"key is invalid ({error}): pass the output of `openssl rand -base64 32`") from None
     return key
+
+
+def _check_fingerprint(fingerprint: str) -> str:
+    if not re.fullmatch(r"[0-9a-fA-F]{8}", _arguments.text("adopt_key", fingerprint).strip()):
+        raise ValueError("adopt_key must be a fingerprint such as '1f007390': pass the one that the error printed")
+    return fingerprint

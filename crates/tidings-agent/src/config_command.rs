@@ -17,7 +17,7 @@ pub(crate) enum ConfigCommand {
     /// default
     ///
     /// Accepts the same flags as `tidings agent`, but does not start an agent. Exits with code 2 if the
-    /// configuration is invalid.
+    /// configuration is invalid, or if the agent would refuse it as unsafe.
     Show {
         /// Also fail for an invalid HCL file of Consul's, which the agent would skip
         #[arg(long)]
@@ -39,6 +39,6 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     }
     show::print_settings(&resolved, *format)?;
     // Validation comes last, so that the table is also shown for an invalid configuration.
-    resolved.config.validate()?;
+    tidings_daemon::agent::check_safety(&resolved)?;
     resolved.config.check_consul_definitions(*strict)
 }

@@ -127,7 +127,7 @@ pub(crate) fn run(
     let config = &resolved.config;
     let builder = agent::node_builder(config)?;
     let runtime = runtime::build_runtime(1)?;
-    let host_checks = runtime.block_on(HostCheckResults::run(config, api_ca));
+    let host_checks = runtime.block_on(HostCheckResults::run(&resolved, api_ca));
     // Nodes would report probes with other settings as a problem, for minutes.
     if let Some(status) = host_checks.agent_status()
         && let Some(difference) = describe_settings_difference(config, status)

@@ -40,15 +40,12 @@ const FIRST_CLUSTER_FLAGS: [(&str, &str); 8] = [
     ("config", "Read settings from this TOML file"),
     ("api", "The address of the HTTP API and the web page"),
     ("cluster", "The cluster's name, which all its nodes share"),
-    ("key_file", "Encrypt gossip with the keys in this file"),
+    ("key_file", "The cluster's key, from `tidings keyring generate`"),
 ];
 
 /// Two example invocations for each command, keyed by the command's path. They appear at the end of its help.
 const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
-    (
-        "agent",
-        ["tidings agent --seed 10.0.0.7 --data-dir /var/lib/tidings", "tidings agent --config tidings.toml"],
-    ),
+    ("agent", ["tidings agent --seed 10.0.0.7 --key-file keys", "tidings agent --config tidings.toml"]),
     ("members", ["tidings members --all -o wide", "tidings members --state unreachable --zone eu-1"]),
     ("status", ["tidings status", "tidings status --check --api 10.0.0.7"]),
     (

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::config::reload_request::{ReloadRequest, RestartRequest};
-use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, ResolvedConfig};
+use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, KEY_FILE_FIX, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
 use crate::dns::{DnsServer, ServedNames};
@@ -67,6 +67,7 @@ pub(crate) fn run(flags: &AgentFlags, program: &Path) -> Result<AfterStop, CliEr
     }
     limits::raise_open_file_limit();
     let builder = unresolved_node_builder(&settings.config)?;
+    settings.check_safety()?;
     let consul_definitions = ConsulDefinitions::read(&settings.config)?;
     for warning in consul_definitions.warnings() {
         tracing::warn!("{warning}");
@@ -94,7 +95,10 @@ const WORKER_THREADS: usize = 2;
 /// Converts an error of the `tidings` library into a [`CliError`], which has a message, an exit code and a
 /// suggested fix.
 pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
-    use tidings::Error::{Advertise, Config, LinkLocal, Name, OtherFamily, Seed, SeedsAndNeighbours};
+    use tidings::Error::{
+        Advertise, Config, KeyRequired, LinkLocal, LoopbackStore, Name, OtherFamily, OtherInstallation, Seed,
+        SeedsAndNeighbours,
+    };
     // Errors caused by the settings are usage errors. Errors from the system are not.
     let is_usage_error = matches!(
         error,
@@ -105,17 +109,53 @@ pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
             | Advertise { .. }
             | LinkLocal { .. }
             | OtherFamily { .. }
+            | KeyRequired
+            | OtherInstallation { .. }
+            | LoopbackStore { .. }
     );
     let exit_kind = if is_usage_error { ExitKind::Usage } else { ExitKind::Failed };
-    let suggested_fix = if let tidings::Error::NameTaken { there: other_address, .. } = error {
-        format!(
-            "choose a different node name with --name (the default is the hostname), or stop the process at \
-             {other_address}"
-        )
-    } else {
-        error.suggested_fix().unwrap_or_else(|| "see `tidings agent --help`".to_owned())
-    };
-    CliError::new(exit_kind, error.to_string(), suggested_fix)
+    let fix = suggest_fix(error).unwrap_or_else(|| "see `tidings agent --help`".to_owned());
+    CliError::new(exit_kind, error.to_string(), fix)
+}
+
+/// Returns how to fix an error of the `tidings` library, in terms of the agent's settings.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the library's advice suits all other errors")]
+pub fn suggest_fix(error: &tidings::Error) -> Option<String> {
+    let adopt =
+        |fingerprint| format!("set `adopt_key = \"{fingerprint}\"` or TIDINGS_ADOPT_KEY={fingerprint}");
+    Some(match error {
+        tidings::Error::NameTaken { there, .. } => format!(
+            "choose a different node name with --name (the default is the hostname), or stop the process at {there}"
+        ),
+        tidings::Error::KeyRequired => KEY_FILE_FIX.to_owned(),
+        tidings::Error::OtherInstallation { fingerprint, .. } => format!(
+            "check `key_file`; if this machine has moved to another installation, give it an empty `data_dir`; if its \
+             own cluster's key was replaced, {}",
+            adopt(fingerprint)
+        ),
+        tidings::Error::LoopbackStore { fingerprint, .. } => format!(
+            "to discard them, stop the agent and delete that directory; to keep them, {}",
+            adopt(fingerprint)
+        ),
+        _ => return error.suggested_fix(),
+    })
+}
+
+/// Fails if a start would refuse `settings` as unsafe. Changes nothing, so an agent may be running with them.
+pub fn check_safety(settings: &ResolvedConfig) -> Result<(), CliError> {
+    let config = &settings.config;
+    let mut builder = unresolved_node_builder(config)?;
+    settings.check_safety()?;
+    if let Some(advertise) = &config.advertise_address {
+        // A name that does not resolve yet is probably no name for loopback.
+        let any_address = SocketAddr::from(([0, 0, 0, 0], 0));
+        builder = builder.advertise_one_of(advertise.resolve().unwrap_or_else(|_| vec![any_address]));
+    }
+    let runtime = build_runtime(1)?;
+    let result = runtime.block_on(builder.check_safety());
+    // A DNS lookup may still be blocking a thread.
+    runtime.shutdown_background();
+    result.map_err(|error| node_error_to_cli_error(&error))
 }
 
 /// Runs `startup` to completion, or returns `None` if a shutdown signal arrives first.
@@ -348,7 +388,13 @@ fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         builder = builder.data_dir(dir);
     }
     if let Some(file) = &config.encryption_key_file {
-        builder = builder.key_file(file).encryption(config.encryption);
+        builder = builder.key_file(file);
+    }
+    if config.encryption_key_file.is_some() || config.is_encryption_declined {
+        builder = builder.encryption(config.encryption);
+    }
+    if let Some(fingerprint) = &config.adopted_key {
+        builder = builder.adopt_key(fingerprint);
     }
     Ok(builder)
 }
@@ -376,6 +422,10 @@ fn announce_ready(
         consul,
     };
     tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, encryption = %config.encryption, "started");
+    match &config.data_dir {
+        Some(dir) => tracing::info!("saving data in {}", dir.display()),
+        None => tracing::info!("keeping data only in memory, because data_dir is off"),
+    }
     if let Some(url) = state.ui_url() {
         tracing::info!("serving the web page at {url}");
     }

@@ -22,10 +22,12 @@ use crate::services::LocalInstance;
 pub(crate) use consul_definitions::ConsulDefinitions;
 pub(crate) use gossip_address::{AdvertiseAddress, DEFAULT_GOSSIP_PORT};
 pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
+pub(crate) use safety_checks::KEY_FILE_FIX;
 
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
 mod consul_definitions;
+mod default_data_dir;
 mod gossip_address;
 mod help_groups;
 mod ineffective_settings;
@@ -33,6 +35,7 @@ mod misplaced_setting;
 mod platform_quirks;
 pub mod precedence;
 pub(crate) mod reload_request;
+mod safety_checks;
 mod service_tags;
 #[cfg(all(test, feature = "cassandra", feature = "consul"))]
 mod settings_reference;
@@ -54,8 +57,10 @@ pub struct AgentConfig {
     pub api_address: ApiAddress,
     /// The host names that the API accepts requests for, in addition to IP addresses and `localhost`.
     pub api_allowed_hosts: Vec<String>,
-    /// The file with the API's bearer tokens. `None` if no request needs a token.
+    /// The file with the API's bearer tokens that allow everything.
     pub api_token_file: Option<PathBuf>,
+    /// The file with the API's bearer tokens that allow only reads.
+    pub api_read_token_file: Option<PathBuf>,
     pub api_token_scope: TokenScope,
     /// The file with the API's TLS certificate. `None` if the agent serves plain HTTP.
     pub api_tls_cert_file: Option<PathBuf>,
@@ -68,7 +73,14 @@ pub struct AgentConfig {
     /// The file with the keys that encrypt traffic between nodes. `None` if traffic is not encrypted.
     pub encryption_key_file: Option<PathBuf>,
     pub encryption: Encryption,
+    /// Whether the user has turned encryption off, rather than just set no key file.
+    pub is_encryption_declined: bool,
+    /// The fingerprint of a key that the data directory accepts, although it has not been used with it.
+    pub adopted_key: Option<String>,
+    /// `None` if the agent keeps everything in memory. The default is filled in by [`ResolvedConfig`].
     pub data_dir: Option<PathBuf>,
+    /// Whether the user has turned the data directory off, rather than just named none.
+    pub is_data_dir_declined: bool,
     /// The address of the DNS server. `None` if DNS is disabled.
     pub dns_address: Option<SocketAddr>,
     pub zone: Option<String>,
@@ -153,6 +165,7 @@ impl Default for AgentConfig {
             },
             api_allowed_hosts: Vec::new(),
             api_token_file: None,
+            api_read_token_file: None,
             api_token_scope: TokenScope::default(),
             api_tls_cert_file: None,
             api_tls_key_file: None,
@@ -161,7 +174,10 @@ impl Default for AgentConfig {
             cluster_name: core_defaults.cluster,
             encryption_key_file: None,
             encryption: Encryption::On,
+            is_encryption_declined: false,
+            adopted_key: None,
             data_dir: None,
+            is_data_dir_declined: false,
             dns_address: None,
             zone: None,
             rendezvous_weight: 1,
@@ -220,11 +236,27 @@ impl AgentConfig {
         false
     }
 
+    /// Returns whether the agent has tokens of either kind.
+    pub(crate) fn has_token_file(&self) -> bool {
+        self.api_token_file.is_some() || self.api_read_token_file.is_some()
+    }
+
+    /// Returns the TCP addresses at which the agent serves HTTP, each with the name of its setting.
+    pub(crate) fn http_addresses(&self) -> Vec<(&'static str, SocketAddr)> {
+        let addresses = [
+            ("api", self.api_address.tcp_address),
+            #[cfg(feature = "consul")]
+            ("consul", self.consul_address),
+        ];
+        addresses.into_iter().filter_map(|(key, address)| Some((key, address?))).collect()
+    }
+
     /// Returns a warning for each file that a setting names, and that this user cannot read.
     pub fn unreadable_file_warnings(&self) -> Vec<String> {
         let files = [
             ("key_file", self.encryption_key_file.as_ref().filter(|_| self.encryption != Encryption::Off)),
             ("api_token_file", self.api_token_file.as_ref()),
+            ("api_read_token_file", self.api_read_token_file.as_ref()),
             ("api_cert", self.api_tls_cert_file.as_ref()),
             ("api_key", self.api_tls_key_file.as_ref()),
         ];
@@ -294,13 +326,6 @@ impl AgentConfig {
                 ));
             }
             _ => {}
-        }
-        if self.api_token_scope == TokenScope::All && self.api_token_file.is_none() {
-            let fix = "set api_token_file to a file that contains a token, or remove api_token_for";
-            return Err(usage_error(
-                "api_token_for is set to \"all\", but api_token_file is not set".to_owned(),
-                fix,
-            ));
         }
         if self.consul_config_dir.is_some() && !self.serves_consul() {
             return Err(usage_error(

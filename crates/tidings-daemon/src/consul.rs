@@ -42,7 +42,6 @@ struct BoundConsulListener {
     connections: ConnectionTracker,
     api_address: ApiAddress,
     datacenter: String,
-    has_data_dir: bool,
     serves_kv: bool,
     gossip_interval: Duration,
 }
@@ -109,13 +108,11 @@ impl ConsulListener {
             CliError::new(ExitKind::Failed, message, fix)
         })?;
         let datacenter = config.consul_datacenter.clone();
-        let has_data_dir = config.data_dir.is_some();
         Ok(Self(Some(BoundConsulListener {
             listeners,
             connections: connections.with_shared_limits(),
             api_address,
             datacenter,
-            has_data_dir,
             serves_kv: config.serves_consul_kv,
             gossip_interval: config.gossip_interval,
         })))
@@ -137,29 +134,8 @@ impl ConsulListener {
         definitions: &DefinitionDirectory,
         reload_sender: mpsc::Sender<ReloadRequest>,
     ) -> Option<Arc<ConsulApi>> {
-        let BoundConsulListener {
-            listeners,
-            connections,
-            api_address,
-            datacenter,
-            has_data_dir,
-            serves_kv,
-            gossip_interval,
-        } = self.0?;
-        if !has_data_dir {
-            tracing::warn!(
-                "this agent has no data directory, so services registered through the Consul API \
-                 are lost when it restarts, and only clients that send TTL heartbeats register \
-                 again: set `data_dir`"
-            );
-        }
-        if state.access_control().is_exposed_without_token(&api_address) {
-            tracing::warn!(
-                "the Consul API at {api_address} requires no token, so anyone who can reach it \
-                 can register services and make this agent send health checks to any address: set \
-                 `api_token_file` to require a token, or set `consul` to a loopback address"
-            );
-        }
+        let BoundConsulListener { listeners, connections, datacenter, serves_kv, gossip_interval, .. } =
+            self.0?;
         let (node, registry, catalog) = state.node_registry_and_catalog();
         let never_saved_keys =
             matches!(node.shared().and_then(|shared| shared.saved_map()), Ok(SavedMap::Absent));

@@ -2,18 +2,24 @@
 //!
 //! The saved services and the history of nodes are written with these functions.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
 pub(crate) use tidings::fsync::sync_data;
 use tidings::fsync::sync_dir;
+use tidings::permissions::{private_dir, private_file};
+
+/// Creates or truncates the file at `path`. Only this user can read a new file.
+pub(crate) fn create_file(path: &Path) -> io::Result<fs::File> {
+    private_file().truncate(true).open(path)
+}
 
 /// Atomically replaces the content of the file at `path`. Once this returns, the content survives a crash of
 /// the machine.
 pub(crate) fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
-    let mut temp_file = File::create(&temp_path)?;
+    let mut temp_file = create_file(&temp_path)?;
     temp_file.write_all(content)?;
     sync_data(&temp_file)?;
     fs::rename(&temp_path, path)?;
@@ -31,6 +37,6 @@ pub(crate) fn sync_parent_directory(path: &Path) -> io::Result<()> {
 pub(crate) fn create_directory_durably(dir: &Path) -> io::Result<()> {
     let missing_dirs: Vec<_> =
         dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).collect();
-    fs::create_dir_all(dir)?;
+    private_dir().recursive(true).create(dir)?;
     missing_dirs.into_iter().try_for_each(sync_parent_directory)
 }

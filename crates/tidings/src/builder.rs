@@ -19,6 +19,8 @@ mod protocol_tuning;
 
 mod simulation_settings;
 
+mod safety_checks;
+
 pub(crate) mod starting_node;
 
 use std::net::SocketAddr;
@@ -29,8 +31,8 @@ use tidings_services::{Label, NodeDescription, Registration};
 
 use self::initial_state::InitialStateError;
 use crate::DEFAULT_CLUSTER;
-use crate::diagnostics::status::Encryption;
 use crate::encryption::key_file::KeySource;
+use crate::encryption::mode::Encryption;
 use crate::requests::handler::ChangeRequestHandler;
 use crate::seeds::SavedAnswers;
 use crate::topics::cluster_queries;
@@ -40,7 +42,8 @@ use crate::transport::memory_network::Network;
 /// The configuration of a node that has not started yet. Created by [`Node::builder`](crate::Node::builder).
 ///
 /// Only the name is required. To join a cluster, a node also needs [`seeds`](Self::seeds) or
-/// [`neighbours`](Self::neighbours). To keep its keys across restarts, it needs a
+/// [`neighbours`](Self::neighbours), and beyond loopback it needs the cluster's
+/// [encryption key](#encryption-and-access). To keep its keys across restarts, it needs a
 /// [`data_dir`](Self::data_dir).
 ///
 /// | Group | Start with |
@@ -55,11 +58,12 @@ use crate::transport::memory_network::Network;
 ///
 /// # Examples
 /// ```no_run
-/// # #[tokio::main]
-/// # async fn main() -> Result<(), tidings::Error> {
+/// # #[cfg(feature = "encryption")]
+/// # async fn example() -> Result<(), tidings::Error> {
 /// let node = tidings::Node::builder("api-1")
 ///     .cluster("shop")
 ///     .seeds(["gossip-1.example.org", "gossip-2.example.org:8434"])
+///     .key_file("/var/lib/shop/keys")
 ///     .data_dir("/var/lib/shop/tidings")
 ///     .set("role", "api")
 ///     .start()
@@ -108,6 +112,9 @@ pub struct Builder {
     encryption: Encryption,
     /// Whether the program has asked for encryption, rather than just keeping the default.
     is_encryption_requested: bool,
+    adopted_key: Option<String>,
+    /// The parent of `data_dir`, if the nodes in there count as one for the check of the installation.
+    installation_dir: Option<PathBuf>,
     has_dedicated_thread: bool,
     warns_of_blocked_runtime: bool,
     network: Option<Network>,
@@ -145,6 +152,8 @@ impl Builder {
             key_source: None,
             encryption: Encryption::On,
             is_encryption_requested: false,
+            adopted_key: None,
+            installation_dir: None,
             has_dedicated_thread: false,
             warns_of_blocked_runtime: true,
             network: None,

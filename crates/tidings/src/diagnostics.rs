@@ -22,10 +22,8 @@ pub(crate) mod status_builder;
 
 pub use tidings_core::{ArrivalPath, NodeView, StreamEnd, TraceArrival};
 
+pub use crate::encryption::mode::{Encryption, UnknownEncryption};
 pub use crate::topics::cluster_queries::{ClusterViews, Trace};
 pub use doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 pub use gossip_exchange_log::Exchange;
-pub use status::{
-    BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, StateSize, Status, Traffic,
-    UnknownEncryption,
-};
+pub use status::{BlockedStream, Contact, Counters, DiskHealth, SeedContact, StateSize, Status, Traffic};

@@ -36,8 +36,10 @@ mod fake;
 mod file_formats;
 mod file_system;
 pub mod fsync;
+pub(crate) mod installation;
 mod journal;
 mod lock;
+pub mod permissions;
 mod preflight_check;
 pub mod secret_file;
 #[cfg(test)]
@@ -73,6 +75,13 @@ const LOCK_FILE: &str = "lock";
 /// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
 /// node's name and the changes themselves (whose size the protocol core estimates) are counted separately.
 const CHANGE_SET_OVERHEAD_BYTES: usize = 64;
+/// The start of the name of a subdirectory with shared keys. Eight hexadecimal digits follow it.
+pub(crate) const SHARED_MAP_DIR_PREFIX: &str = "shared-";
+
+fn is_shared_map_dir(name: &str) -> bool {
+    let hash = name.strip_prefix(SHARED_MAP_DIR_PREFIX);
+    hash.is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
 
 /// A node's data directory.
 #[derive(Debug)]
@@ -158,6 +167,7 @@ impl Disk {
             TryLockError::WouldBlock => Error::DataDirInUse { path: dir.to_owned() },
             TryLockError::Error(source) => data_dir_error(source),
         })?;
+        permissions::restrict(dir, &[]);
         Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former_name, Some(lock))
     }
 

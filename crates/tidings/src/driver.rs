@@ -44,6 +44,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::diagnostics::gossip_exchange_log::ExchangeLog;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
+use crate::disk::installation::Installation;
 use crate::disk::{DamageReport, Disk, SavedPeers};
 use crate::encryption::Encryptor;
 use crate::error::Error;
@@ -86,6 +87,8 @@ pub(crate) struct Driver {
     /// The metadata that this node publishes about itself, such as its API address and key fingerprints.
     own_description: NodeDescription,
     keyring_save_task: Option<JoinHandle<io::Result<()>>>,
+    /// The record of the encryption keys in the data directory. Only blocking threads use it.
+    installation: Option<Arc<Installation>>,
     /// For each known node, the fingerprints of the encryption keys that it last reported as saved in its key
     /// file.
     ///
@@ -189,6 +192,7 @@ impl Driver {
             encryptor: None,
             own_description: NodeDescription::default(),
             keyring_save_task: None,
+            installation: None,
             saved_key_fingerprints_by_node: BTreeMap::new(),
             clock,
             network,
@@ -256,6 +260,11 @@ impl Driver {
         self.own_description = description;
         self.keyring_manager().set_accept_plaintext(accepts_plaintext);
         self.keyring_manager().apply_current_encryption_keys();
+        self
+    }
+
+    pub(crate) fn with_installation(mut self, installation: Option<Arc<Installation>>) -> Self {
+        self.installation = installation;
         self
     }
 

@@ -6,6 +6,7 @@
 #[cfg(feature = "encryption")]
 mod encryptor;
 pub(crate) mod key_file;
+pub(crate) mod mode;
 #[cfg(not(feature = "encryption"))]
 mod stubs_without_feature;
 

@@ -262,6 +262,38 @@ pub enum Error {
     /// A shared key cannot be read or written.
     #[error(transparent)]
     Shared(#[from] SharedError),
+    /// The node would be reachable from other machines, but has no encryption key, and encryption is not
+    /// [turned off](crate::Builder::encryption) explicitly.
+    #[error(
+        "refusing to gossip on the network without an encryption key, because any machine could join the cluster, \
+         and read and change its data"
+    )]
+    KeyRequired,
+    /// The data directory has been used with other encryption keys than the node's, so its contents may belong
+    /// to another installation.
+    #[error(
+        "the data directory {} has only been used with other encryption keys, so it may belong to another \
+         installation, whose data would overwrite this cluster's",
+        path.display()
+    )]
+    OtherInstallation {
+        /// The path of the data directory.
+        path: PathBuf,
+        /// The value for [`Builder::adopt_key`](crate::Builder::adopt_key) that keeps the directory's contents.
+        fingerprint: String,
+    },
+    /// The node is starting on a network for the first time, with shared keys that were written on loopback.
+    #[error(
+        "the shared keys in {} were written on loopback, perhaps in a trial, and would overwrite those of a \
+         cluster on the network",
+        path.display()
+    )]
+    LoopbackStore {
+        /// The path of the data directory.
+        path: PathBuf,
+        /// The value for [`Builder::adopt_key`](crate::Builder::adopt_key) that keeps the shared keys.
+        fingerprint: String,
+    },
 }
 
 /// Reports an invalid key as a rejected write.
@@ -329,6 +361,21 @@ impl Error {
                  then remove the old key"
             }
             Self::NoKeys => "restart the node with a key file",
+            Self::KeyRequired => {
+                "create a key with `(umask 077; openssl rand -base64 32 >keys)`, and pass that file to `key_file` \
+                 on every node; to let any machine join, call `encryption(Encryption::Off)`"
+            }
+            Self::OtherInstallation { fingerprint, .. } => {
+                return Some(format!(
+                    "if this node has moved to another installation, give it an empty data directory; if its own \
+                     cluster's key was replaced, call `adopt_key({fingerprint:?})`"
+                ));
+            }
+            Self::LoopbackStore { fingerprint, .. } => {
+                return Some(format!(
+                    "to discard them, delete that directory; to keep them, call `adopt_key({fingerprint:?})`"
+                ));
+            }
             Self::UnknownKey { .. } => {
                 "list the node's encryption keys, and use one of the fingerprints shown"
             }

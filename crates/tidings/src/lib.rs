@@ -56,10 +56,8 @@
 //!
 //! # Feature flags
 //!
-//! Neither feature is enabled by default.
-//!
-//! - `encryption` adds `Builder::key_file` and `Builder::encryption_keys`, which encrypt and authenticate all
-//!   traffic between nodes. It needs a C compiler.
+//! - `encryption`, which is enabled by default, adds `Builder::key_file` and `Builder::encryption_keys`. They
+//!   encrypt and authenticate all traffic between nodes. It needs a C compiler.
 //! - `serde` implements `Serialize` for members, events, the status, instances, messages and answers.
 
 pub mod config;
@@ -100,7 +98,7 @@ pub use builder::starting_node::StartingNode;
 #[doc(hidden)]
 pub use compat::*;
 #[doc(hidden)]
-pub use disk::{fsync, secret_file};
+pub use disk::{fsync, installation::is_from_earlier_release, permissions, secret_file};
 pub use error::{Error, ErrorKind};
 pub use node::Node;
 pub use readers::events::{Events, Notice};
@@ -108,7 +106,7 @@ pub use readers::key_record::KeyRecord;
 pub use readers::state_watch::Watch;
 
 /// Compiles the example in the package's README.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "encryption"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
 

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde::{Serialize, Serializer};
 use tidings_core::{NodeName, Topic, Value};
 
-use crate::diagnostics::status::{DiskHealth, Encryption};
+use crate::diagnostics::status::DiskHealth;
+use crate::encryption::mode::Encryption;
 use crate::readers::key_record::KeyRecord;
 use crate::topics::Delivery;
 use crate::topics::cluster_queries::{ClusterViews, Query, Trace};

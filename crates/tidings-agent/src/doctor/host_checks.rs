@@ -13,7 +13,7 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::client::{AgentClient, ClientArgs};
 use tidings_cli::commands::status::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
-use tidings_daemon::config::AgentConfig;
+use tidings_daemon::config::{AgentConfig, ResolvedConfig};
 use tidings_daemon::dns::DnsSockets;
 use tidings_daemon::http::access_control::AccessControl;
 use tidings_daemon::limits;
@@ -27,8 +27,8 @@ pub(super) struct HostCheckResults {
     agent_status: Result<StatusBody, String>,
     /// The open file limit of the running agent, or of this process if the agent does not report one.
     open_file_limit: usize,
-    /// The errors from loading the files that the API's access control needs.
-    credential_file_errors: Vec<String>,
+    /// The refusal of unsafe settings, and the errors from loading the files that the API's access control needs.
+    access_errors: Vec<String>,
     /// One message for each of the API and DNS addresses that could not be bound. Ignored if the node is
     /// running, because its own agent then holds those ports.
     port_conflicts: Vec<String>,
@@ -44,7 +44,8 @@ const NO_CONTACT_GRACE_ROUNDS: u64 = 5;
 const MIN_OPEN_FILE_LIMIT: usize = 1_024;
 
 impl HostCheckResults {
-    pub(super) async fn run(config: &AgentConfig, api_ca: Option<PathBuf>) -> Self {
+    pub(super) async fn run(settings: &ResolvedConfig, api_ca: Option<PathBuf>) -> Self {
+        let config = &settings.config;
         let agent_config = config.clone();
         let request_task = tokio::task::spawn_blocking(move || {
             // A self-signed certificate is its own authority.
@@ -74,8 +75,9 @@ impl HostCheckResults {
             }
         }
         let open_file_limit = parse_max_fds(&metrics).unwrap_or_else(limits::open_file_limit);
-        let file_problems = AccessControl::load(config).err().map(format_error).into_iter().collect();
-        Self { agent_status: status, open_file_limit, credential_file_errors: file_problems, port_conflicts }
+        let errors = [settings.check_safety().err(), AccessControl::load(config).err()];
+        let access_errors = errors.into_iter().flatten().map(format_error).collect();
+        Self { agent_status: status, open_file_limit, access_errors, port_conflicts }
     }
 
     /// Returns the status of the agent at the configured API address, whichever node it runs.
@@ -107,7 +109,7 @@ impl HostCheckResults {
         findings: &mut DoctorFindings,
     ) {
         let is_running = self.is_node_running(diagnosis);
-        findings.problems.extend(self.credential_file_errors.iter().cloned());
+        findings.problems.extend(self.access_errors.iter().cloned());
         if !is_running {
             findings.problems.extend(self.port_conflicts.iter().cloned());
         }
@@ -159,7 +161,7 @@ impl HostCheckResults {
         faults: &[tidings::Error],
         findings: &mut DoctorFindings,
     ) {
-        findings.problems.extend(self.credential_file_errors.iter().cloned());
+        findings.problems.extend(self.access_errors.iter().cloned());
         findings.problems.extend(describe_faults(faults, true));
         match self.agent_status() {
             Some(status) if status.name == name => findings.problems.extend(running_agent_problems(status)),
@@ -182,7 +184,8 @@ impl HostCheckResults {
 
 fn describe_faults(faults: &[tidings::Error], is_running: bool) -> impl Iterator<Item = String> {
     faults.iter().filter(move |fault| !(is_running && is_caused_by_running_agent(fault))).map(|fault| {
-        let hint = fault.suggested_fix().map_or_else(String::new, |hint| format!(": {hint}"));
+        let hint =
+            tidings_daemon::agent::suggest_fix(fault).map_or_else(String::new, |hint| format!(": {hint}"));
         format!("{fault}{hint}")
     })
 }
@@ -250,6 +253,6 @@ fn local_agent_client(config: &AgentConfig, api_ca: Option<PathBuf>) -> Result<A
         CliError::new(ExitKind::Usage, message, "set --api to a valid address, such as 127.0.0.1:8435")
     })?;
     let output_args = OutputArgs { output: OutputFormat::Json };
-    let api_token_file = config.api_token_file.clone();
+    let api_token_file = config.api_read_token_file.clone().or_else(|| config.api_token_file.clone());
     AgentClient::new(&ClientArgs { api, api_token_file, api_ca, output_args }, AGENT_REQUEST_TIMEOUT)
 }

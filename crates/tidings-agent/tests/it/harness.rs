@@ -114,10 +114,20 @@ pub(crate) fn run_tidings(args: &[&str]) -> CommandOutput {
 const DEFAULT_AGENT_FLAGS: [&str; 6] =
     ["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0", "--interval", "100ms"];
 
-/// Returns `args`, preceded by each of the [`DEFAULT_AGENT_FLAGS`] that `args` does not set.
+/// Returns `args`, preceded by each of the [`DEFAULT_AGENT_FLAGS`] that `args` does not set. Unless `args` may say
+/// otherwise, the agent also does without a data directory and a key.
 fn with_default_flags<'a>(args: &[&'a str]) -> Vec<&'a str> {
-    let missing_flags = DEFAULT_AGENT_FLAGS.chunks(2).filter(|flag| !args.contains(&flag[0]));
-    missing_flags.flatten().chain(args).copied().collect()
+    let lacks =
+        |flags: &[&str]| !args.iter().any(|arg| flags.iter().any(|flag| arg.split('=').next() == Some(flag)));
+    let mut flags: Vec<_> =
+        DEFAULT_AGENT_FLAGS.chunks(2).filter(|flag| lacks(&flag[..1])).flatten().copied().collect();
+    if lacks(&["--data-dir", "--config"]) {
+        flags.extend(["--data-dir", "off"]);
+    }
+    if lacks(&["--key-file", "--encryption", "--config"]) {
+        flags.extend(["--encryption", "off"]);
+    }
+    [&flags, args].concat()
 }
 
 /// Runs an agent that is expected to exit during startup, and returns its output.
@@ -145,7 +155,7 @@ impl Agent {
     pub(crate) fn start_with_api_address(name: &str, api: &str) -> Self {
         let mut command = tidings_command();
         command
-            .args(["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api])
+            .args(["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api, "--data-dir", "off"])
             .stderr(captured_stderr());
         Self::spawn(name, command)
     }
@@ -181,7 +191,7 @@ impl Agent {
     }
 
     /// Spawns `command` and reads the agent's addresses from the JSON ready line on its stdout.
-    fn spawn(name: &str, mut command: Command) -> Self {
+    pub(crate) fn spawn(name: &str, mut command: Command) -> Self {
         ensure_enough_file_descriptors();
         let process = Process::spawn_reading(&mut command);
         let ready = process.next_json();

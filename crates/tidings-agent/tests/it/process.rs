@@ -7,6 +7,7 @@ mod logs;
 mod planned_restarts;
 mod reconfiguration;
 pub(crate) mod resilience;
+mod safe_defaults;
 mod sd_notify;
 mod signals;
 #[cfg(feature = "consul")]

@@ -4,6 +4,10 @@
 //! As with `consul keyring`, a rotation has three steps: install, use and remove. Each step waits until all
 //! live nodes have applied and saved the change.
 
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -22,6 +26,8 @@ use crate::output::{self, Column, OutputFormat};
 #[derive(Debug, Subcommand)]
 pub enum KeyringCommand {
     /// Print a new random encryption key
+    ///
+    /// If the output is redirected to a file, only its owner can read that file afterwards.
     Generate,
     /// List the fingerprints of the encryption keys installed on each node
     List {
@@ -62,13 +68,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs a subcommand of `tidings keyring`.
 pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
     match command {
-        KeyringCommand::Generate => output::print_line(&random_key().map_err(|error| {
-            CliError::new(
-                ExitKind::Failed,
-                format!("cannot generate an encryption key: {error}"),
-                "check that the operating system's random number generator is available",
-            )
-        })?),
+        KeyringCommand::Generate => generate(),
         KeyringCommand::List { client_args } => {
             let body = new_client(client_args)?.get("/v1/keyring")?;
             output::print_list(client_args.output_args.output, &body, |keyrings: Vec<KeyringBody>| {
@@ -102,6 +102,25 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             })
         }
     }
+}
+
+fn generate() -> Result<(), CliError> {
+    let key = random_key().map_err(|error| {
+        CliError::new(
+            ExitKind::Failed,
+            format!("cannot generate an encryption key: {error}"),
+            "check that the operating system's random number generator is available",
+        )
+    })?;
+    // A file system may have no modes. The agent warns of a key file that others can read.
+    let _ = make_stdout_private();
+    output::print_line(&key)
+}
+
+/// Gives stdout mode 0600 if it is a regular file, which the shell has created according to the umask.
+fn make_stdout_private() -> io::Result<()> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if stdout.metadata()?.is_file() { stdout.set_permissions(Permissions::from_mode(0o600)) } else { Ok(()) }
 }
 
 impl EncryptionKeySelector {

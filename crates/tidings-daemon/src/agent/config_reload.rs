@@ -48,7 +48,8 @@ struct ConfigFiles {
 }
 
 /// The settings from which [`AccessControl`] is loaded.
-const ACCESS_SETTINGS: [&str; 4] = ["api_token_file", "api_token_for", "api_cert", "api_key"];
+const ACCESS_SETTINGS: [&str; 5] =
+    ["api_token_file", "api_read_token_file", "api_token_for", "api_cert", "api_key"];
 
 /// How long a reload may take to read the configuration files. After this time the reload fails, and the next
 /// reload can try again.
@@ -61,6 +62,10 @@ async fn read_config_files(flags: AgentFlags, consumer: SettingsConsumer) -> Res
     let read_files = move || {
         let settings = ResolvedConfig::resolve_for(&flags, consumer)?;
         settings.config.validate()?;
+        // The next program judges its settings itself.
+        if consumer == SettingsConsumer::ThisProgram {
+            settings.check_safety()?;
+        }
         let access = AccessControl::load(&settings.config)?;
         let consul_definitions = ConsulDefinitions::read(&settings.config)?;
         Ok(ConfigFiles { settings, access, consul_definitions })
@@ -164,12 +169,17 @@ impl ConfigReloader<'_> {
     async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<ConsulDefinitions, CliError> {
         let ConfigFiles { settings, access, consul_definitions } =
             read_config_files(self.flags.clone(), SettingsConsumer::ThisProgram).await?;
+        // Tokens change at once, whereas the listeners stay until a restart.
+        settings.check_addresses_need_token(self.running_config.http_addresses())?;
         let new_config = &settings.config;
         let to_cli_error = |error: tidings::Error| node_error_to_cli_error(&error);
         // The steps that are most likely to fail come first, so that the settings then stay as they are.
         // The contents of the key, token and certificate files may have changed even if their paths have not.
-        let (have_keys_changed, lockout_warning) =
-            self.node.reload_keys_and_check_peers().await.map_err(to_cli_error)?;
+        let (have_keys_changed, lockout_warning) = self
+            .node
+            .reload_keys_and_check_peers(new_config.adopted_key.clone())
+            .await
+            .map_err(to_cli_error)?;
         report.changed.extend(have_keys_changed.then(|| "key_file".to_owned()));
         report.warnings.extend(lockout_warning);
         if self.apply_consul_definitions(&consul_definitions.directory).await? {
@@ -199,7 +209,7 @@ impl ConfigReloader<'_> {
         }
         report.changed.extend(access_keys.into_iter().map(str::to_owned));
         report.warnings.extend_from_slice(settings.warnings());
-        report.warnings.extend(access.warnings(self.state.api_address()));
+        report.warnings.extend(access.expiry_warning());
         self.apply_access_control(access, new_config);
         // Apply the configured instances even if the file is unchanged, because they may have been replaced
         // or deregistered since the last reload.
@@ -232,6 +242,7 @@ impl ConfigReloader<'_> {
                 self.log_handle.set_level(&new.log_level);
                 running.log_level.clone_from(&new.log_level);
             }
+            "adopt_key" => running.adopted_key.clone_from(&new.adopted_key),
             "consul_local_script_checks" => running.allows_consul_scripts = new.allows_consul_scripts,
             "leave_on_interrupt" => running.leaves_on_interrupt = new.leaves_on_interrupt,
             "leave_on_terminate" => running.leaves_on_terminate = new.leaves_on_terminate,
@@ -266,6 +277,7 @@ impl ConfigReloader<'_> {
         self.state.set_access_control(access);
         let running = &mut self.running_config;
         running.api_token_file.clone_from(&new_config.api_token_file);
+        running.api_read_token_file.clone_from(&new_config.api_read_token_file);
         running.api_token_scope = new_config.api_token_scope;
         running.api_tls_cert_file.clone_from(&new_config.api_tls_cert_file);
         running.api_tls_key_file.clone_from(&new_config.api_tls_key_file);

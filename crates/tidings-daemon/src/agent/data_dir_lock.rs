@@ -10,12 +10,23 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tidings::Error;
+use tidings::{Error, permissions};
 use tokio::time::{Instant, sleep};
 
 use crate::durable_fs::create_directory_durably;
 
 const LOCK_FILE_NAME: &str = "agent.lock";
+/// The files that the agent writes beside the node's.
+const AGENT_FILES: [&str; 8] = [
+    LOCK_FILE_NAME,
+    "addresses",
+    "has-services",
+    "history",
+    "restart",
+    "services",
+    "services.count",
+    "services.journal",
+];
 /// How long to wait for the previous agent to release the lock. After leaving the cluster, an agent exits
 /// within this time. A script may therefore start a new agent as soon as `tidings leave` returns.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,19 +35,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The device and inode of the file that this process has locked.
 static LOCKED_FILE_ID: OnceLock<Option<(u64, u64)>> = OnceLock::new();
 
-/// Locks the agent's files in `dir` until the process exits.
+/// Locks the agent's files in `dir` until the process exits, and makes them private.
 ///
 /// # Errors
 /// Fails if another agent holds the lock. Other failures are only logged, because starting the node then
 /// fails with a better explanation of what is wrong with the directory.
 pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
-    let open_lock_file =
-        |()| File::options().create(true).write(true).truncate(false).open(dir.join(LOCK_FILE_NAME));
+    let open_lock_file = |()| permissions::private_file().open(dir.join(LOCK_FILE_NAME));
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         let file = create_directory_durably(dir).and_then(open_lock_file).map_err(TryLockError::Error);
         match file.and_then(|file| file.try_lock().map(|()| file)) {
             Ok(file) => {
+                permissions::restrict(dir, &AGENT_FILES);
                 LOCKED_FILE_ID.get_or_init(|| file_id(&file));
                 // Never release the lock, because a write may still be running on a blocking thread when
                 // `main` returns.

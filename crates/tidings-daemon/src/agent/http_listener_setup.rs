@@ -40,7 +40,7 @@ impl ClientSockets {
         let load_task = tokio::task::spawn_blocking(move || AccessControl::load(&config));
         let access = load_task.await.expect("reading the files does not panic")?;
         let (listeners, bound_address) = bind_patiently(deadline, async || bind_api(settings).await).await?;
-        for warning in access.warnings(&bound_address) {
+        if let Some(warning) = access.expiry_warning() {
             tracing::warn!("{warning}");
         }
         let config = &settings.config;

@@ -104,7 +104,10 @@ fn check_free_space(data_dir: &Path, needed_bytes: u64) -> Result<(), CliError> 
 async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
     if running.data_dir.is_none() || next.data_dir != running.data_dir {
         let message = "without a data directory that stays the same, it would lose its keys and services";
-        return refuse(message, "stop the agent with `tidings leave`, and start it with `data_dir` set");
+        return refuse(
+            message,
+            "stop the agent with `tidings leave`, and start it with a `data_dir` other than \"off\"",
+        );
     }
     let name = node.name().as_str();
     let next_name = next.validate()?;

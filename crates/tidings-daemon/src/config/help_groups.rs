@@ -17,7 +17,9 @@ pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
         &[
             "key_file",
             "encryption",
+            "adopt_key",
             "api_token_file",
+            "api_read_token_file",
             "api_token_for",
             "api_cert",
             "api_key",

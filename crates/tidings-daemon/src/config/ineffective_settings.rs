@@ -6,6 +6,7 @@ use tidings::config::RumorSpread;
 use tidings::diagnostics::Encryption;
 
 use crate::config::AgentConfig;
+use crate::config::token_scope::TokenScope;
 use crate::config::units::{format_duration, format_size};
 
 /// The number of gossip intervals below which `forget_after` is not honoured.
@@ -21,10 +22,15 @@ pub(super) fn describe_missing_effect(key: &str, config: &AgentConfig) -> Option
         "key_file" if config.encryption == Encryption::Off => {
             Some("traffic is not encrypted, because encryption is off".to_owned())
         }
-        "api_token_for" if config.api_token_file.is_none() => {
+        "api_token_for" if config.api_token_scope == TokenScope::Writes && !config.has_token_file() => {
             needs("api_token_file, so no request needs a token")
         }
-        "api_token_file" | "api_cert" | "api_host" if !serves_tcp => needs("a TCP address in `api`"),
+        "api_read_token_file" if config.api_token_scope == TokenScope::Writes => {
+            Some("reads need no token, because api_token_for is writes".to_owned())
+        }
+        "api_token_file" | "api_read_token_file" | "api_cert" | "api_host" if !serves_tcp => {
+            needs("a TCP address in `api`")
+        }
         "consul_datacenter" | "consul_kv" if !config.serves_consul() => needs("consul"),
         "consul_local_script_checks"
             if config.allows_consul_scripts && config.consul_config_dir.is_none() =>
@@ -38,7 +44,7 @@ pub(super) fn describe_missing_effect(key: &str, config: &AgentConfig) -> Option
         {
             needs("cassandra_seed")
         }
-        "renamed_from" if !has_data_dir => needs("data_dir"),
+        "renamed_from" | "adopt_key" if !has_data_dir => needs("data_dir"),
         "leave_on_interrupt" if !config.leaves_on_interrupt && !has_data_dir => needs("data_dir"),
         "leave_on_terminate" if !config.leaves_on_terminate && !has_data_dir => needs("data_dir"),
         "ready_alone_after" if is_ready_at_once(config) => needs("seed, neighbour or data_dir"),

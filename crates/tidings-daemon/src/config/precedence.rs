@@ -141,6 +141,7 @@ impl ResolvedConfig {
             instance.registration.zone = instance.registration.zone.take().or_else(|| zone.clone());
         }
         settings.resolve_encryption()?;
+        settings.resolve_data_dir();
         for (key, origin) in &settings.origins {
             let problem = describe_missing_effect(key, &settings.config);
             settings.warnings.extend(problem.map(|problem| format!("{key} ({origin}): {problem}")));
@@ -150,6 +151,7 @@ impl ResolvedConfig {
 
     /// Turns encryption off if there is no key file, unless the user has asked for encryption.
     fn resolve_encryption(&mut self) -> Result<(), CliError> {
+        self.config.is_encryption_declined = self.config.encryption == Encryption::Off;
         if self.config.encryption_key_file.is_some() {
             return Ok(());
         }
@@ -160,7 +162,7 @@ impl ResolvedConfig {
         Err(CliError::new(
             ExitKind::Usage,
             format!("encryption is set to \"{requested}\" ({origin}), but key_file is not set"),
-            "set key_file to a file with a key from `tidings keyring generate`, or remove `encryption` to \
+            "set key_file to a file with a key from `tidings keyring generate`, or set `encryption` to \"off\" to \
              run without encryption",
         ))
     }

@@ -205,8 +205,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         key: "api_token_file",
         value_name: "FILE",
         help: "A file with one or two bearer tokens for the API, one per line. When this is set, HTTP \
-               requests that make changes must present one of the tokens. Requests over the Unix socket \
-               need no token",
+               requests must present one of the tokens. Requests over the Unix socket need no token",
         valid_values_hint: "the path of a file",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -215,11 +214,23 @@ pub const SETTINGS: &[SettingSpec] = &[
         to_json: |config| json!(config.api_token_file),
     },
     SettingSpec {
+        key: "api_read_token_file",
+        value_name: "FILE",
+        help: "A file like --api-token-file, whose tokens can only read. Give these to Prometheus and dashboards",
+        valid_values_hint: "the path of a file",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_read_token_file, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.api_read_token_file),
+    },
+    SettingSpec {
         key: "api_token_for",
-        value_name: "WRITES|ALL",
-        help: "Which API requests need a token from --api-token-file: writes (only requests that make \
-               changes), or all (reads too, except for the probes and the static files of the web page)",
-        valid_values_hint: "writes or all",
+        value_name: "ALL|WRITES|NONE",
+        help: "Which API requests need a token, if the agent has a token file: all (except for the probes and the \
+               static files of the web page), or writes (only requests that make changes). An agent without a token \
+               file serves other machines only if this is none",
+        valid_values_hint: "all, writes or none",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(&mut config.api_token_scope, TokenScope::from_name(value.as_str()?)?)
@@ -283,8 +294,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "key_file",
         value_name: "FILE",
-        help: "Encrypt all traffic between nodes with the encryption keys in this file, one per line. \
-               Create an encryption key with `tidings keyring generate`",
+        help: "Encrypt all traffic between nodes with the encryption keys in this file, one per line. An agent needs \
+               it to gossip with other machines. Create the file once with `tidings keyring generate >keys`, and copy \
+               it to every machine",
         valid_values_hint: "the path of a file",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -297,24 +309,42 @@ pub const SETTINGS: &[SettingSpec] = &[
         value_name: "ON|ACCEPT|OFF",
         help: "Whether traffic between nodes must be encrypted with the encryption keys in --key-file. `on` \
                rejects unencrypted traffic. `accept` allows both encrypted and unencrypted traffic, so that \
-               you can roll out encryption to a running cluster. `off` disables encryption. Without \
-               --key-file, traffic is never encrypted, and `on` and `accept` are refused",
+               you can roll out encryption to a running cluster. `off` disables encryption, so that any \
+               machine can join. Without --key-file, an agent needs `off` unless it stays on loopback",
         valid_values_hint: "on, accept or off",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?),
         to_json: |config| json!(config.encryption.to_string()),
     },
     SettingSpec {
-        key: "data_dir",
-        value_name: "DIR",
-        help: "The directory in which the node saves its key-value data and the addresses of other nodes. \
-               Without a data directory, this data is lost when the agent stops",
-        valid_values_hint: "the path of a directory",
+        key: "adopt_key",
+        value_name: "FINGERPRINT",
+        help: "Keep the contents of the data directory under the encryption key with this fingerprint, for example \
+               after a leaked key was replaced. A data directory otherwise refuses keys that it has never been used \
+               with, because they may be another installation's. That error prints the value to use",
+        valid_values_hint: "a key's fingerprint of eight hexadecimal digits, such as \"1f007390\", or none for an \
+                            agent without encryption",
         is_repeatable: false,
         parse_into: |config, value| {
-            store_parsed_value(&mut config.data_dir, Some(parse_path(value.as_str()?)?))
+            store_parsed_value(&mut config.adopted_key, Some(parse_fingerprint(value)?))
         },
-        to_json: |config| json!(config.data_dir),
+        to_json: |config| json!(config.adopted_key),
+    },
+    SettingSpec {
+        key: "data_dir",
+        value_name: "DIR",
+        help: "The directory in which the node saves its keys, its services and the addresses of other nodes, or off \
+               to keep them only in memory. Defaults to tidings-agent/CLUSTER/NAME in $XDG_STATE_HOME, or else in \
+               ~/.local/state",
+        valid_values_hint: "the path of a directory, or off",
+        is_repeatable: false,
+        parse_into: |config, value| match value.as_str()? {
+            text if text.eq_ignore_ascii_case("off") => {
+                store_parsed_value(&mut config.is_data_dir_declined, true)
+            }
+            text => store_parsed_value(&mut config.data_dir, Some(parse_path(text)?)),
+        },
+        to_json: |config| if config.is_data_dir_declined { json!("off") } else { json!(config.data_dir) },
     },
     SettingSpec {
         key: "zone",
@@ -1006,6 +1036,12 @@ fn parse_hostnames(value: &Value) -> Option<Vec<String>> {
     let is_valid_host = |name: &str| name == "*" || name.chars().all(is_name_char);
     let parse_hostname = |name: &str| is_valid_host(name).then(|| name.trim_end_matches('.').to_owned());
     parse_list(value)?.into_iter().map(parse_hostname).collect()
+}
+
+fn parse_fingerprint(value: &Value) -> Option<String> {
+    let text = value.as_str()?.to_ascii_lowercase();
+    let is_fingerprint = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (is_fingerprint || text == "none").then_some(text)
 }
 
 fn parse_cluster_name(value: &Value) -> Option<String> {

@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, Method, header};
 use rustls::ServerConfig;
 use tidings_api::bearer_tokens;
 use tidings_api::certificates::{self, TlsIdentity};
-use tidings_api::error::CliError;
+use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::{ApiAddress, is_loopback};
 
 use crate::config::AgentConfig;
@@ -38,9 +38,11 @@ pub(crate) enum ConnectionKind {
 
 /// The API's tokens and TLS identity, as loaded from their files.
 pub struct AccessControl {
-    /// The SHA-256 hash of each token, or empty if no request needs a token. Hashes all have the same length,
-    /// so comparing them does not reveal a token's length.
+    /// The SHA-256 hash of each token that allows everything. Hashes all have the same length, so comparing them
+    /// does not reveal a token's length.
     token_hashes: Vec<Digest>,
+    /// The same for the tokens that allow only reads.
+    read_token_hashes: Vec<Digest>,
     token_scope: TokenScope,
     /// The path of the certificate file and the TLS identity loaded from it. `None` if the agent serves plain
     /// HTTP.
@@ -61,19 +63,21 @@ impl ConnectionKind {
 impl AccessControl {
     /// Loads the token file, certificate and private key that `config` names.
     pub fn load(config: &AgentConfig) -> Result<Self, CliError> {
-        let tokens = match &config.api_token_file {
-            Some(file) => bearer_tokens::read_token_file(file)?,
-            None => Vec::new(),
-        };
+        let token_hashes = load_token_hashes(config.api_token_file.as_deref())?;
+        let read_token_hashes = load_token_hashes(config.api_read_token_file.as_deref())?;
+        if read_token_hashes.iter().any(|hash| contains_hash(&token_hashes, hash)) {
+            let message = "a token of api_read_token_file is in api_token_file too, so it could also write";
+            return Err(CliError::new(ExitKind::Usage, message, "put a different token into each file"));
+        }
         let certificate = match (&config.api_tls_cert_file, &config.api_tls_key_file) {
             (Some(file), Some(key)) => Some((file.clone(), certificates::load_identity(file, key)?)),
             _ => None,
         };
-        for file in [&config.api_token_file, &config.api_tls_key_file].into_iter().flatten() {
+        let secret_files = [&config.api_token_file, &config.api_read_token_file, &config.api_tls_key_file];
+        for file in secret_files.into_iter().flatten() {
             warn_if_readable_by_others(file);
         }
-        let token_hashes = tokens.iter().map(|token| digest(&SHA256, token.secret().as_bytes())).collect();
-        Ok(Self { token_hashes, token_scope: config.api_token_scope, certificate })
+        Ok(Self { token_hashes, read_token_hashes, token_scope: config.api_token_scope, certificate })
     }
 
     /// Checks that a request has a valid token if it needs one. Requests over the Unix socket never need a
@@ -88,28 +92,31 @@ impl AccessControl {
         let needs_token = match self.token_scope {
             TokenScope::Writes => !method.is_safe(),
             TokenScope::All => !is_token_exempt(path),
+            TokenScope::None => false,
         };
-        if self.token_hashes.is_empty() || connection_kind == ConnectionKind::UnixSocket || !needs_token {
+        if !self.has_tokens() || connection_kind == ConnectionKind::UnixSocket || !needs_token {
             return Ok(());
         }
         let fix = "send one of the agent's API tokens in the header `Authorization: Bearer TOKEN`; on \
              the command line, pass a token file with --api-token-file or TIDINGS_API_TOKEN_FILE";
-        match bearer_token(headers) {
-            Some(token) if self.is_valid_token(token) => Ok(()),
-            Some(_) => {
-                Err(Problem::new(ProblemKind::InvalidToken, "the API token is not valid for this agent", fix))
-            }
-            None => Err(Problem::new(ProblemKind::MissingToken, "this agent requires an API token", fix)),
+        let Some(token) = bearer_token(headers) else {
+            return Err(Problem::new(ProblemKind::MissingToken, "this agent requires an API token", fix));
+        };
+        let hash = digest(&SHA256, token.as_bytes());
+        let can_write = contains_hash(&self.token_hashes, &hash);
+        let can_read = contains_hash(&self.read_token_hashes, &hash);
+        if can_write || (can_read && method.is_safe()) {
+            Ok(())
+        } else if can_read {
+            let fix = "send a token from the agent's `api_token_file` instead";
+            Err(Problem::new(ProblemKind::ReadOnlyToken, "this API token can only read", fix))
+        } else {
+            Err(Problem::new(ProblemKind::InvalidToken, "the API token is not valid for this agent", fix))
         }
     }
 
-    /// Returns whether `token` is one of the configured tokens, comparing in constant time.
-    fn is_valid_token(&self, token: &str) -> bool {
-        let token_hash = digest(&SHA256, token.as_bytes());
-        let matches_token =
-            |known_hash: &Digest| verify_slices_are_equal(known_hash.as_ref(), token_hash.as_ref()).is_ok();
-        // All hashes are compared, so that the timing does not reveal which one matched.
-        self.token_hashes.iter().fold(false, |is_known, known_hash| is_known | matches_token(known_hash))
+    fn has_tokens(&self) -> bool {
+        !self.token_hashes.is_empty() || !self.read_token_hashes.is_empty()
     }
 
     /// Returns the TLS configuration for new connections, or `None` if the agent serves plain HTTP.
@@ -119,14 +126,17 @@ impl AccessControl {
 
     /// Returns the names of the settings whose file contents differ from those in `previous`.
     pub(crate) fn changed_settings(&self, previous: &Self) -> Vec<&'static str> {
-        let token_hashes = |access: &Self| {
-            access.token_hashes.iter().map(|known_hash| known_hash.as_ref().to_vec()).collect::<Vec<_>>()
+        let differ = |hashes: &[Digest], others: &[Digest]| {
+            hashes.iter().map(Digest::as_ref).ne(others.iter().map(Digest::as_ref))
         };
         let certificate_chain =
             |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
         let mut changed = Vec::new();
-        if token_hashes(self) != token_hashes(previous) {
+        if differ(&self.token_hashes, &previous.token_hashes) {
             changed.push("api_token_file");
+        }
+        if differ(&self.read_token_hashes, &previous.read_token_hashes) {
+            changed.push("api_read_token_file");
         }
         if certificate_chain(self) != certificate_chain(previous) {
             changed.push("api_cert");
@@ -136,32 +146,31 @@ impl AccessControl {
 
     /// Returns whether other machines can use an API that is served at `api_address` without a token.
     pub(crate) fn is_exposed_without_token(&self, api_address: &ApiAddress) -> bool {
-        self.token_hashes.is_empty()
-            && api_address.tcp_address.is_some_and(|address| !is_loopback(address.ip()))
+        !self.has_tokens() && api_address.tcp_address.is_some_and(|address| !is_loopback(address.ip()))
     }
 
-    /// Returns warnings for the operator if the API at `api_address` is exposed without a token, or the
-    /// certificate has expired.
-    pub(crate) fn warnings(&self, api_address: &ApiAddress) -> Vec<String> {
-        let exposure_warning =
-            api_address.tcp_address.filter(|_| self.is_exposed_without_token(api_address)).map(|address| {
-                format!(
-                    "the API at {address} requires no token, so anyone who can reach it can read and \
-                 write: set `api_token_file` to require a token, or set `api` to a loopback \
-                 address"
-                )
-            });
-        let expiry_warning = self.certificate.as_ref().and_then(|(file, identity)| {
-            let expired_at = identity.expires_at.filter(|expired_at| *expired_at <= SystemTime::now())?;
-            let expired_at = humantime::format_rfc3339_seconds(expired_at);
-            Some(format!(
-                "the API's TLS certificate {} expired at {expired_at}: replace the file, then \
-                 send the agent SIGHUP to reload it",
-                file.display()
-            ))
-        });
-        exposure_warning.into_iter().chain(expiry_warning).collect()
+    /// Returns a warning for the operator if the certificate has expired.
+    pub(crate) fn expiry_warning(&self) -> Option<String> {
+        let (file, identity) = self.certificate.as_ref()?;
+        let expired_at = identity.expires_at.filter(|expired_at| *expired_at <= SystemTime::now())?;
+        let expired_at = humantime::format_rfc3339_seconds(expired_at);
+        Some(format!(
+            "the API's TLS certificate {} expired at {expired_at}: replace the file, then \
+             send the agent SIGHUP to reload it",
+            file.display()
+        ))
     }
+}
+
+fn load_token_hashes(file: Option<&Path>) -> Result<Vec<Digest>, CliError> {
+    let tokens = file.map(bearer_tokens::read_token_file).transpose()?.unwrap_or_default();
+    Ok(tokens.iter().map(|token| digest(&SHA256, token.secret().as_bytes())).collect())
+}
+
+/// Compares in constant time, and with all hashes, so that the timing does not reveal which one matched.
+fn contains_hash(known_hashes: &[Digest], hash: &Digest) -> bool {
+    let matches = |known_hash: &Digest| verify_slices_are_equal(known_hash.as_ref(), hash.as_ref()).is_ok();
+    known_hashes.iter().fold(false, |is_known, known_hash| is_known | matches(known_hash))
 }
 
 /// Returns whether `path` can always be read without a token. That applies to the health probes, the web UI
@@ -198,7 +207,7 @@ mod tests {
 
     fn access_with_scope(token_scope: TokenScope) -> AccessControl {
         let token_hashes = [NEW_TOKEN, OLD_TOKEN].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
-        AccessControl { token_hashes, token_scope, certificate: None }
+        AccessControl { token_hashes, read_token_hashes: Vec::new(), token_scope, certificate: None }
     }
 
     fn rejection_kind(
@@ -277,18 +286,5 @@ mod tests {
             rejection_kind(&all_protected, ConnectionKind::UnixSocket, &Method::PUT, "/v1/kv/@self/k", None),
             None
         );
-    }
-
-    #[test]
-    fn warns_if_the_api_is_exposed_without_a_token() {
-        let api_address = |address: &str| ApiAddress { tcp_address: address.parse().ok(), unix_socket: None };
-        let without_tokens =
-            AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::Writes) };
-        assert!(
-            without_tokens.warnings(&api_address("0.0.0.0:8435"))[0]
-                .starts_with("the API at 0.0.0.0:8435 requires no token")
-        );
-        assert_eq!(without_tokens.warnings(&api_address("127.0.0.1:8435")), [""; 0]);
-        assert_eq!(access_with_scope(TokenScope::Writes).warnings(&api_address("0.0.0.0:8435")), [""; 0]);
     }
 }

@@ -43,6 +43,8 @@ pub enum ProblemKind {
     MissingToken,
     /// The token is not in the agent's token file.
     InvalidToken,
+    /// The request changes something, but its token is one of those that can only read.
+    ReadOnlyToken,
     /// No route has this path.
     NoSuchRoute,
     /// The route does not support this HTTP method.
@@ -132,6 +134,7 @@ impl ProblemKind {
             Self::CrossOriginWrite => (StatusCode::FORBIDDEN, "foreign-site", "Cross-origin write refused"),
             Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "API token required"),
             Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Invalid API token"),
+            Self::ReadOnlyToken => (StatusCode::FORBIDDEN, "read-only-token", "Read-only API token"),
             Self::NoSuchRoute => (StatusCode::NOT_FOUND, "no-such-route", "No such route"),
             Self::MethodNotAllowed => {
                 (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "Method not allowed")
@@ -241,7 +244,7 @@ impl Problem {
     }
 
     /// Returns the category of this error response, which determines its HTTP status.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "consul"))]
     pub(crate) fn kind(&self) -> ProblemKind {
         self.kind
     }

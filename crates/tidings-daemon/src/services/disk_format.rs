@@ -28,7 +28,7 @@ use tidings::diagnostics::DiskHealth;
 use tidings::services::Label;
 use tidings_api::timestamps::unix_time_ms;
 
-use crate::durable_fs::{replace_atomically, sync_data};
+use crate::durable_fs::{create_file, replace_atomically, sync_data};
 use crate::services::local_instance::LocalInstance;
 use checksum::ChecksummedLineFormat;
 use instance_row::{InstanceRow, JournalRecord};
@@ -83,7 +83,7 @@ impl SavedServiceFiles {
     pub(super) fn set_outdated(&self, is_outdated: bool) {
         let path = self.outdated_mark_path();
         // The caller already reports a failing disk.
-        let _ = if is_outdated { fs::write(path, "") } else { fs::remove_file(path) };
+        let _ = if is_outdated { create_file(&path).map(drop) } else { fs::remove_file(path) };
     }
 
     pub(super) fn is_outdated(&self) -> bool {
@@ -114,7 +114,7 @@ impl SavedServiceFiles {
     /// Records that a snapshot has been written, in an empty file that outlasts the removal of `services*`.
     pub(super) fn mark_as_used(&self) {
         // A failure only makes such a loss harder to detect.
-        let _ = File::create(self.used_mark_path());
+        let _ = create_file(&self.used_mark_path());
     }
 
     fn has_been_used(&self) -> bool {

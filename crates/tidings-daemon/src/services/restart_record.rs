@@ -6,16 +6,18 @@
 //! their first check.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use tidings::services::Registration;
 use tidings_api::timestamps::saturating_millis;
 use tidings_consul::Status;
 
+use crate::durable_fs::create_file;
 use crate::services::local_instance::{InstanceKey, LocalInstance};
 
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -159,7 +161,7 @@ impl RestartRecord {
                 .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) });
         }
         let temporary_path = path.with_extension("tmp");
-        fs::write(&temporary_path, serde_json::to_vec(self)?)?;
+        create_file(&temporary_path)?.write_all(&serde_json::to_vec(self)?)?;
         fs::rename(temporary_path, path)
     }
 

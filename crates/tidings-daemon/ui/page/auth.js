@@ -14,7 +14,7 @@ export function promptForToken(app, error) {
   const previousPrompt = app.tokenPrompt;
   return new Promise((resolve) => {
     app.tokenPrompt = {
-      wasRejected: error.kind === "wrong-token",
+      wasRejected: error.kind !== "no-token",
       submit(enteredToken) {
         if (enteredToken !== null) tokenStore.set(enteredToken);
         app.tokenPrompt = null;
@@ -28,8 +28,8 @@ export function promptForToken(app, error) {
 }
 
 /**
- * Sends a mutating request and returns its JSON body. After a 401, it prompts for the token and retries, unless the token is
- * unchanged.
+ * Sends a mutating request and returns its JSON body. If the agent wants another token, it prompts for one and retries,
+ * unless the token is unchanged.
  * @param {App} app
  * @param {Parameters<App["mutate"]>} args
  */
@@ -39,7 +39,7 @@ export async function sendMutation(app, ...[method, path, body, headers]) {
 }
 
 /**
- * Runs `operation`, and runs it again whenever the user enters another token after a 401.
+ * Runs `operation`, and runs it again whenever the user enters another token after the agent refused one.
  * @type {<T>(app: App, operation: () => Promise<T>) => Promise<T>}
  */
 export async function withToken(app, operation) {
@@ -47,7 +47,7 @@ export async function withToken(app, operation) {
     try {
       return await operation();
     } catch (error) {
-      if (!(error instanceof ApiError) || error.status !== 401) throw error;
+      if (!(error instanceof ApiError) || (error.status !== 401 && error.kind !== "read-only-token")) throw error;
       const previousToken = tokenStore.get();
       await promptForToken(app, error);
       if (tokenStore.get() === previousToken) throw error;

@@ -1,22 +1,22 @@
 //! The methods of [`Builder`] for encryption, and for the policy on change requests, in which another node
 //! asks this node to change one of its keys.
 //!
-//! By default, traffic is not encrypted, and all change requests are refused.
+//! By default, a node needs an encryption key unless it stays on loopback, and refuses all change requests.
 
-#[cfg(feature = "encryption")]
 use std::path::PathBuf;
 
 use tidings_core::{IncomingRequest, RequestPolicy};
 
 use super::Builder;
-use crate::diagnostics::status::Encryption;
 #[cfg(feature = "encryption")]
 use crate::encryption::key_file::KeySource;
+use crate::encryption::mode::Encryption;
 use crate::requests::handler::ChangeRequestHandler;
 
 /// # Encryption and access
 ///
-/// Protect the traffic between nodes, and choose which keys other nodes may ask to change.
+/// Keep other machines out of the cluster, and choose which keys other nodes may ask to change. A node that other
+/// machines can reach starts only with an encryption key, or with [encryption](Self::encryption) turned off.
 impl Builder {
     /// Encrypts all traffic between nodes with the keys in `file`, and rejects unencrypted traffic.
     ///
@@ -45,13 +45,36 @@ impl Builder {
         self
     }
 
-    /// Sets whether a node with keys encrypts its traffic, and whether it accepts plaintext. The
-    /// default is [`Encryption::On`]. Without keys, the node sends plaintext, and logs a warning if
-    /// another mode was chosen here.
+    /// Sets whether the node encrypts its traffic, and whether it accepts plaintext. The default is
+    /// [`Encryption::On`].
+    ///
+    /// A node without keys needs [`Encryption::Off`] to start, unless it stays on loopback, or uses an in-memory
+    /// network or a custom transport.
     #[must_use]
     pub fn encryption(mut self, encryption: Encryption) -> Self {
         self.encryption = encryption;
         self.is_encryption_requested = encryption != Encryption::Off;
+        self
+    }
+
+    /// Lets the node keep the contents of its data directory under the encryption key with this `fingerprint`, or
+    /// without a key if it is `none`.
+    ///
+    /// A data directory remembers the keys that it has been used with, and refuses a node that has none of them, so
+    /// that one installation's data never reaches another. Call this if the cluster is still the same, for example
+    /// after a leaked key was replaced. [`Error::OtherInstallation`](crate::Error::OtherInstallation) and
+    /// [`Error::LoopbackStore`](crate::Error::LoopbackStore) have the fingerprint. One start with it is enough.
+    #[must_use]
+    pub fn adopt_key(mut self, fingerprint: impl Into<String>) -> Self {
+        self.adopted_key = Some(fingerprint.into());
+        self
+    }
+
+    /// Makes all data directories in `dir` belong to one installation, for nodes that merge each other's saved keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn installation_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.installation_dir = Some(dir.into());
         self
     }
 

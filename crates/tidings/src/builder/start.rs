@@ -16,12 +16,12 @@ use super::Builder;
 use super::initial_state::{write_initial_keys, write_initial_state};
 use super::starting_node::StartingNode;
 use crate::diagnostics::doctor::{self, Diagnosis};
-use crate::diagnostics::status::Encryption;
 use crate::disk::{Disk, RecoveredState, SavedPeers};
 use crate::driver::local_address::LocalAddressState;
 use crate::driver::{Driver, DriverParams};
 use crate::encryption;
 use crate::encryption::key_file::KeySource;
+use crate::encryption::mode::Encryption;
 use crate::error::Error;
 use crate::node::Node;
 use crate::readers::events;
@@ -61,6 +61,8 @@ impl Builder {
     /// - [`Error::Advertise`], [`Error::LinkLocal`] or [`Error::OtherFamily`] if other nodes could not reach
     ///   the advertised address.
     /// - [`Error::Bind`] if the listen address cannot be bound.
+    /// - [`Error::KeyRequired`] if other machines could reach the node, and it has no encryption key.
+    /// - [`Error::OtherInstallation`] or [`Error::LoopbackStore`] if the data directory may belong to another cluster.
     /// - [`Error::DataDir`], [`Error::DataDirInUse`] or [`Error::DataDirOfAnother`] if the data directory
     ///   cannot be used.
     /// - [`Error::Keys`] or [`Error::InvalidKeys`] if the encryption keys cannot be used.
@@ -120,6 +122,8 @@ impl Builder {
         let bind_error = |source| Error::Bind { address: listen, source };
         let bound_address = sockets.0.local_addr().map_err(bind_error)?;
         let address = choose_advertised_address(&self.advertise, bound_address)?;
+        let is_loopback_only = self.is_loopback_only([bound_address, address]);
+        self.require_key(is_loopback_only)?;
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
@@ -127,6 +131,7 @@ impl Builder {
         let mut clock = Clock::for_network(self.network.as_ref());
         let encryption =
             encryption::load_encryptor(self.active_key_source(), &mut config, clock.now().wall).await?;
+        let installation = self.enter_installation(encryption.as_ref(), is_loopback_only)?;
         let RecoveredState { saved_state, peers, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
@@ -157,7 +162,7 @@ impl Builder {
         let weak_events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
         let (runtime, stop_cause) = NodeRuntime::current();
-        let mut driver = Driver::new(DriverParams {
+        let driver = Driver::new(DriverParams {
             core,
             codec: MessageCodec::new(&cluster),
             sockets,
@@ -170,14 +175,16 @@ impl Builder {
             startup_result_sender: startup_reply,
             stop_cause,
         });
+        let mut driver =
+            driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
         let data_dir = self.data_dir.as_deref();
         let shared = self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir, self.are_seeds_hosts));
         driver
+            .with_installation(installation)
             .with_damage_report(damage)
             .with_previous_peers(peers, self.expects_other_nodes)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
-            .with_encryption(encryption, self.encryption == Encryption::Accept, description)
             .with_request_handler(self.request_handler)
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
@@ -230,22 +237,31 @@ impl Builder {
             return Err(Error::Bind { address, source });
         }
         let seeds = self.parse_seeds_or_neighbours()?;
-        doctor::diagnose(doctor::NodeSettings {
+        let settings = doctor::NodeSettings {
             key_source: self.active_key_source().cloned(),
             name: NodeName::new(&self.name)?,
             former_name: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
-            config: self.config,
+            config: self.config.clone(),
             listen: self.listen,
-            advertise: self.advertise,
+            advertise: self.advertise.clone(),
             seeds,
-            data_dir: self.data_dir,
+            data_dir: self.data_dir.clone(),
             accepts_plaintext: self.encryption == Encryption::Accept,
-        })
-        .await
+        };
+        let (diagnosis, safety) = tokio::join!(doctor::diagnose(settings), self.check_safety());
+        let mut diagnosis = diagnosis?;
+        // The diagnosis has its own reports of unusable keys and files.
+        diagnosis.faults.extend(safety.err().filter(|error| {
+            matches!(
+                error,
+                Error::KeyRequired | Error::OtherInstallation { .. } | Error::LoopbackStore { .. }
+            )
+        }));
+        Ok(diagnosis)
     }
 
     /// Returns where the encryption keys come from, unless encryption is turned off.
-    fn active_key_source(&self) -> Option<&KeySource> {
+    pub(super) fn active_key_source(&self) -> Option<&KeySource> {
         self.key_source.as_ref().filter(|_| self.encryption != Encryption::Off)
     }
 
@@ -256,7 +272,7 @@ impl Builder {
     }
 
     /// Parses the configured seeds or neighbours. It is an error to have both.
-    fn parse_seeds_or_neighbours(&self) -> Result<Vec<Seed>, Error> {
+    pub(super) fn parse_seeds_or_neighbours(&self) -> Result<Vec<Seed>, Error> {
         if !self.neighbours.is_empty() && !self.seeds.is_empty() {
             return Err(Error::SeedsAndNeighbours);
         }

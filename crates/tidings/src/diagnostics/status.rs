@@ -1,12 +1,11 @@
 //! The types in which a node reports on itself: [`Status`] and its parts.
 //!
 //! They are plain data, which `status_builder` fills in. With the `serde` feature, they serialise as in the
-//! agent's HTTP API. The [`Encryption`] setting is defined here too.
+//! agent's HTTP API.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::str::FromStr;
 use std::time::Duration;
 
 use tidings_core::{Generation, Mode, NodeName, StreamEnd};
@@ -90,7 +89,7 @@ pub struct Status {
     /// one of its keys.
     pub encrypted: bool,
     /// The live nodes with which this node communicates in plaintext although it has keys: see
-    /// [`Encryption::Accept`].
+    /// [`Encryption::Accept`](super::Encryption::Accept).
     pub unencrypted: Vec<NodeName>,
     /// The number of gossip rounds since the node started.
     pub rounds: u64,
@@ -170,45 +169,6 @@ pub struct SeedContact {
     /// The time since the seed last responded, or `None` if it never has.
     pub answered: Option<Duration>,
 }
-
-/// Whether a node that has encryption keys encrypts its traffic. It is displayed as, and parsed from, `off`,
-/// `accept` or `on`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum Encryption {
-    /// The node ignores its keys, and sends plaintext.
-    Off,
-    /// The node encrypts for nodes that can decrypt, and exchanges plaintext with the others. Use this while
-    /// a running cluster turns encryption on or off.
-    Accept,
-    /// The node sends and accepts only encrypted traffic.
-    #[default]
-    On,
-}
-
-impl fmt::Display for Encryption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Off => "off",
-            Self::Accept => "accept",
-            Self::On => "on",
-        })
-    }
-}
-
-impl FromStr for Encryption {
-    type Err = UnknownEncryption;
-
-    fn from_str(text: &str) -> Result<Self, UnknownEncryption> {
-        let matches_text = |mode: &Self| mode.to_string().eq_ignore_ascii_case(text);
-        [Self::Off, Self::Accept, Self::On].into_iter().find(matches_text).ok_or(UnknownEncryption)
-    }
-}
-
-/// The error for a string that is not a valid [`Encryption`] setting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid encryption mode: use `off`, `accept` or `on`")]
-pub struct UnknownEncryption;
 
 /// The health of a node's data directory. It is displayed as one lowercase word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -139,6 +139,11 @@ pub(crate) struct DriverStats {
 }
 
 impl DriverStats {
+    /// Returns whether the node sends and accepts only encrypted traffic.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        !self.key_fingerprints.is_empty() && !self.accepts_plaintext
+    }
+
     /// Increments the counter of datagrams and streams that were dropped for `reason`.
     pub(crate) fn record_dropped_message(&mut self, reason: &'static str) {
         *self.drop_counts.entry(reason).or_default() += 1;
@@ -226,7 +231,7 @@ impl DriverStateView<'_> {
             lag: self.core.lag(self.now.moment),
             joined: self.has_joined(),
             joining: !self.has_joined() && self.core.is_joining(),
-            encrypted: !self.stats.key_fingerprints.is_empty() && !self.stats.accepts_plaintext,
+            encrypted: self.stats.is_encrypted(),
             unencrypted: if self.stats.accepts_plaintext {
                 self.nodes_without_primary_key()
             } else {

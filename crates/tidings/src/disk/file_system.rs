@@ -2,11 +2,11 @@
 //! system.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::fsync;
+use super::{fsync, permissions};
 
 /// Access by name to the files of one directory. Tests substitute an in-memory disk that can fill up or lose
 /// power at any moment.
@@ -44,7 +44,7 @@ pub(crate) struct OsDirectory(pub(crate) PathBuf);
 
 impl OsDirectory {
     pub(super) fn open_for_writing(&self, file: &str) -> io::Result<File> {
-        OpenOptions::new().write(true).create(true).truncate(false).open(self.0.join(file))
+        permissions::private_file().open(self.0.join(file))
     }
 }
 
@@ -91,7 +91,7 @@ impl FileSystem for OsDirectory {
 pub(super) fn create_dir_durably(dir: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let ancestors = dir.ancestors().filter(|dir| !dir.as_os_str().is_empty());
     let missing_dirs: Vec<_> = ancestors.take_while(|dir| !dir.exists()).collect();
-    fs::create_dir_all(dir)?;
+    permissions::private_dir().recursive(true).create(dir)?;
     let parent_or_current = |dir: &Path| match dir.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
         _ => PathBuf::from("."),

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::{
@@ -14,6 +15,7 @@ use super::join_probes::JoinProbe;
 use super::{ChangeRequestReplySender, Driver, WriteReplyReceiver, WriteReplySender, respond};
 use crate::diagnostics::gossip_exchange_log::Exchange;
 use crate::diagnostics::status_builder::DriverStateView;
+use crate::disk::installation::Installation;
 use crate::encryption::key_file::KeyChange;
 use crate::encryption::{KeyFileReload, ReloadedKeys};
 use crate::error::Error;
@@ -82,6 +84,8 @@ pub(crate) enum Command {
     BeginSharedHandover(oneshot::Sender<bool>),
     /// Starts a reload of the key file. The reply is `None` if the node has no key file.
     BeginKeyReload(oneshot::Sender<Option<KeyFileReload>>),
+    /// Returns the record of the encryption keys in the data directory, if the node has one.
+    Installation(oneshot::Sender<Option<Arc<Installation>>>),
     /// Applies the keys that a reload read from the key file. The reply says whether the keys changed.
     FinishKeyReload(ReloadedKeys, oneshot::Sender<bool>),
     /// Changes the encryption keys of the cluster. If the flag is true, the change is made even if some nodes
@@ -205,6 +209,7 @@ impl std::fmt::Debug for Command {
             Self::MergeSavedShared(..) => "MergeSavedShared",
             Self::BeginSharedHandover(_) => "BeginSharedHandover",
             Self::BeginKeyReload(_) => "BeginKeyReload",
+            Self::Installation(_) => "Installation",
             Self::FinishKeyReload(..) => "FinishKeyReload",
             Self::ChangeKeyring(..) => "ChangeKeyring",
             Self::RequireEncryption(..) => "RequireEncryption",
@@ -297,6 +302,7 @@ impl Driver {
             }
             Command::BeginSharedHandover(reply) => respond(reply, self.core.begin_shared_handover(now)),
             Command::BeginKeyReload(reply) => respond(reply, self.keyring_manager().begin_key_file_reload()),
+            Command::Installation(reply) => respond(reply, self.installation.clone()),
             Command::FinishKeyReload(keys, reply) => {
                 respond(reply, self.keyring_manager().finish_key_file_reload(keys));
             }

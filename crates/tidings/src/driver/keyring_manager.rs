@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use tidings_core::{Gossiper, Member, MemberState, Moment, NodeName, Time};
 use tidings_services::NodeDescription;
@@ -15,6 +16,7 @@ use tokio::task::JoinHandle;
 use super::Driver;
 use super::missing_members::adopt_missing_members;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
+use crate::disk::installation::Installation;
 use crate::encryption::key_file::KeyChange;
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
@@ -30,6 +32,7 @@ impl Driver {
             encryptor: &mut self.encryptor,
             own_description: &mut self.own_description,
             keyring_save_task: &mut self.keyring_save_task,
+            installation: &self.installation,
             saved_key_fingerprints_by_node: &mut self.saved_key_fingerprints_by_node,
             streams: &mut self.network.streams,
             stats: &mut self.stats,
@@ -74,6 +77,7 @@ pub(super) struct KeyringManager<'a> {
     encryptor: &'a mut Option<Encryptor>,
     own_description: &'a mut NodeDescription,
     keyring_save_task: &'a mut Option<JoinHandle<io::Result<()>>>,
+    installation: &'a Option<Arc<Installation>>,
     saved_key_fingerprints_by_node: &'a mut BTreeMap<NodeName, Vec<String>>,
     streams: &'a mut PeerStreams,
     stats: &'a mut DriverStats,
@@ -220,7 +224,16 @@ impl KeyringManager<'_> {
         self.own_description.keys_save_failed = false;
         if let (Some(encryption), None) = (&self.encryptor, &self.keyring_save_task) {
             self.stats.keyring_changed_during_save = false;
-            *self.keyring_save_task = Some(tokio::task::spawn_blocking(encryption.save_keys_job()));
+            let save_key_file = encryption.save_keys_job();
+            let fingerprints = encryption.fingerprints();
+            let installation = self.installation.clone();
+            // The data directory comes first, so that it knows whichever key file a crash leaves behind.
+            let save = move || {
+                let recorded =
+                    installation.map_or(Ok(()), |installation| installation.record_keys(&fingerprints));
+                save_key_file().and(recorded)
+            };
+            *self.keyring_save_task = Some(tokio::task::spawn_blocking(save));
         }
     }
 

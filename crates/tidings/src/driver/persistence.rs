@@ -208,7 +208,11 @@ impl Driver {
             return;
         };
         let restore_shared_keys = self.shared_keys.file_restorer();
-        let restore = move || disk.restore_own_state().and(restore_shared_keys());
+        let installation = self.installation.clone();
+        let restore = move || {
+            disk.restore_own_state().and(restore_shared_keys())?;
+            installation.map_or(Ok(()), |installation| installation.restore())
+        };
         self.persistence.file_restore_task = Some(tokio::task::spawn_blocking(restore));
     }
 

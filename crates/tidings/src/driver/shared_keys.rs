@@ -52,7 +52,8 @@ impl SharedKeysIo {
         }
         let saved_map = store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map);
         self.store = store.map(|store| Arc::new(Mutex::new(store)));
-        self.first_use_warning = default_cluster_warning(&core.config().cluster);
+        self.first_use_warning =
+            default_cluster_warning(&core.config().cluster).filter(|_| !stats.is_encrypted());
         SharedLink {
             progress: self.changes.subscribe(),
             snapshots: self.snapshots.subscribe(),

@@ -52,6 +52,12 @@ pub(crate) struct ReloadedKeys {
     encrypted_keyring_at_start: Option<String>,
 }
 
+impl ReloadedKeys {
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
+        self.keys.fingerprints().iter().map(ToString::to_string).collect()
+    }
+}
+
 impl KeyFileReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
         let (keys, changed_at_ms) = self.key_file.read(KEY_FILE_RELOAD_TIMEOUT).await?;

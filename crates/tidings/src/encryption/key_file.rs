@@ -89,7 +89,7 @@ mod file {
 
     use tidings_encryption::{Key, Keyring};
 
-    use crate::disk::{fsync, secret_file};
+    use crate::disk::{fsync, permissions, secret_file};
     use crate::error::Error;
 
     /// The maximum size of a key file, in bytes.
@@ -160,12 +160,8 @@ mod file {
         let mut temp_name = path.file_name().unwrap_or_default().to_owned();
         temp_name.push(".new");
         let temp_path = dir.join(temp_name);
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.open(&temp_path)?;
-        // The mode above applies only to a new file, and the temporary file may be left over from an earlier
+        let mut file = permissions::private_file().truncate(true).open(&temp_path)?;
+        // The private mode applies only to a new file, and the temporary file may be left over from an earlier
         // save.
         #[cfg(unix)]
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;

@@ -46,6 +46,12 @@ impl DecryptError {
     }
 }
 
+impl ReloadedKeys {
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
+        match self.0 {}
+    }
+}
+
 impl KeyFileReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
         match self.0 {}

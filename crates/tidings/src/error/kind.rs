@@ -34,6 +34,7 @@ impl Error {
             | Self::OtherFamily { .. }
             | Self::LinkLocal { .. }
             | Self::InvalidKeys { .. }
+            | Self::KeyRequired
             | Self::Topic(_)
             | Self::Position
             | Self::Service(_)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tidings_core::MemberState;
 use tokio::time::Instant;
 
+use crate::disk::installation::Installation;
 use crate::driver::Command;
 use crate::encryption::key_file::KeyChange;
 use crate::error::Error;
@@ -31,9 +32,12 @@ impl Node {
     /// # Errors
     /// - [`Error::Keys`]: the file has no usable keys, or cannot be read within five seconds. The node keeps
     ///   its current keys.
+    /// - [`Error::OtherInstallation`]: the data directory has been used with none of the file's keys. The node
+    ///   keeps its current keys.
+    /// - [`Error::DataDir`]: the new keys cannot be recorded in the data directory. The node keeps its current keys.
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
-        let (has_changed, warning) = self.reload_keys_and_check_peers().await?;
+        let (has_changed, warning) = self.reload_keys_and_check_peers(None).await?;
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
         }
@@ -41,10 +45,19 @@ impl Node {
     }
 
     /// Does the same as [`reload_keys`](Self::reload_keys), but returns the warning instead of logging it.
+    /// `adopted_key` replaces the one from [`Builder::adopt_key`](crate::Builder::adopt_key).
     #[doc(hidden)]
-    pub async fn reload_keys_and_check_peers(&self) -> Result<(bool, Option<String>), Error> {
+    pub async fn reload_keys_and_check_peers(
+        &self,
+        adopted_key: Option<String>,
+    ) -> Result<(bool, Option<String>), Error> {
         let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok((false, None)) };
         let keys = self.runtime().run(reload.read()).await??;
+        let fingerprints = keys.fingerprints();
+        self.update_installation(move |installation| {
+            installation.admit_keys(fingerprints, adopted_key.as_deref())
+        })
+        .await?;
         if !self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await? {
             return Ok((false, None));
         }
@@ -56,10 +69,25 @@ impl Node {
     ///
     /// # Errors
     /// - [`Error::LockedOut`]: the change would lock out live nodes, so it was not made.
+    /// - [`Error::DataDir`]: the change was made, but cannot be recorded in the data directory.
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn require_encryption(&self, is_required: bool) -> Result<(), Error> {
         let locked_out = self.call_driver(|reply| Command::RequireEncryption(is_required, reply)).await?;
-        if locked_out.is_empty() { Ok(()) } else { Err(Error::LockedOut { nodes: locked_out }) }
+        if !locked_out.is_empty() {
+            return Err(Error::LockedOut { nodes: locked_out });
+        }
+        self.update_installation(move |installation| installation.record_encryption_required(is_required))
+            .await
+    }
+
+    /// Runs `update` on a blocking thread, if the node has a data directory.
+    async fn update_installation(
+        &self,
+        update: impl FnOnce(&Installation) -> Result<(), Error> + Send + Sync + 'static,
+    ) -> Result<(), Error> {
+        let Some(installation) = self.call_driver(Command::Installation).await? else { return Ok(()) };
+        let task = async move { tokio::task::spawn_blocking(move || update(&installation)).await };
+        self.runtime().run(task).await?.unwrap_or(Err(Error::Stopped))
     }
 
     /// Rotates the whole cluster to a new encryption key: installs `key` on all nodes, makes it the primary

@@ -9,10 +9,12 @@ use std::{fs, io};
 
 use tidings_core::{Entry, NodeName, SavedChanges, SavedState, SharedRecord, Version};
 
-use crate::disk::{Disk, FileSystem as _, OsDirectory, RecoveredState, fsync};
+use crate::disk::{
+    Disk, FileSystem as _, OsDirectory, RecoveredState, SHARED_MAP_DIR_PREFIX as DIR_PREFIX, fsync,
+    permissions,
+};
 use crate::error::Error;
 
-const DIR_PREFIX: &str = "shared-";
 /// The file that keeps the remains of a damaged map from passing for the whole map, until a complete one is saved.
 const DAMAGE_MARKER: &str = "damaged";
 /// The version of every saved entry. Records have their own order.
@@ -130,7 +132,7 @@ impl SharedStore {
         let Some(disk) = self.disk.as_ref().filter(|disk| disk.has_vanished_files()) else { return Ok(()) };
         // The data directory itself is not created, because it may belong on a volume that is no longer mounted.
         if !self.dir.exists() {
-            fs::create_dir(&self.dir)?;
+            permissions::private_dir().create(&self.dir)?;
             self.dir.parent().map_or(Ok(()), fsync::sync_dir)?;
         }
         self.save_all(disk)

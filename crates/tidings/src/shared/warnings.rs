@@ -8,8 +8,8 @@ use crate::error::shared_keys::suggest_fix;
 /// The gossip rounds that a new keeper or a new node gets before its state causes a warning.
 const GRACE_ROUNDS: u64 = 10;
 
-/// Returns a warning for users of shared keys if `cluster` is the default name, because only the name tells the maps
-/// of two clusters apart.
+/// Returns a warning for users of shared keys if `cluster` is the default name. It is meant for unencrypted clusters,
+/// whose maps only the name tells apart.
 #[must_use]
 pub fn default_cluster_warning(cluster: &str) -> Option<&'static str> {
     (cluster == DEFAULT_CLUSTER).then_some(

@@ -8,4 +8,6 @@ mod encryption;
 mod fault_injection;
 mod founding;
 mod restarts;
+#[cfg(feature = "encryption")]
+mod safe_defaults;
 mod unresponsive_nodes;

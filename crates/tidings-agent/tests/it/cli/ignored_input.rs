@@ -6,7 +6,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::cluster::keyring::{generate_key, write_key_file};
-use crate::harness::{Agent, run_failing_agent, run_tidings, wait_for_log};
+use crate::harness::{Agent, CommandOutput, run_failing_agent, run_tidings, tidings_command, wait_for_log};
 use crate::process::resilience::metric_value;
 
 #[test]
@@ -25,7 +25,9 @@ fn encryption_without_a_key_is_refused_and_its_absence_is_shown() {
 fn a_setting_that_needs_another_causes_a_warning() {
     let warnings = |flags: &str| {
         let args: Vec<_> = "config show --name a".split(' ').chain(flags.split(' ')).collect();
-        let output = run_tidings(&args);
+        let mut command = tidings_command();
+        let output =
+            CommandOutput::from(command.env("TIDINGS_ENCRYPTION", "off").args(args).output().unwrap());
         assert_eq!(output.exit_code, Some(0), "{flags}: {}", output.stderr);
         output.stderr
     };
@@ -33,14 +35,14 @@ fn a_setting_that_needs_another_causes_a_warning() {
         ("--key-file /dev/null", "traffic is not encrypted", ("--encryption off", "--encryption on")),
         ("--api-token-for writes", "without api_token_file", ("--ui on", "--api-token-file /dev/null")),
         ("--api-host a", "without a TCP address", ("--api unix:/a", "--api 127.0.0.1:1")),
-        ("--renamed-from b", "without data_dir", ("--ui on", "--data-dir /a")),
-        ("--leave-on-terminate off", "without data_dir", ("--ui on", "--data-dir /a")),
-        ("--ready-alone-after 5s", "without seed", ("--ui on", "--seed a")),
+        ("--renamed-from b", "without data_dir", ("--data-dir off", "--data-dir /a")),
+        ("--leave-on-terminate off", "without data_dir", ("--data-dir off", "--data-dir /a")),
+        ("--ready-alone-after 5s", "without seed", ("--data-dir off", "--seed a")),
         ("--rumor-datagrams 9", "while rumors is off", ("--rumors off", "--rumors ring")),
         ("--topic-keys 9", "only 8 takes effect", ("--max-keys 16", "--max-keys 18")),
         ("--topic-bytes 1MiB", "only 512KiB takes effect", ("--max-bytes 1MiB", "--max-bytes 2MiB")),
         ("--forget-after 6s", "nodes are kept for 1m", ("--interval 1s", "--interval 100ms")),
-        ("--ui on", "cannot read key_file /nope", ("--key-file /nope", "--key-file /dev/null")),
+        ("--encryption on", "cannot read key_file /nope", ("--key-file /nope", "--key-file /dev/null")),
         #[cfg(feature = "consul")]
         ("--consul-datacenter a", "without consul", ("--consul off", "--consul 127.0.0.1:1")),
         #[cfg(feature = "cassandra")]

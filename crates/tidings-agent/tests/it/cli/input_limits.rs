@@ -23,11 +23,11 @@ fn every_file_and_stdin_has_a_limit() {
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     fs::write(dir.path().join("cert"), identity.cert.pem()).unwrap();
     std::os::unix::fs::symlink("/dev/zero", dir.path().join("web.json")).unwrap();
-    let start = "agent --name b --listen 127.0.0.1:0 --api 127.0.0.1:0";
+    let start = "agent --name b --listen 127.0.0.1:0 --api 127.0.0.1:0 --encryption off";
     let api = format!("--api {}", agent.api_endpoint);
     for (args, limit) in [
         (format!("{start} --config /dev/zero"), "16 MiB"),
-        (format!("{start} --key-file /dev/zero"), "65536 bytes"),
+        (start.replace("--encryption off", "--key-file /dev/zero"), "65536 bytes"),
         (format!("{start} --api-token-file /dev/zero"), "16 MiB"),
         (format!("{start} --api-cert /dev/zero --api-key /dev/zero"), "16 MiB"),
         (format!("{start} --api-cert {dir_name}/cert --api-key /dev/zero"), "16 MiB"),

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::harness::{Agent, CommandOutput, run_tidings, wait_for_log};
 use crate::process::config::{ConfigFile, show_config, value_and_origin};
 
-const SHOW_FLAGS: [&str; 4] = ["--name", "a", "-o", "json"];
+const SHOW_FLAGS: [&str; 6] = ["--name", "a", "--encryption", "off", "-o", "json"];
 
 fn show_file(text: &str) -> CommandOutput {
     ConfigFile::new(text).show_config(&SHOW_FLAGS, &[])
@@ -83,7 +83,8 @@ fn a_port_without_an_address_means_loopback() {
     assert_eq!(run_tidings(&["members", "--api", &api]).exit_code, Some(0));
     assert!(show_file("dns = ':8600'").stderr.contains("loopback only"));
 
-    let output = ConfigFile::new("api = '10.0.0.7:1'").show_config(&SHOW_FLAGS, &[("TIDINGS_API", ":1")]);
+    let output = ConfigFile::new("api = '10.0.0.7:1'\napi_token_for = 'none'")
+        .show_config(&SHOW_FLAGS, &[("TIDINGS_API", ":1")]);
     assert_eq!(value_and_origin(&output, "api").0, "10.0.0.7:1");
 }
 

@@ -77,7 +77,7 @@ fn lists_are_arrays_in_json_and_one_element_per_line_in_jsonl() {
 #[test]
 fn agent_prints_only_the_ready_line_on_stdout() {
     let mut command = tidings_command();
-    command.env("TIDINGS_LOG", "info").args(["agent", "--name", "a"]);
+    command.env("TIDINGS_LOG", "info").args(["agent", "--name", "a", "--encryption", "off"]);
     command.args(["--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
     let mut agent = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
     let mut ready_line = Vec::new();

@@ -190,7 +190,8 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
         .assert_failed(2, "cannot read encryption keys from no-such-file");
 
     // Other machines could use this API without a token, so it refuses to change keys.
-    let exposed_agent = Agent::start("open", &["--api", "0.0.0.0:0", "--key-file", &key_file]);
+    let exposed_agent =
+        Agent::start("open", &["--api", "0.0.0.0:0", "--api-token-for", "none", "--key-file", &key_file]);
     let api = format!("127.0.0.1:{}", exposed_agent.api_address.port());
     run_tidings(&["keyring", "install", &key_file, "--api", &api])
         .assert_failed(1, "refuses to change encryption keys");

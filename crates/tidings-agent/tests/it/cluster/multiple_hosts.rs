@@ -55,7 +55,7 @@ impl NamespacedHosts {
 
     fn tidings_command(&self, host: &str) -> Command {
         let mut command = self.command(host, env!("CARGO_BIN_EXE_tidings"));
-        command.env("TIDINGS_LOG", "warn");
+        command.env("TIDINGS_LOG", "warn").env("TIDINGS_DATA_DIR", "off").env("TIDINGS_ENCRYPTION", "off");
         command
     }
 

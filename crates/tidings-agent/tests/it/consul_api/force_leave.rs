@@ -10,7 +10,10 @@ use crate::services::third_party_tools::write_temp_file;
 fn force_leave_needs_the_token_and_removes_only_a_node_that_is_not_live() {
     let token = "secret".repeat(8);
     let (_dir, token_file) = write_temp_file("token", &token);
-    let agent = Agent::start("a", &[&CONSUL_FLAGS[..], &["--api-token-file", &token_file]].concat());
+    let agent = Agent::start(
+        "a",
+        &[&CONSUL_FLAGS[..], &["--api-token-file", &token_file, "--api-token-for", "writes"]].concat(),
+    );
     let observer = Agent::start_with_seed("b", &agent, &CONSUL_FLAGS);
     let terminated = Agent::start_with_seed("c", &agent, &[]);
     observer.wait_for_live_members(3);

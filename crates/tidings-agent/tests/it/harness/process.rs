@@ -11,12 +11,20 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
+use tempfile::TempDir;
 
 pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a command that runs `program` without the `TIDINGS_` variables of whoever runs the tests.
+thread_local! {
+    /// Holds the default data directories of one test's agents.
+    static STATE_HOME: TempDir = TempDir::new().expect("a directory");
+}
+
+/// Returns a command that runs `program` without the `TIDINGS_` variables and the state directory of whoever runs
+/// the tests.
 pub(crate) fn isolated_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
+    STATE_HOME.with(|dir| command.env("XDG_STATE_HOME", dir.path()));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDINGS_")) {
         command.env_remove(name);
     }

@@ -56,7 +56,7 @@ fn writes_require_a_token() {
         "tokens",
         &format!("\u{feff}# both count\r\n{NEW_TOKEN}\r\n\r\n  {OLD_TOKEN}\r\n"),
     );
-    let agent = Agent::start("api-1", &["--api-token-file", &token_file]);
+    let agent = Agent::start("api-1", &["--api-token-file", &token_file, "--api-token-for", "writes"]);
     let put_key = |token| request_with_token(&agent, "PUT /v1/kv/@self/k", token);
 
     let response = put_key(None);

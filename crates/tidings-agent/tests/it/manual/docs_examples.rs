@@ -9,9 +9,10 @@ use crate::manual::doc_example_parser::{self, ConsoleCommand, DocCodeBlock};
 use crate::manual::simulated_machines::{MACHINE_NAMES, SimulatedMachines};
 
 /// The prefixes of commands that cannot run in this test, each with the reason. Only their syntax is checked.
-const UNRUNNABLE_COMMANDS: [(&str, &str); 6] = [
+const UNRUNNABLE_COMMANDS: [(&str, &str); 7] = [
     ("cargo ", "builds the project"),
     ("ssh ", "needs an SSH server"),
+    ("scp ", "needs an SSH server"),
     ("systemctl ", "needs systemd"),
     ("install ", "writes into the system"),
     ("pip ", "needs the internet"),
@@ -21,8 +22,7 @@ const UNRUNNABLE_COMMANDS: [(&str, &str); 6] = [
 /// The shell command that starts an agent without seeds.
 const START_SINGLE_AGENT: &str = "tidings agent >agent.log 2>&1 & tidings wait --at-least 1";
 /// The shell command that starts one agent of a three-node cluster.
-const START_CLUSTER_AGENT: &str =
-    "tidings agent --seed 10.0.0.7 --seed 10.0.0.8 --seed 10.0.0.9 --allow-requests '*' >agent.log 2>&1 &";
+const START_CLUSTER_AGENT: &str = "tidings agent --seed 10.0.0.7 --seed 10.0.0.8 --seed 10.0.0.9 --key-file keys --allow-requests '*' >agent.log 2>&1 &";
 /// The shell command that waits until the three-node cluster has converged.
 const WAIT_FOR_CLUSTER: &str = "tidings wait --at-least 3 --converged";
 /// The shell command that starts a web server on port 8080.
@@ -53,6 +53,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/failure-detection.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/failure-detection.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/faults.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/getting-started.md", "scp ", &["api-2", "api-3"], "cp ../api-1/keys ."),
     ("docs/health-checks.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/health-checks.md", "", &["api-1"], START_WEB_SERVER),
     ("docs/how-gossip-works.md", "", &["api-1"], COPY_SCENARIOS),
@@ -71,15 +72,14 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         &["api-1"],
         "until tidings query load --wait 1m | grep '^1 reply'; do :; done",
     ),
-    ("docs/shared-keys.md", "", &MACHINE_NAMES, "export TIDINGS_CLUSTER=shop-production"),
     ("docs/shared-keys.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/shared-keys.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/monitoring.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/readiness.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
-    ("docs/security.md", "tidings agent --api-token-file", &["api-1"], "tidings leave; wait"),
+    ("docs/security.md", "tidings agent --key-file keys --api-token-file", &["api-1"], "tidings leave; wait"),
     (
         "docs/security.md",
-        "tidings agent --api 0.0.0.0",
+        "tidings agent --key-file keys --api 0.0.0.0",
         &["api-1"],
         "tidings leave --api-token-file token; wait",
     ),
@@ -87,7 +87,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         "docs/security.md",
         "tidings status --api unix:",
         &["api-1"],
-        "tidings agent --listen 127.0.0.1:8436 --api unix:/run/tidings/api.sock >agent.log 2>&1 &
+        "tidings agent --name other --key-file keys --listen 127.0.0.1:8436 --api unix:/run/tidings/api.sock >agent.log 2>&1 &
          tidings wait --at-least 1 --api unix:/run/tidings/api.sock",
     ),
     ("docs/services.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
@@ -98,7 +98,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
         "docs/troubleshooting.md",
         "tidings status | head",
         &["api-1"],
-        r#"echo 'seed = ["node-1.example", "node-2.example", "node-3.example"]' >tidings.toml
+        r#"printf '%s\n' 'seed = ["node-1.example", "node-2.example", "node-3.example"]' 'key_file = "keys"' >tidings.toml
          tidings agent --config tidings.toml >agent.log 2>&1 &
          until tidings status | grep 'no seed has answered'; do :; done"#,
     ),

@@ -2,7 +2,7 @@
 //! and 10.0.0.9.
 //!
 //! Each machine is a network namespace with its own hostname, home directory, `/run` and `/var/lib`. A shell
-//! in it, `machine.sh`, runs the test's commands.
+//! in it, `machine.sh`, runs the test's commands. The home directories have the same key file, `keys`.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::cluster::keyring::{generate_key, write_key_file};
 use crate::cluster::multiple_hosts::NamespacedHosts;
 use crate::harness::process::read_lines;
 
@@ -69,12 +70,14 @@ impl SimulatedMachines {
         let binary = PathBuf::from(env!("CARGO_BIN_EXE_tidings"));
         let search_path =
             format!("{}:{}", binary.parent().expect("a folder").display(), std::env::var("PATH").unwrap());
+        let key = generate_key();
         let shells = MACHINE_NAMES.map(|name| {
             let home = dir.path().join(name);
             let output_dir = dir.path().join(format!("{name}-output"));
             fs::create_dir(&home)
                 .and_then(|()| fs::create_dir(&output_dir))
                 .expect("the directories are created");
+            write_key_file(&dir, &format!("{name}/keys"), &[&key]);
             let script = "hostname \"$0\" && mount --bind ../hosts /etc/hosts && mount -t tmpfs tmpfs /run &&
                 mount -t tmpfs tmpfs /var/lib && mkdir /run/tidings && exec bash ../machine.sh";
             let mut command = hosts.command(name, "unshare");

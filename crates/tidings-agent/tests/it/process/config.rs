@@ -60,7 +60,9 @@ pub(crate) fn value_and_origin(output: &CommandOutput, key: &str) -> (Value, Str
 
 #[test]
 fn precedence_is_flags_then_environment_then_file_then_defaults() {
-    let file = ConfigFile::new("name = \"file\"\ninterval = \"2m\"\nseed = [\"a:1\", \"b:2\"]\nfanout = 3\n");
+    let file = ConfigFile::new(
+        "name = \"file\"\ninterval = \"2m\"\nseed = [\"a:1\", \"b:2\"]\nfanout = 3\nencryption = \"off\"\n",
+    );
     let environment =
         [("TIDINGS_INTERVAL", "1500ms"), ("TIDINGS_SEED", "c:3, d:4"), ("TIDINGS_DATA_DIR", "")];
     let json_flags = ["-o", "json"];
@@ -80,11 +82,7 @@ fn precedence_is_flags_then_environment_then_file_then_defaults() {
         value_and_origin(&without_flags, "seed"),
         (json!(["c:3", "d:4"]), "environment TIDINGS_SEED".to_owned())
     );
-    assert_eq!(
-        value_and_origin(&without_flags, "data_dir"),
-        (Value::Null, "default".to_owned()),
-        "an empty variable is none"
-    );
+    assert_eq!(value_and_origin(&without_flags, "data_dir").1, "default", "an empty variable is none");
     let only_file = file.show_config(&json_flags, &[]);
     assert_eq!(value_and_origin(&only_file, "interval"), (json!("2m"), file.setting_origin_for_line(2)));
     assert_eq!(
@@ -109,6 +107,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("api", "127.0.0.1:4"),
         ("api_host", "tidings.example"),
         ("api_token_file", "tokens"),
+        ("api_read_token_file", "read-tokens"),
         ("api_token_for", "all"),
         ("api_cert", "cert.pem"),
         ("api_key", "key.pem"),
@@ -117,6 +116,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("cluster", "blue"),
         ("key_file", "keys"),
         ("encryption", "accept"),
+        ("adopt_key", "1f007390"),
         ("data_dir", "d"),
         ("zone", "rack-7"),
         ("weight", "3"),
@@ -215,7 +215,10 @@ fn show_config_per_source(settings: &[(&str, &str)]) -> [(&'static str, CommandO
 
 #[test]
 fn config_table_shows_the_origin_of_each_value() {
-    let output = show_config(&["--name", "api-1"], &[("TIDINGS_SEED", "a:1,b:2")]);
+    let output = show_config(
+        &["--name", "api-1", "--key-file", "keys", "--data-dir", "off"],
+        &[("TIDINGS_SEED", "a:1,b:2")],
+    );
     expect_test::expect![[r#"
         KEY                         VALUE               FROM
         name                        api-1               flag --name
@@ -226,15 +229,17 @@ fn config_table_shows_the_origin_of_each_value() {
         api                         127.0.0.1:8435      default
         api_host                    -                   default
         api_token_file              -                   default
-        api_token_for               writes              default
+        api_read_token_file         -                   default
+        api_token_for               all                 default
         api_cert                    -                   default
         api_key                     -                   default
         shared_writes               on                  default
         ui                          on                  default
         cluster                     tidings             default
-        key_file                    -                   default
-        encryption                  off                 default
-        data_dir                    -                   default
+        key_file                    keys                flag --key-file
+        encryption                  on                  default
+        adopt_key                   -                   default
+        data_dir                    off                 flag --data-dir
         zone                        -                   default
         weight                      1                   default
         dns                         off                 default
@@ -323,7 +328,8 @@ fn agent_ignores_a_remote_address_in_the_api_env_var() {
     );
 
     // If the variable names one of the file's endpoints, the agent still serves all of them.
-    let two_endpoint_file = ConfigFile::new("api = [\"127.0.0.1:4\", \"unix:/run/t.sock\"]\n");
+    let two_endpoint_file =
+        ConfigFile::new("api = [\"127.0.0.1:4\", \"unix:/run/t.sock\"]\nencryption = \"off\"");
     let api_setting_with_variable = |api: &str| {
         value_and_origin(
             &two_endpoint_file.show_config(&["--name", "a", "-o", "json"], &[("TIDINGS_API", api)]),
@@ -543,6 +549,7 @@ fn strips_quotes_and_carriage_returns_from_environment_variables() {
         ("TIDINGS_SEED", "a:1, ,b:2,"),
         ("TIDINGS_DATA_DIR", "\"~/tidings\""),
         ("TIDINGS_ADVERTISE", "[10.0.0.7]:8434"),
+        ("TIDINGS_ENCRYPTION", "'off'"),
         ("HOME", "/home/ann"),
     ];
     let output = show_config(&["-o", "json"], &environment);
@@ -562,7 +569,8 @@ fn strips_quotes_and_carriage_returns_from_environment_variables() {
 fn wildcard_listen_address_requires_an_advertise_address() {
     show_config(&["--name", "a", "--listen", "0.0.0.0:0"], &[])
         .assert_failed(2, "cannot advertise 0.0.0.0:0: other nodes cannot connect");
-    let advertise_flags = ["--name", "a", "--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0"];
+    let advertise_flags =
+        ["--name", "a", "--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0", "--encryption", "off"];
     assert_eq!(show_config(&advertise_flags, &[]).exit_code, Some(0));
 }
 
@@ -584,7 +592,11 @@ fn rejects_incomplete_tls_and_token_settings() {
             "api_token_for is set to \"all\", but api_token_file is not set",
             "set api_token_file to a file that contains a token",
         ),
-        (&["--api-token-for", "reads"], "invalid value \"reads\" for api_token_for", "use writes or all"),
+        (
+            &["--api-token-for", "reads"],
+            "invalid value \"reads\" for api_token_for",
+            "use all, writes or none",
+        ),
         (&["--api", "127.0.0.1:1", "--api", "127.0.0.1:2"], "for api (flag --api)", "use an address such as"),
     ] {
         let args = [&["--name", "a"], args].concat();

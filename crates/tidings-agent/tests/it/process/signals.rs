@@ -122,7 +122,7 @@ fn sighup_during_a_reload_is_not_lost() {
     fs::remove_file(&token_file).expect("it is there");
     fs::write(&token_file, "the-second-token-of-this-test").expect("the file is written");
     agent.signal("HUP");
-    agent.run_cli_ok(&["status"]);
+    assert_eq!(agent.request("GET", "/livez", b"").status, 200);
     drop(fifo_writer);
     wait_for_log(&log_path, &["reloaded the configuration: api_token_file changed"]);
 }
@@ -134,7 +134,8 @@ fn hung_token_file_at_startup_does_not_block_shutdown() {
     assert!(Command::new("mkfifo").arg(&token_file).status().expect("mkfifo runs").success());
     let mut command = tidings_command();
     command.args(["agent", "--name", "a", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
-    let mut agent = Process::spawn(command.arg("--api-token-file").arg(&token_file));
+    let mut agent =
+        Process::spawn(command.args(["--encryption", "off", "--api-token-file"]).arg(&token_file));
     let _fifo_writer = File::options().write(true).open(&token_file).expect("the agent opens it");
     assert!(Command::new("kill").arg(agent.child.id().to_string()).status().expect("kill runs").success());
     assert!(agent.child.wait().expect("it is a child").success());

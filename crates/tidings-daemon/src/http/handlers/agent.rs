@@ -27,7 +27,7 @@ use crate::http::state::{AppState, one_way_link_detection};
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
-    let mut warnings = state.access_control().warnings(&state.api_address);
+    let mut warnings = Vec::from_iter(state.access_control().expiry_warning());
     warnings.extend(lost_log_lines_warning());
     warnings.extend(state.consul_definition_notes.lock().unwrap_or_else(PoisonError::into_inner).clone());
     warnings.extend(state.shared_label_notes().await);
@@ -50,7 +50,7 @@ pub(crate) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
         shared: Some(SharedStatusBody::new(&shared, state.accepts_shared_writes)),
         ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
     };
-    if shared.is_holder {
+    if shared.is_holder && !body.encrypted {
         body.notes.extend(default_cluster_warning(&body.cluster).map(str::to_owned));
     }
     if body.maintenance {

@@ -212,6 +212,7 @@ fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bo
         (ProblemKind::CrossOriginWrite, route.method != "get"),
         (ProblemKind::MissingToken, needs_token),
         (ProblemKind::InvalidToken, needs_token),
+        (ProblemKind::ReadOnlyToken, route.method != "get"),
     ];
     route.problem_kinds.contains(&kind) || common_problems.contains(&(kind, true))
 }

@@ -106,12 +106,15 @@ impl Problem {
     }
 }
 
-/// Converts an error of the agent's own API to a plain-text response. A missing or invalid token becomes 403
+/// Converts an error of the agent's own API to a plain-text response. A missing or insufficient token becomes 403
 /// "Permission denied", as Consul clients expect.
 pub(crate) fn plain_text_error_response(problem: Problem) -> Response {
+    let is_read_only = problem.kind() == ProblemKind::ReadOnlyToken;
     let (status, message) = problem.into_status_and_message();
     match StatusCode::from_u16(status) {
-        Ok(status) if status != StatusCode::UNAUTHORIZED => (status, message).into_response(),
+        Ok(status) if status != StatusCode::UNAUTHORIZED && !is_read_only => {
+            (status, message).into_response()
+        }
         _ => (StatusCode::FORBIDDEN, format!("Permission denied: {message}")).into_response(),
     }
 }

@@ -1,4 +1,4 @@
-//! Tests a new user's first cluster: they run `tidings agent` on one machine and
+//! Tests a new user's first cluster: with a key file, they run `tidings agent` on one machine and
 //! `tidings agent --seed ADDRESS` on another, and then follow only the advice that the program prints.
 
 use crate::manual::simulated_machines::SimulatedMachines;
@@ -15,8 +15,9 @@ fn run_ok(machines: &mut SimulatedMachines, machine: &str, command: &str) -> Str
 
 /// Starts an agent, and waits until it has printed its first line.
 fn start_agent(machines: &mut SimulatedMachines, machine: &str, flags: &str) {
-    let command =
-        format!("rm -f ready; tidings agent {flags} >ready 2>log & until [ -s ready ]; do sleep 0.01; done");
+    let command = format!(
+        "rm -f ready; tidings agent --key-file keys {flags} >ready 2>log & until [ -s ready ]; do sleep 0.01; done"
+    );
     run_ok(machines, machine, &command);
 }
 
@@ -43,7 +44,7 @@ fn restart_seed_expecting_join(machines: &mut SimulatedMachines, flags: &str) {
             run_ok(machines, machine, "until tidings status --check >status; do :; done; cat status");
         assert!(status.starts_with("this node is healthy\n") && !status.contains("loopback"), "{status}");
     }
-    let doctor_report = run_ok(machines, FIRST_MACHINE, "tidings doctor");
+    let doctor_report = run_ok(machines, FIRST_MACHINE, "tidings doctor --key-file keys");
     assert!(!doctor_report.contains("loopback") && !doctor_report.contains("127.0.0.1"), "{doctor_report}");
 }
 
@@ -54,7 +55,7 @@ fn first_agent_recommends_a_working_listen_flag() {
     start_agent(&mut machines, FIRST_MACHINE, "");
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7");
     let flag = recommended_listen_flag(&wait_for_warning(&mut machines, FIRST_MACHINE));
-    for command in ["tidings status --check", "tidings doctor"] {
+    for command in ["tidings status --check", "tidings doctor --key-file keys"] {
         let output = run_ok(&mut machines, FIRST_MACHINE, command);
         assert!(
             output.contains("other machines cannot join")
@@ -74,9 +75,11 @@ fn joining_agent_recommends_a_listen_flag_for_the_seed() {
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7");
     start_agent(&mut machines, FIRST_MACHINE, "");
     let flag = recommended_listen_flag(&wait_for_warning(&mut machines, SECOND_MACHINE));
-    for command in
-        ["tidings status", "tidings doctor", "tidings doctor --seed 10.0.0.7 | grep 'nothing listens'"]
-    {
+    for command in [
+        "tidings status",
+        "tidings doctor --key-file keys",
+        "tidings doctor --key-file keys --seed 10.0.0.7 | grep 'nothing listens'",
+    ] {
         let output = machines.run(SECOND_MACHINE, command, None).stdout;
         assert!(output.contains("listens on loopback only"), "{command}: {output}");
         assert_eq!(recommended_listen_flag(&output), flag);
@@ -119,7 +122,7 @@ fn duplicate_hostname_error_recommends_the_name_flag() {
     let mut machines = SimulatedMachines::new("hostname");
     start_agent(&mut machines, FIRST_MACHINE, "--listen 10.0.0.7");
     let duplicate_result =
-        machines.run(SECOND_MACHINE, "hostname api-1 && tidings agent --seed 10.0.0.7", None);
+        machines.run(SECOND_MACHINE, "hostname api-1 && tidings agent --key-file keys --seed 10.0.0.7", None);
     assert!(
         duplicate_result.exit_code == "1"
             && duplicate_result.stderr.contains("a different node name with --name"),

@@ -26,7 +26,8 @@ impl GuardedAgent {
         let tokens = write_file(&dir, "tokens", &format!("{OLD_TOKEN}\n{NEW_TOKEN}"));
         let config = write_file(&dir, "agent.toml", settings);
         let api = format!("127.0.0.1:0,unix:{}/api.sock", dir.path().display());
-        let mut args = vec!["--api-token-file", &tokens, "--config", &config, "--api", &api];
+        let mut args =
+            vec!["--api-token-file", &tokens, "--config", &config, "--api", &api, "--encryption", "off"];
         if cfg!(feature = "consul") {
             args.extend(["--consul", "127.0.0.1:0"]);
         }
@@ -144,7 +145,7 @@ fn removing_a_token_ends_its_reads_and_no_others() {
 
 #[test]
 fn open_reads_end_once_reads_need_a_token() {
-    let ann = GuardedAgent::start("");
+    let ann = GuardedAgent::start("api_token_for = 'writes'");
     let mut stream = ann.get("/v1/events", OLD_TOKEN).started();
     ann.reload_with("tokens", NEW_TOKEN);
     ann.run_ok(&["set", "color", "green"]);

@@ -62,7 +62,8 @@ impl AppState {
     /// Warns of the default cluster name before the first write, when another name costs least.
     pub(super) async fn first_write_hint(&self) -> Option<String> {
         let warning = default_cluster_warning(self.node.cluster())?;
-        (!self.node.shared().ok()?.status().await.ok()?.is_holder).then(|| warning.to_owned())
+        let is_first_write = !self.node.shared().ok()?.status().await.ok()?.is_holder;
+        (is_first_write && !self.node.status().await.ok()?.encrypted).then(|| warning.to_owned())
     }
 }
 

@@ -1,0 +1,97 @@
+//! Refuses a node that any machine could join, or whose data directory belongs to another installation.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Builder;
+use crate::disk::installation::{Installation, InstallationRecord};
+use crate::encryption::key_file::KeySource;
+use crate::encryption::mode::Encryption;
+use crate::encryption::{self, Encryptor};
+use crate::error::Error;
+use crate::runtime::clock::wall_clock_now;
+use crate::seeds;
+
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Builder {
+    /// Fails if [`start`](Self::start) would refuse these settings as unsafe. Opens no socket and changes no file, so
+    /// the node may be running. A seed that does not resolve counts as another machine.
+    #[doc(hidden)]
+    pub async fn check_safety(&self) -> Result<(), Error> {
+        // Keys are read only for a directory that exists, so that settings can be checked on a machine without them.
+        let installation =
+            self.installation().filter(Installation::is_in_use).filter(|_| !self.has_piped_keys());
+        let key_source = self.active_key_source().filter(|_| installation.is_some());
+        let encryptor =
+            encryption::load_encryptor(key_source, &mut self.config.clone(), wall_clock_now()).await?;
+        let check = |is_loopback_only| {
+            self.require_key(is_loopback_only)?;
+            let node = self.describe_keys(encryptor.as_ref(), is_loopback_only);
+            installation.as_ref().map_or(Ok(()), |installation| installation.check(&node).map(drop))
+        };
+        // DNS is asked only if its answer matters.
+        if check(true).is_ok() && check(false).is_ok() {
+            Ok(())
+        } else {
+            check(self.would_stay_on_loopback().await?)
+        }
+    }
+
+    /// Returns whether a node with these listening and advertised addresses is out of other machines' reach.
+    pub(super) fn is_loopback_only(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> bool {
+        self.uses_sockets() && addresses.into_iter().all(|address| address.ip().to_canonical().is_loopback())
+    }
+
+    pub(super) fn require_key(&self, is_loopback_only: bool) -> Result<(), Error> {
+        let lacks_key = self.key_source.is_none() && self.encryption != Encryption::Off;
+        if lacks_key && self.uses_sockets() && !is_loopback_only { Err(Error::KeyRequired) } else { Ok(()) }
+    }
+
+    /// Checks that the locked data directory belongs to the installation of `encryptor`, and records its keys.
+    pub(super) fn enter_installation(
+        &self,
+        encryptor: Option<&Encryptor>,
+        is_loopback_only: bool,
+    ) -> Result<Option<Arc<Installation>>, Error> {
+        let Some(installation) = self.installation() else { return Ok(None) };
+        installation.admit(&self.describe_keys(encryptor, is_loopback_only))?;
+        Ok(Some(Arc::new(installation)))
+    }
+
+    async fn would_stay_on_loopback(&self) -> Result<bool, Error> {
+        let mut addresses = self.advertise.clone();
+        addresses.extend(self.listen);
+        if self.listen.is_none() {
+            for (_, resolved) in seeds::resolve_once(self.parse_seeds_or_neighbours()?, RESOLVE_TIMEOUT).await
+            {
+                let Ok(resolved) = resolved else { return Ok(false) };
+                addresses.extend(resolved);
+            }
+        }
+        Ok(self.is_loopback_only(addresses))
+    }
+
+    /// A pipe can be read only once.
+    fn has_piped_keys(&self) -> bool {
+        matches!(self.active_key_source(), Some(KeySource::File(path)) if path.exists() && !path.is_file())
+    }
+
+    fn uses_sockets(&self) -> bool {
+        self.network.is_none() && self.transport.is_none()
+    }
+
+    fn installation(&self) -> Option<Installation> {
+        let data_dir = self.data_dir.as_deref()?;
+        Some(Installation::new(data_dir, self.installation_dir.as_deref(), self.adopted_key.clone()))
+    }
+
+    fn describe_keys(&self, encryptor: Option<&Encryptor>, is_loopback_only: bool) -> InstallationRecord {
+        InstallationRecord {
+            encryption: if encryptor.is_some() { self.encryption } else { Encryption::Off },
+            is_loopback_only,
+            fingerprints: encryptor.map(Encryptor::fingerprints).unwrap_or_default(),
+        }
+    }
+}

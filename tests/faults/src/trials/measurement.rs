@@ -62,12 +62,10 @@ pub(crate) fn run(args: &MeasureArgs) -> Result<ExitCode> {
 /// Interleaves the situations and the two executables, so that all meet the same load on the machine.
 fn plan_trials(args: &MeasureArgs) -> Vec<Trial> {
     let is_selected = |situation: &&Situation| {
-        if !args.only.is_empty() {
-            args.only.contains(situation)
-        } else if situation.is_cost() {
-            args.baseline.is_some()
+        if args.only.is_empty() {
+            args.baseline.is_some() || !situation.is_cost()
         } else {
-            args.previous.is_none() || !situation.needs_health_notices()
+            args.only.contains(situation)
         }
     };
     let output_dir = args.out.join(format!("measure-{}", std::process::id()));

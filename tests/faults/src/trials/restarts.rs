@@ -32,7 +32,7 @@ pub(crate) struct RestartArgs {
     /// How often the trial `repeated` restarts its agent
     #[arg(long, default_value_t = 100)]
     restarts: u32,
-    /// Add an observer that runs this executable, and check that it loses no keys
+    /// Add an observer that runs this executable, and check its keys and events too
     #[arg(long, value_name = "BINARY")]
     previous: Option<PathBuf>,
     /// Output directory. The agents' files go into its subdirectory `restarts`

@@ -47,11 +47,6 @@ impl Situation {
         self >= Self::SlowJoinerShort
     }
 
-    /// Returns whether the goal can only be met if the observer's peers send health notices.
-    pub(super) fn needs_health_notices(self) -> bool {
-        matches!(self, Self::WriteBacklog | Self::MessageBacklog | Self::MessageBacklogNoTcp)
-    }
-
     pub(super) fn measure(self, cluster: &Cluster<'_>) -> Result<Vec<Sample>> {
         match self {
             Self::SlowPath => health_delays::slow_path(cluster),

@@ -71,10 +71,7 @@ pub(super) fn kill_during_transfer(args: &RestartArgs, dir: &Path, tally: &'stat
         sleep_secs(1.0 + 0.4 * f64::from(index));
         cluster.owner.stop(Signal::KILL)?;
         let secs = secs_until_no_instance_is_live(&cluster.observers)?;
-        // An earlier release takes the end of a dead owner's stream for a sign of life, and tells its peers.
-        if cluster.old_observer.is_none() {
-            tally.record("NotLiveInTime", secs <= SILENCE_SECS, format_args!("live for {secs:.1} s"));
-        }
+        tally.record("NotLiveInTime", secs <= SILENCE_SECS, format_args!("live for {secs:.1} s"));
         slowest_secs = slowest_secs.max(secs);
         cluster.owner.machine().limit_bandwidth(None)?;
         cluster.owner.start()?;
@@ -120,12 +117,11 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts the readers of keys and events. An old observer only has to keep the keys.
+    /// Starts the readers of keys and events.
     fn start_key_readers(&self, tally: &'static Tally, forbidden_events: &'static [&'static str]) {
-        let observers = self.observers.iter().map(|observer| (observer, "", forbidden_events));
-        let old_observer =
-            self.old_observer.iter().map(|observer| (observer, "Previous release: ", &["deleted"][..]));
-        for (observer, label, forbidden_events) in observers.chain(old_observer) {
+        let observers = self.observers.iter().map(|observer| (observer, ""));
+        let old_observer = self.old_observer.iter().map(|observer| (observer, "Previous release: "));
+        for (observer, label) in observers.chain(old_observer) {
             let reader = Reader { tally, machine: observer.machine(), may_refuse: false, label };
             reader.read_keys(self.owner.name.clone(), KEY_COUNT);
             reader.follow_events(forbidden_events);

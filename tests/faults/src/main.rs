@@ -25,7 +25,7 @@ use crate::results::finding_class::{FindingClass, describe_outcome};
 use crate::results::report::TestRunReport;
 use crate::results::run_history::History;
 use crate::test_run::TestRun;
-use crate::trials::{detection, measurement, restarts, storm, transfers};
+use crate::trials::{detection, measurement, restarts, storm, transfers, upgrade};
 
 mod clients;
 mod cluster;
@@ -103,6 +103,8 @@ enum Command {
     Storm(storm::StormArgs),
     /// Time large transfers over bad links, and exit with 1 if one misses its goal
     Transfers(transfers::TransferArgs),
+    /// Upgrade a cluster of the previous release under load, and exit with 1 if a client notices
+    Upgrade(upgrade::UpgradeArgs),
 }
 
 fn main() -> ExitCode {
@@ -119,6 +121,8 @@ fn main() -> ExitCode {
         storm::run(args)
     } else if let Some(Command::Transfers(args)) = &args.command {
         transfers::run(args)
+    } else if let Some(Command::Upgrade(args)) = &args.command {
+        upgrade::run(args)
     } else if let Some(port) = args.serve {
         cluster::child_processes::run_service(port, args.slow).map(|()| ExitCode::SUCCESS)
     } else if let Some(path) = &args.judge {

@@ -19,6 +19,7 @@ pub(crate) mod shared_keys;
 pub(crate) mod storm;
 mod summary;
 pub(crate) mod transfers;
+pub(crate) mod upgrade;
 
 /// Runs the trials in `only`, or all if it is empty, one after the other, and fails unless all of them pass.
 ///

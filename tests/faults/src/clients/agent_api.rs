@@ -9,6 +9,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use ureq::SendBody;
+use ureq::http::header::AUTHORIZATION;
+use ureq::http::{HeaderValue, Request};
+use ureq::middleware::MiddlewareNext;
 
 use crate::results::run_history::RequestOutcome;
 
@@ -44,14 +48,24 @@ impl AgentClient {
         Self(config.timeout_recv_response(Some(RESPONSE_TIMEOUT)).build().into())
     }
 
+    /// Like [`Self::new`], but sends `token` with every request.
+    pub(crate) fn with_token(token: &str) -> Self {
+        let header = HeaderValue::try_from(format!("Bearer {token}")).expect("a token is ASCII");
+        let add_token = move |mut request: Request<SendBody<'_>>, next: MiddlewareNext<'_>| {
+            request.headers_mut().insert(AUTHORIZATION, header.clone());
+            next.handle(request)
+        };
+        let config = ureq::Agent::config_builder().proxy(None).max_idle_connections(0).middleware(add_token);
+        Self(config.timeout_recv_response(Some(RESPONSE_TIMEOUT)).build().into())
+    }
+
     pub(crate) fn get_json<T: DeserializeOwned>(&self, server_address: &str, path: &str) -> Result<T> {
         let body = self.0.get(format!("http://{server_address}{path}")).call()?.into_body().read_to_vec()?;
         serde_json::from_slice(&body).with_context(|| format!("unexpected response to {path}"))
     }
 
     pub(crate) fn send_for_json(&self, method: &str, path: &str, body: &str) -> Result<serde_json::Value> {
-        let request =
-            ureq::http::Request::builder().method(method).uri(format!("http://{HTTP_ADDRESS}{path}"));
+        let request = Request::builder().method(method).uri(format!("http://{HTTP_ADDRESS}{path}"));
         Ok(serde_json::from_slice(&self.0.run(request.body(body)?)?.into_body().read_to_vec()?)?)
     }
 
@@ -77,8 +91,7 @@ impl AgentClient {
         path: &str,
         body: &str,
     ) -> RequestOutcome {
-        let request =
-            ureq::http::Request::builder().method(method).uri(format!("http://{server_address}{path}"));
+        let request = Request::builder().method(method).uri(format!("http://{server_address}{path}"));
         match self.0.run(request.body(body).expect("the request is well formed")) {
             Ok(response) => {
                 // A connection can only be reused once its response has been read.

@@ -92,7 +92,8 @@ impl Cluster {
         self.started_count += 1;
         let mut agent = Agent::new(&self.binary, format!("agent-{}", self.started_count), machine);
         agent.log = Some(self.output_dir.join(format!("{}.log", agent.name)));
-        for index in 0..MACHINE_COUNT {
+        // A new store waits for all its seeds, and only the diskless replacements use the spare machine.
+        for index in 0..if has_disk { AGENT_COUNT } else { MACHINE_COUNT } {
             agent.add_flag("--seed", Machine(index).address().to_string());
         }
         if has_disk {

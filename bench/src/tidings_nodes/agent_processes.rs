@@ -24,7 +24,7 @@ pub(crate) struct AgentCluster {
 pub(crate) struct AgentOptions<'a> {
     /// The key with which the agents encrypt their traffic.
     pub(crate) key: Option<&'a str>,
-    /// Whether each agent gets a temporary data directory.
+    /// Whether each agent gets a temporary data directory, instead of keeping its data in memory.
     pub(crate) has_data_dir: bool,
     /// Further flags for `tidings agent`.
     pub(crate) flags: &'a [&'a str],
@@ -89,6 +89,8 @@ impl AgentCluster {
             let data_dir = TempDir::with_prefix("tidings-bench-")?;
             command.arg("--data-dir").arg(data_dir.path());
             self.data_dirs.push(data_dir);
+        } else if has_default_data_dir(program)? {
+            command.args(["--data-dir", "off"]);
         }
         if options.key.is_some() {
             // Passing the key on stdin leaves no file to clean up.
@@ -146,6 +148,11 @@ fn wait_until_ready(agent: &mut Child, options: &AgentOptions<'_>) -> io::Result
         )));
     }
     Ok(serde_json::from_str(&line)?)
+}
+
+/// Returns false for a baseline of 0.1, which would take `off` for the name of a directory.
+fn has_default_data_dir(program: &Path) -> io::Result<bool> {
+    Ok(!run_to_success(tidings_command(program).arg("--version"))?.stdout.starts_with(b"tidings 0.1."))
 }
 
 /// Returns a command that runs the `tidings` binary without any inherited `TIDINGS_` variables.

@@ -97,7 +97,7 @@ fn sample_live_node_counts(agent_count: u16) -> Vec<Option<u64>> {
 
 fn spawn_agent(program: &str, index: u16) -> Child {
     let mut command = Command::new(program);
-    command.args(["agent", "--name", &format!("agent-{index}")]);
+    command.args(["agent", "--name", &format!("agent-{index}"), "--data-dir", "off"]);
     command.args(["--listen", &format!("127.0.0.1:{}", 10_000 + index)]);
     command.args(["--api", &format!("127.0.0.1:{}", 20_000 + index)]);
     if index > 0 {

@@ -89,6 +89,7 @@ impl ObservingAgent {
             "agent",
             "--name",
             "observer",
+            "--data-dir=off",
             "--cassandra-seed",
             SEED_IP,
             "--cassandra-listen",

@@ -91,6 +91,8 @@ impl Cluster {
             command.args(["--listen=127.0.0.1:0", "--api=127.0.0.1:0", "--consul=127.0.0.1:0"]);
             if serves_kv {
                 command.args(["--consul-kv=on", "--data-dir"]).arg(cluster.directory.path().join(name));
+            } else {
+                command.arg("--data-dir=off");
             }
             let process = Process::spawn_reading(&mut command);
             let ready = process.next_json();

@@ -48,7 +48,13 @@ export async function servePage(backend) {
  */
 export async function startAgent(name, { seed, api = "127.0.0.1:0", interval = "100ms", args = [] } = {}) {
   const seedArgs = seed ? ["--seed", seed.gossip] : [];
-  const env = { PATH: process.env.PATH, TIDINGS_CLUSTER: `page ${process.pid}`, TIDINGS_LOG: "error" };
+  const env = {
+    PATH: process.env.PATH,
+    TIDINGS_CLUSTER: `page ${process.pid}`,
+    TIDINGS_DATA_DIR: "off",
+    TIDINGS_ENCRYPTION: "off",
+    TIDINGS_LOG: "error",
+  };
   const child = spawn(
     AGENT_BINARY,
     ["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api, "--interval", interval, ...seedArgs, ...args],

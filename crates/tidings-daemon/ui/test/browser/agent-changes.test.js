@@ -126,7 +126,7 @@ test("the page reconnects after its agent restarts, and drops keys that no longe
 
 test("the page prompts for the token and remembers it across a reload", async () => {
   const token = "0123456789abcdef0123456789abcdef";
-  const args = ["--api-token-file", await createTokenFile(token), "--api-token-for", "all"];
+  const args = ["--api-token-file", await createTokenFile(token)];
   const page = await openAgentScreen(await startAgent("guarded", { args }));
   await waitForText(page, "This agent requires an API token.");
   await page.getByLabel("Token", { exact: true }).fill("not this one, surely");
@@ -142,10 +142,8 @@ test("the page prompts for the token and remembers it across a reload", async ()
 
 test("a token that protects only writes is requested at the first write", async () => {
   const token = "0123456789abcdef0123456789abcdef";
-  const page = await openAgentScreen(
-    await startAgent("readable", { args: ["--api-token-file", await createTokenFile(token)] }),
-    "keys",
-  );
+  const args = ["--api-token-file", await createTokenFile(token), "--api-token-for", "writes"];
+  const page = await openAgentScreen(await startAgent("readable", { args }), "keys");
   await waitForHeadline(page, /^0 keys/);
   await page.getByRole("button", { name: "Write a key" }).click();
   await page.getByLabel("Key", { exact: true }).fill("k");

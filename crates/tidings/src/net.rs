@@ -96,7 +96,8 @@ pub fn has_address(mut address: SocketAddr) -> Option<bool> {
 
 /// Returns whether this machine has the address `ip`, or `None` if the check fails, for example because the
 /// process has run out of file descriptors.
-pub(crate) fn is_local_ip(ip: IpAddr) -> Option<bool> {
+#[must_use]
+pub fn is_local_ip(ip: IpAddr) -> Option<bool> {
     if ip.is_loopback() || ip.is_unspecified() {
         return Some(true);
     }

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tidings::diagnostics::Encryption;
+use tidings::net::is_local_ip;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, print_warning};
@@ -186,7 +187,10 @@ impl ResolvedConfig {
         from_file.apply(setting, &mut file_config)?;
         // A client's `:PORT` must not move an API that the file opens to other machines onto loopback.
         let lacks_ip = from_variable.has_port_only_item();
-        if lacks_ip || from_variable.apply(setting, &mut self.config).is_err() {
+        let is_elsewhere = |config: &AgentConfig| {
+            config.api_address.tcp_address.is_some_and(|address| is_local_ip(address.ip()) == Some(false))
+        };
+        if lacks_ip || from_variable.apply(setting, &mut self.config).is_err() || is_elsewhere(&self.config) {
             let cause =
                 if lacks_ip { "has no IP address" } else { "is not an address that the agent can listen on" };
             let problem = format!("{} {cause}", setting.env_var_name());

@@ -56,6 +56,7 @@ impl NamespacedHosts {
     fn tidings_command(&self, host: &str) -> Command {
         let mut command = self.command(host, env!("CARGO_BIN_EXE_tidings"));
         command.env("TIDINGS_LOG", "warn").env("TIDINGS_DATA_DIR", "off").env("TIDINGS_ENCRYPTION", "off");
+        command.env("TIDINGS_API_TOKEN_FOR", "none");
         command
     }
 

@@ -150,7 +150,7 @@ fn service_requests_succeed_while_gossip_is_blocked() {
         run_ok(
             machine,
             &format!(
-                "tidings agent --listen {ip} --seed 10.0.0.7 --dns 127.0.0.1:8600 >agent.log 2>&1 & tidings wait --ready"
+                "tidings agent --key-file keys --listen {ip} --seed 10.0.0.7 --dns 127.0.0.1:8600 >agent.log 2>&1 & tidings wait --ready"
             ),
         );
         run_ok(

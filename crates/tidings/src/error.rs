@@ -272,7 +272,7 @@ pub enum Error {
     /// The data directory has been used with other encryption keys than the node's, so its contents may belong
     /// to another installation.
     #[error(
-        "the data directory {} has only been used with other encryption keys, so it may belong to another \
+        "the data directory {} was used with an encryption key that this node lacks, so it may belong to another \
          installation, whose data would overwrite this cluster's",
         path.display()
     )]

@@ -250,7 +250,7 @@ fn commands_for_example(
             return Vec::new();
         }
         "toml" if text.contains("[[step]]") => ("scenario.toml", "tidings sim run scenario.toml", ""),
-        "toml" => ("tidings.toml", "tidings config show --config tidings.toml", ""),
+        "toml" => ("tidings.toml", "tidings config show --config tidings.toml --data-dir off", ""),
         "yaml" => ("prometheus.yaml", "promtool check config --syntax-only prometheus.yaml", ""),
         "json" => ("example.json", "python3 -m json.tool example.json", ""),
         // JavaScript examples need a browser, so only their syntax is checked.

@@ -163,7 +163,8 @@ fn replies_from_each_address_of_a_multihomed_host() {
     let dig_command =
         |ip: &str, name: &str| format!("dig -p 8600 +tries=1 +ignore +bufsize=8192 @{ip} {name} A");
     for listen in ["0.0.0.0", "[::]"] {
-        let start_command = format!("tidings agent --key-file keys --listen 10.0.0.7 --dns {listen}:8600 >agent.log 2>&1 &");
+        let start_command =
+            format!("tidings agent --key-file keys --listen 10.0.0.7 --dns {listen}:8600 >agent.log 2>&1 &");
         run_ok("api-1", &format!("{start_command} tidings wait --ready && {register_many}"));
         let ipv6_addresses = if listen == "[::]" { &["fd09::7", "fd09::17"][..] } else { &[] };
         for ip in ["10.0.0.7", "10.0.0.17", "10.1.0.7"].iter().chain(ipv6_addresses) {

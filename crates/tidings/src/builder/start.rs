@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
-use tidings_services::{Label, Registration};
+use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName, Time};
+use tidings_services::{Label, NodeDescription, Registration};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::Builder;
@@ -140,11 +140,7 @@ impl Builder {
         let cluster = config.cluster.clone();
         let has_intact_state = saved_state.is_some() && damage.lost_write_warnings().is_empty();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
-        let mut core =
-            Gossiper::with_extended_config(config, self.extended_config, identity, rng_seed, clock.now())?;
-        if self.neighbours.is_empty() {
-            core.handle_remembered_peers(peers.addresses.clone());
-        }
+        let mut core = self.create_core(config, identity, rng_seed, clock.now(), &peers)?;
         let contact_points = ContactPoints {
             are_neighbours: !self.neighbours.is_empty(),
             resolved: has_seeds.then_some(resolved_seeds),
@@ -152,11 +148,7 @@ impl Builder {
         };
         contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
         self.initial_instances.extend(restore(&StartingNode { core: &core, has_intact_state }));
-        let description =
-            write_initial_state(&mut core, clock.now(), &self.node_description, &self.initial_instances)?;
-        for (keys, lifetime) in self.initial_key_batches {
-            write_initial_keys(&mut core, clock.now(), keys, lifetime)?;
-        }
+        let description = self.write_initial_entries(&mut core, &mut clock)?;
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (event_sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
         let weak_events = event_sender.downgrade();
@@ -258,6 +250,36 @@ impl Builder {
             )
         }));
         Ok(diagnosis)
+    }
+
+    fn create_core(
+        &self,
+        config: Config,
+        identity: Identity,
+        rng_seed: u64,
+        now: Time,
+        peers: &SavedPeers,
+    ) -> Result<Gossiper, Error> {
+        let mut core =
+            Gossiper::with_extended_config(config, self.extended_config.clone(), identity, rng_seed, now)?;
+        if self.neighbours.is_empty() {
+            core.handle_remembered_peers(peers.addresses.clone());
+        }
+        Ok(core)
+    }
+
+    /// Writes the node's description, instances and keys, and returns the description.
+    fn write_initial_entries(
+        &mut self,
+        core: &mut Gossiper,
+        clock: &mut Clock,
+    ) -> Result<NodeDescription, Error> {
+        let description =
+            write_initial_state(core, clock.now(), &self.node_description, &self.initial_instances)?;
+        for (keys, lifetime) in std::mem::take(&mut self.initial_key_batches) {
+            write_initial_keys(core, clock.now(), keys, lifetime)?;
+        }
+        Ok(description)
     }
 
     /// Returns where the encryption keys come from, unless encryption is turned off.

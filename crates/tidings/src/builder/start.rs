@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -151,10 +152,10 @@ impl Builder {
         let description = self.write_initial_entries(&mut core, &mut clock)?;
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (event_sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
-        let weak_events = event_sender.downgrade();
+        let events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
         let (runtime, stop_cause) = NodeRuntime::current();
-        let driver = Driver::new(DriverParams {
+        let mut driver = Driver::new(DriverParams {
             core,
             codec: MessageCodec::new(&cluster),
             sockets,
@@ -166,9 +167,8 @@ impl Builder {
             contact_points,
             startup_result_sender: startup_reply,
             stop_cause,
-        });
-        let mut driver =
-            driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
+        })
+        .with_encryption(encryption, self.encryption == Encryption::Accept, description);
         let data_dir = self.data_dir.as_deref();
         let shared = self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir, self.are_seeds_hosts));
         driver
@@ -181,14 +181,8 @@ impl Builder {
             .with_stall_warning(self.warns_of_blocked_runtime)
             .spawn();
         let simulation = (self.network, rng_seed);
-        let node =
-            Node::new(name, cluster, shared_address, commands, (weak_events, shared), runtime, simulation);
-        node.rate_limits().set_data_dir(self.data_dir.clone());
-        match startup_result.await {
-            Ok(Ok(())) => Ok(node),
-            Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),
-            Err(_) => Err(node.stop_error().unwrap_or(Error::Stopped)),
-        }
+        let node = Node::new(name, cluster, shared_address, commands, (events, shared), runtime, simulation);
+        finish_start(node, startup_result, self.data_dir).await
     }
 
     /// Diagnoses why a node with these settings cannot join its cluster, by checking this machine and probing
@@ -359,6 +353,20 @@ impl Builder {
             recovered.peers = SavedPeers::default();
         }
         Ok((Some(disk), recovered))
+    }
+}
+
+/// Returns `node` once its driver reports that it has started.
+async fn finish_start(
+    node: Node,
+    startup_result: oneshot::Receiver<io::Result<()>>,
+    data_dir: Option<PathBuf>,
+) -> Result<Node, Error> {
+    node.rate_limits().set_data_dir(data_dir.clone());
+    match startup_result.await {
+        Ok(Ok(())) => Ok(node),
+        Ok(Err(source)) => Err(Error::DataDir { path: data_dir.unwrap_or_default(), source }),
+        Err(_) => Err(node.stop_error().unwrap_or(Error::Stopped)),
     }
 }
 

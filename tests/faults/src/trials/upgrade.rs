@@ -259,7 +259,8 @@ impl Host {
     fn restart(&self) -> Result<()> {
         self.with_agent(|agent| {
             run_ok(agent, &["restart"])?;
-            run_ok(agent, &["wait", "--ready", "--converged", "--own-instances"])
+            // `--converged` may never hold while the other agents write.
+            run_ok(agent, &["wait", "--ready", "--shared", "--own-instances"])
         })?;
         // The clients need some time with each mixture of releases and settings.
         sleep_secs(2.0);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -10,7 +11,8 @@ use tempfile::TempDir;
 
 use super::{CONSUL_FLAGS, consul_get, consul_put, repeat_blocking_query_until};
 use crate::harness::process::Process;
-use crate::harness::{Agent, CommandOutput, http_request, reserve_address, wait_for_log};
+use crate::harness::wait::wait_until;
+use crate::harness::{Agent, CommandOutput, http_request, reserve_address, run_tidings, wait_for_log};
 
 /// A Consul server on loopback, which is killed when this handle is dropped.
 pub(super) struct RealConsul {
@@ -66,16 +68,19 @@ impl RealConsul {
         );
     }
 
-    fn run_script(&self, agent: &Agent, args: &[&str]) -> CommandOutput {
-        Command::new("bash")
+    fn script_command(&self, agent: &Agent, args: &[&str]) -> Command {
+        let mut command = Command::new("bash");
+        command
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/migrate-from-consul"))
             .args(args)
             .env("CONSUL", format!("http://{}", self.address))
             .env("TIDINGS", format!("http://{}", agent.consul_address.expect("it serves Consul's API")))
-            .env("CONSUL_DATA", self.dir.path().join("data"))
-            .output()
-            .expect("bash runs")
-            .into()
+            .env("CONSUL_DATA", self.dir.path().join("data"));
+        command
+    }
+
+    fn run_script(&self, agent: &Agent, args: &[&str]) -> CommandOutput {
+        self.script_command(agent, args).output().expect("bash runs").into()
     }
 
     #[track_caller]
@@ -181,4 +186,68 @@ fn real_consul_node_maintenance_is_copied_and_a_departed_instance_keeps_its_mirr
     let checks = consul_get(&agent, "agent/checks");
     assert_eq!(checks["_node_maintenance"]["Notes"], "new kernel");
     assert_eq!(checks["consul:file"]["Status"], "critical");
+}
+
+#[test]
+#[ignore = "needs consul, curl and jq"]
+fn real_consul_tokens_reach_both_agents_and_the_mirror_check_but_no_command_line() {
+    const CONSUL_TOKEN: &str = "secret-token-of-consul";
+    const TIDINGS_TOKEN: &str = "secret-token-of-tidings";
+    let acl = json!({"primary_datacenter": "dc1", "acl": {
+        "enabled": true, "default_policy": "deny", "tokens": {"master": CONSUL_TOKEN},
+    }});
+    let consul = RealConsul::with_files(&[("acl.json", &acl.to_string())]);
+    let request = |address, token: &str, request_line: &str, body: &str| {
+        let headers = ["Host: localhost", &format!("X-Consul-Token: {token}")];
+        http_request(address, &format!("{request_line} HTTP/1.1"), &headers, body.as_bytes())
+    };
+    let web = json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}}).to_string();
+    wait_until("Consul knows its token", || {
+        request(consul.address, CONSUL_TOKEN, "PUT /v1/agent/service/register", &web).status == 200
+    });
+
+    let dir = TempDir::new().expect("a directory");
+    let write = |name: &str, text: &str| {
+        let path = dir.path().join(name);
+        fs::write(&path, text).expect("the file is written");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).expect("the test owns the file");
+        path.display().to_string()
+    };
+    let key_file = write("keys", &run_tidings(&["keyring", "generate"]).stdout);
+    let consul_token_file = write("consul-token", CONSUL_TOKEN);
+    let token_file = write("token", &format!("# a comment\n{TIDINGS_TOKEN}\nanother-token-of-tidings\n"));
+    for program in ["curl", "jq"] {
+        write(
+            program,
+            &format!(
+                "#!/bin/sh\necho \"$@\" >>\"${{0%/*}}/arguments\"\nPATH=${{PATH#*:}} exec {program} \"$@\""
+            ),
+        );
+    }
+    let agent = Agent::start(
+        "a",
+        &[&CONSUL_FLAGS[..], &["--key-file", &key_file, "--api-token-file", &token_file]].concat(),
+    );
+    let run_script = |args: &[&str]| {
+        let output = consul
+            .script_command(&agent, args)
+            .env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("it is set")))
+            .env("CONSUL_HTTP_TOKEN_FILE", &consul_token_file)
+            .env("TIDINGS_API_TOKEN_FILE", &token_file)
+            .output()
+            .expect("bash runs");
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    };
+    let consul_address = agent.consul_address.expect("it serves Consul's API");
+    let checks = || request(consul_address, TIDINGS_TOKEN, "GET /v1/agent/checks", "").json();
+
+    run_script(&["copy"]);
+    wait_until("the mirror check passes", || checks()["consul:web"]["Status"] == "passing");
+    let gossiped = agent.run_cli_ok(&["state", "-o", "json", "--api-token-file", &token_file]);
+    assert!(gossiped.contains("consul:web") && !gossiped.contains(CONSUL_TOKEN), "{gossiped}");
+    run_script(&["finish", "web"]);
+    assert_eq!(checks()["service:web"]["Status"], "passing");
+    assert_eq!(checks()["consul:web"], Value::Null);
+    let arguments = fs::read_to_string(dir.path().join("arguments")).expect("the script ran both programs");
+    assert!(!arguments.contains("secret-token"), "{arguments}");
 }

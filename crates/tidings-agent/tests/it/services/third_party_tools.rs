@@ -13,8 +13,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::process::Process;
+use crate::harness::stub_server::RecordingServer;
 use crate::harness::wait::wait_until;
-use crate::harness::{Agent, http_request, reserve_address};
+use crate::harness::{Agent, http_request, reserve_address, run_tidings};
 use crate::http::event_stream::EventStream;
 
 #[cfg(feature = "consul")]
@@ -152,14 +153,17 @@ fn prometheus_scrapes_agents_and_promtool_accepts_metrics_and_rules() {
     let rules_output =
         Command::new("promtool").args(["test", "rules"]).arg(rules).output().expect("it is installed");
     assert!(rules_output.status.success(), "{}", String::from_utf8_lossy(&rules_output.stdout));
-    let config_path = deploy_dir.join("prometheus.yaml");
-    let config_output =
-        Command::new("promtool").args(["check", "config"]).arg(config_path).output().expect("it is there");
-    assert!(config_output.status.success(), "{}", String::from_utf8_lossy(&config_output.stderr));
 
-    let first_agent = Agent::start("api-1", &[]);
-    let peers = ["api-2", "api-3"].map(|name| Agent::start_with_seed(name, &first_agent, &[]));
-    first_agent.wait_for_live_members(3);
+    let (dir, token_path) = write_temp_file("tidings-token", "a-token-that-only-reads\n");
+    let path_of = |name: &str| dir.path().join(name).display().to_string();
+    let key_path = path_of("keys");
+    fs::write(&key_path, run_tidings(&["keyring", "generate"]).stdout).expect("the file is written");
+    let flags = ["--key-file", &key_path, "--api-read-token-file", &token_path];
+    let first_agent = Agent::start("api-1", &flags);
+    let peers = ["api-2", "api-3"].map(|name| Agent::start_with_seed(name, &first_agent, &flags));
+    let web_server = RecordingServer::start_ok();
+    let registrar = Agent::start_with_seed("api-4", &first_agent, &flags[..2]);
+    registrar.run_cli_ok(&["service", "register", "web", "--address", &web_server.address.to_string()]);
     let mut lint_command = Command::new("promtool");
     lint_command
         .args(["check", "metrics"])
@@ -167,21 +171,24 @@ fn prometheus_scrapes_agents_and_promtool_accepts_metrics_and_rules() {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut lint_process = lint_command.spawn().expect("it is installed");
-    let metrics = first_agent.request("GET", "/metrics", b"").body;
+    let metrics = registrar.request("GET", "/metrics", b"").body;
     lint_process.stdin.take().expect("stdin is piped").write_all(metrics.as_bytes()).expect("it reads");
     let lint_output = lint_process.wait_with_output().expect("it ends");
     assert!(lint_output.status.success(), "{}", String::from_utf8_lossy(&lint_output.stderr));
 
     let address = reserve_address();
-    let targets: Vec<_> = [&first_agent, &peers[0], &peers[1]]
-        .iter()
-        .map(|agent| format!("\"{}\"", agent.api_address))
-        .collect();
-    let targets = targets.join(", ");
-    let config = format!(
-        "scrape_configs:\n- job_name: tidings\n  scrape_interval: 1s\n  static_configs:\n  - targets: [{targets}]\n"
-    );
-    let (dir, path) = write_temp_file("conf.yaml", &config);
+    let config = fs::read_to_string(deploy_dir.join("prometheus.yaml"))
+        .expect("the example exists")
+        .replace("127.0.0.1:8435", &first_agent.api_endpoint)
+        .replace("10.0.0.1:8435", &first_agent.api_endpoint)
+        .replace("10.0.0.2:8435", &peers[0].api_endpoint)
+        .replace("10.0.0.3:8435", &peers[1].api_endpoint)
+        .replace("15s", "1s");
+    let path = path_of("prometheus.yaml");
+    fs::write(&path, format!("global: {{scrape_interval: 1s}}\n{config}")).expect("the file is written");
+    fs::copy(deploy_dir.join("alerts.yaml"), path_of("alerts.yaml")).expect("the rules are copied");
+    // Prometheus repeats a discovery only after a minute.
+    first_agent.run_cli_ok(&["wait", "--service", "web", "--api-token-file", &token_path]);
     let mut prometheus = Command::new("prometheus");
     prometheus
         .arg(format!("--config.file={path}"))
@@ -198,8 +205,10 @@ fn prometheus_scrapes_agents_and_promtool_accepts_metrics_and_rules() {
         let body: Value = serde_json::from_str(body).unwrap_or_default();
         body["data"]["result"][0]["value"][1].as_str().map(str::to_owned)
     };
-    wait_until("it scrapes all", || query_value("sum(up)").as_deref() == Some("3"));
+    wait_until("it scrapes all", || query_value("sum(up%7Bjob=%22tidings%22%7D)").as_deref() == Some("3"));
     wait_until("it has what they say", || {
-        query_value("min(tidings_members%7Bstate=%22live%22%7D)").as_deref() == Some("3")
+        query_value("min(tidings_members%7Bstate=%22live%22%7D)").as_deref() == Some("4")
     });
+    let scrape = web_server.next_raw_request();
+    assert!(!scrape.to_lowercase().contains("authorization"), "the instance gets no token: {scrape}");
 }

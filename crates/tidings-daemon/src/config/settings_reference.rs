@@ -18,10 +18,11 @@ the environment variable `TIDINGS_DATA_DIR`. [Configuration](../configuration.md
 ";
 
 fn describe_default(setting: &SettingSpec) -> String {
-    // These two defaults depend on the machine, or on another setting.
+    // These defaults depend on the machine, or on another setting.
     match (setting.key, (setting.to_json)(&AgentConfig::default())) {
         ("name", _) => "the hostname".to_owned(),
         ("encryption", _) => "`on` if there is a `key_file`".to_owned(),
+        ("data_dir", _) => "a directory for this cluster and node".to_owned(),
         (_, Value::Null) => "none".to_owned(),
         (_, Value::Array(items)) if items.is_empty() => "none".to_owned(),
         (_, Value::String(text)) => format!("`{text}`"),

@@ -181,7 +181,7 @@ def test_only_seed_is_found_after_losing_its_disk(new_node):
 def test_wrong_key_keeps_a_host_with_keys_from_founding(new_node, no_search, caplog):
     port = free_port()
     new_node(data_dir="seed", listen=f"127.0.0.1:{port}", key=KEY).start()
-    with new_node() as node:
+    with new_node(key=OTHER_KEY) as node:
         node.set("color", "red")
     node = new_node(listen=f"127.0.0.2:{port}", seeds=[f"127.0.0.1:{port}"], key=OTHER_KEY)
     wait_until(lambda: "pass the same `key` on every host" in start_error(node))

@@ -134,3 +134,15 @@ def test_workers_of_a_new_host_do_not_found_an_empty_cluster(new_worker):
     for worker in workers:
         with pytest.raises(WorkerError, match="NotReady.*no other host answers"):
             worker.receive()
+
+
+def test_store_from_loopback_reaches_a_second_host_only_with_its_own_key(new_worker, directory):
+    trial = new_worker(on("a"))
+    trial.run("node.set('color', 'red')")
+    trial.run("node.close()")
+    with pytest.raises(WorkerError, match="written on loopback"):
+        new_worker(on("a"), listen=SEEDS[0], key=KEY).run("node.start()")
+    key = (directory / "key").read_text()
+    assert new_worker(on("a"), listen=SEEDS[0], key=key).run("node.get('color')") == b"red"
+    second = new_worker(on("b"), data_dir="b", listen=SEEDS[1], seeds=SEEDS[:1], key=key)
+    assert second.run("node.get('color')") == b"red"

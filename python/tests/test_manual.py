@@ -116,6 +116,6 @@ def test_second_host_and_agent(cleanup):
         outputs.append(process.stdout)
     assert [output.readline() for output in outputs] == ["{}\n"] * 2
     api = f"127.0.0.1:{free_port()}"
-    script = commands("tidings agent").replace(" &", " --listen 127.0.0.1:0 &")
+    script = commands("tidings agent").replace(" &\n", " --listen 127.0.0.1:0 &\n")
     run(script, **shared, TIDINGS_API=api)
     assert [output.readline() for output in outputs] == ["{'flags/new-cart': b'on'}\n"] * 2

@@ -91,7 +91,7 @@ def test_counts_of_a_slot_without_a_process_survive(new_node):
 
 
 def test_idle_host_gives_other_hosts_the_counts_of_its_vacant_slots(new_node):
-    nodes = [new_node().start() for _ in range(3)]
+    nodes = [new_node(key=KEY).start() for _ in range(3)]
     for node in nodes:
         node.counters.increment("hits", 3600)
     for node in nodes:

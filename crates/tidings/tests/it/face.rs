@@ -1,4 +1,4 @@
-//! What programs use that were written for a released `tidings`: a release adds lines here, and changes none.
+//! What programs use that were written for a released `tidings`.
 //!
 //! Every public name is here, with its types and its traits. Nothing of this runs. It only has to compile.
 

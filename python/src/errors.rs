@@ -55,7 +55,9 @@ pub(crate) fn describe(error: &tidings::Error) -> String {
             "{error}: to discard them, stop the program and delete that directory; to keep them, pass \
              adopt_key={fingerprint:?}, or set TIDINGS_ADOPT_KEY={fingerprint}"
         ),
-        _ => error.suggested_fix().map_or_else(|| error.to_string(), |fix| reword(&format!("{error}: {fix}"))),
+        _ => {
+            error.suggested_fix().map_or_else(|| error.to_string(), |fix| reword(&format!("{error}: {fix}")))
+        }
     }
 }
 

@@ -104,10 +104,16 @@ fn check_free_space(data_dir: &Path, needed_bytes: u64) -> Result<(), CliError> 
 async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
     if running.data_dir.is_none() || next.data_dir != running.data_dir {
         let message = "without a data directory that stays the same, it would lose its keys and services";
-        return refuse(
-            message,
-            "stop the agent with `tidings leave`, and start it with a `data_dir` other than \"off\"",
-        );
+        // The default directory changes with the node's name and the cluster's.
+        let fix = match &running.data_dir {
+            Some(dir) => {
+                format!("set `data_dir` to {}, or stop the agent and move that directory", dir.display())
+            }
+            None => {
+                "stop the agent with `tidings leave`, and start it without `data_dir = \"off\"`".to_owned()
+            }
+        };
+        return refuse(message, &fix);
     }
     let name = node.name().as_str();
     let next_name = next.validate()?;

@@ -53,3 +53,12 @@ def test_adopt_key_takes_only_a_fingerprint():
     with pytest.raises(ValueError, match="must be a fingerprint") as error:
         tidings.Node("shop", adopt_key=KEY)
     assert KEY not in str(error.value)
+
+
+def test_script_without_the_key_does_not_claim_a_directory_of_an_earlier_release(new_node, directory):
+    with new_node(key=KEY) as node:
+        node.set("db/url", "production")
+    (directory / "installation").unlink()
+    with pytest.raises(tidings.Error, match="was last used with `key`"):
+        new_node().start()
+    assert new_node(key=KEY).get("db/url") == b"production"

@@ -155,6 +155,9 @@ class Directory:
     def key(self) -> str:
         """Returns the host's own encryption key. Needs the start lock."""
         path = self.path / "key"
+        # The directory would take this key for its installation's, and then refuse the application's own.
+        if self._had_explicit_key_in_earlier_release():
+            raise Error(f"{self.path} was last used with `key`: pass that key, or another data_dir")
         if not _read(path):
             _replace(path, _native.random_key() + "\n")
         key = _read(path)
@@ -166,6 +169,13 @@ class Directory:
 
     def is_generated_key(self, key: str) -> bool:
         return key.strip() == _read(self.path / "key").strip()
+
+    def _had_explicit_key_in_earlier_release(self) -> bool:
+        """Releases before 0.2.0 recorded no keys, but needed one for `listen`, and otherwise generated the file."""
+        addresses = list(filter(None, map(self.last_address, self.slots())))
+        if not addresses or (self.path / "installation").exists():
+            return False
+        return not (self.path / "key").exists() or not all(text.startswith("127.0.0.1:") for text in addresses)
 
     def _is_locked(self, name: str) -> bool:
         with closing(FileLock(self.path / name)) as lock:

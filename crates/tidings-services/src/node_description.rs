@@ -2,7 +2,7 @@
 //!
 //! It is stored as JSON under a reserved key, so that later releases can add fields.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use tidings_core::Value;
@@ -70,6 +70,10 @@ pub struct NodeDescription {
     /// Releases before 0.1.5 do not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unheard_seed: Option<String>,
+    /// The machine's other IP addresses that a seed's name lists beside the node's own, so that peers do not wait for
+    /// a further seed there. Releases before 0.2.0 do not report this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub seed_aliases: Vec<IpAddr>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

@@ -54,6 +54,7 @@ impl Driver {
             return self.end_seed_check();
         }
         let now = self.clock.now();
+        self.publish_seed_aliases(now);
         let view = DriverStateView { core: &self.core, now, stats: &self.stats };
         let UnheardSeeds { mut names, addresses } = view.unheard_seeds();
         names.truncate(MAX_SEEDS);
@@ -91,6 +92,15 @@ impl Driver {
             for address in check.retried_with.1.iter().take(MAX_SEEDS) {
                 self.core.handle_join(now, *address);
             }
+        }
+    }
+
+    fn publish_seed_aliases(&mut self, now: Time) {
+        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
+        let aliases: Vec<_> = view.seed_aliases().into_iter().take(MAX_SEEDS).collect();
+        if aliases != self.own_description.seed_aliases {
+            self.own_description.seed_aliases = aliases;
+            publish_own_description(&mut self.core, now, &self.own_description);
         }
     }
 

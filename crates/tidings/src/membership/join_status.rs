@@ -4,9 +4,10 @@
 //! The warnings appear in the status and, at most once an hour, in the log.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use tidings_services::NodeDescription;
 use tokio::time::Instant;
 
 use crate::diagnostics::status_builder::{DriverStateView, ISOLATION_WARNING};
@@ -93,6 +94,33 @@ impl DriverStateView<'_> {
             && is_local_ip(address.ip()) != Some(false)
     }
 
+    /// Returns this machine's other IP addresses that a seed's name lists beside this node's own.
+    pub(crate) fn seed_aliases(&self) -> BTreeSet<IpAddr> {
+        let Some(seeds) = &self.stats.seeds else { return BTreeSet::new() };
+        let own_ip = self.core.address().ip();
+        let seeds = seeds.borrow();
+        let own_names =
+            seeds.seeds.iter().filter(|(_, addresses)| addresses.iter().any(|to| to.ip() == own_ip));
+        let ips: BTreeSet<_> = own_names.flat_map(|(_, addresses)| addresses).map(SocketAddr::ip).collect();
+        // Each loopback address can have a node of its own.
+        ips.into_iter()
+            .filter(|ip| *ip != own_ip && !ip.is_loopback() && is_local_ip(*ip) == Some(true))
+            .collect()
+    }
+
+    /// Returns the addresses of all members, also with the aliases that they have published.
+    fn member_addresses(&self) -> Vec<SocketAddr> {
+        let descriptions = self.core.descriptions();
+        let mut addresses = Vec::new();
+        for member in self.core.members(self.now.moment) {
+            let description =
+                descriptions.get(&member.name).map(NodeDescription::from_value).unwrap_or_default();
+            let ips = description.seed_aliases.into_iter().chain([member.address.ip()]);
+            addresses.extend(ips.map(|ip| SocketAddr::new(ip, member.address.port())));
+        }
+        addresses
+    }
+
     /// Returns the seeds behind which a cluster may exist that this node has not met.
     ///
     /// A name can stand for several nodes, so each of its addresses must have answered or belong to a member. One IP
@@ -112,8 +140,7 @@ impl DriverStateView<'_> {
             is_own_name || self.core.has_seed_answered(*address) || self.core.is_self_seed(*address)
         };
         let answered = seeds.seeds.iter().flat_map(|(_, addresses)| addresses).copied().filter(has_answered);
-        let members = self.core.members(self.now.moment).into_iter().map(|member| member.address);
-        let heard: BTreeSet<_> = answered.chain(members).map(identify).collect();
+        let heard: BTreeSet<_> = answered.chain(self.member_addresses()).map(identify).collect();
         let is_heard = |address: &SocketAddr| heard.contains(&identify(*address));
         let are_all_heard = |addresses: &[SocketAddr], is_ipv4: bool| {
             let mut of_version = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();

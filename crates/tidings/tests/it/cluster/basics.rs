@@ -236,6 +236,7 @@ async fn peers_learn_a_newly_advertised_address() {
     let ann = node_builder("ann", &[])
         .listen((Ipv4Addr::UNSPECIFIED, 0))
         .advertise(ANY_LOOPBACK_PORT)
+        .encryption(tidings::diagnostics::Encryption::Off)
         .start()
         .await
         .unwrap();

@@ -132,3 +132,19 @@ fn duplicate_hostname_error_recommends_the_name_flag() {
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7 --name other");
     run_ok(&mut machines, FIRST_MACHINE, "tidings wait --members 2 --timeout 1m");
 }
+
+#[test]
+#[ignore = "needs root and ip"]
+fn new_cluster_serves_shared_keys_if_its_seeds_have_two_addresses_each() {
+    let mut machines = SimulatedMachines::new("two-addresses");
+    for (machine, ip) in [(FIRST_MACHINE, "10.0.1.1"), (SECOND_MACHINE, "10.0.1.2")] {
+        let add_address = format!("ip addr add {ip}/24 dev eth0 && echo '{ip} {machine}' >>/etc/hosts");
+        run_ok(&mut machines, machine, &add_address);
+    }
+    for (machine, ip) in [(FIRST_MACHINE, "10.0.0.7"), (SECOND_MACHINE, "10.0.0.8")] {
+        start_agent(&mut machines, machine, &format!("--listen {ip} --seed api-1 --seed api-2"));
+    }
+    for machine in [FIRST_MACHINE, SECOND_MACHINE] {
+        run_ok(&mut machines, machine, "tidings wait --at-least 2 --shared --timeout 1m");
+    }
+}

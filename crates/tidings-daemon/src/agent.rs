@@ -6,7 +6,7 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use axum::Router;
@@ -146,6 +146,14 @@ pub fn check_safety(settings: &ResolvedConfig) -> Result<(), CliError> {
     let config = &settings.config;
     let mut builder = unresolved_node_builder(config)?;
     settings.check_safety()?;
+    let is_file = |path: &Option<PathBuf>| path.as_deref().is_some_and(Path::is_file);
+    // A token that is in both files is refused. Files that are missing here may exist on the agent's machine.
+    if is_file(&config.api_token_file)
+        && is_file(&config.api_read_token_file)
+        && config.unreadable_file_warnings().is_empty()
+    {
+        AccessControl::load(config)?;
+    }
     if let Some(advertise) = &config.advertise_address {
         // A name that does not resolve yet is probably no name for loopback.
         let any_address = SocketAddr::from(([0, 0, 0, 0], 0));

@@ -46,6 +46,12 @@ fn reads_need_a_token_and_a_read_token_changes_nothing() {
 }
 
 #[test]
+fn read_token_must_differ_from_the_token_that_can_write() {
+    let args = [&WITH_TOKEN[..], &["--api-read-token-file", "token"]].concat();
+    machine_with_secrets().assert_refuses(&args, &["put a different token into each file"]);
+}
+
+#[test]
 #[cfg(feature = "consul")]
 fn consul_port_has_the_same_rules() {
     let machine = machine_with_secrets();

@@ -222,7 +222,7 @@ impl Directory {
     ) {
         let mut instances: Vec<_> = self.instances_of_service(service).collect();
         if request.passing_only {
-            instances.retain(|listed| listed.host.is_passing() && listed.status() == Status::Passing);
+            instances.retain(|listed| listed.host.status().max(listed.status()) == Status::Passing);
         }
         self.for_each_match(request, instances, |instance_ref| {
             if !request.has_filter()
@@ -235,9 +235,14 @@ impl Directory {
 
     fn health_entries_text(&self, request: &ReadRequest, service: &str) -> String {
         let mut entries = JsonArray::new();
-        self.for_each_health_entry(request, service, |instance_ref @ (_, _, instance)| {
+        self.for_each_health_entry(request, service, |instance_ref @ (_, host, instance)| {
             let build_entry = || HealthEntry::new(instance_ref, &self.datacenter);
-            instance.health_entry_json.append_to(entries.begin_item(), build_entry);
+            if host.liveness == Status::Warning {
+                // Other requests see this node as critical, so the entry must not be cached.
+                entries.push(&build_entry());
+            } else {
+                instance.health_entry_json.append_to(entries.begin_item(), build_entry);
+            }
         });
         entries.finish()
     }

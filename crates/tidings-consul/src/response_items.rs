@@ -14,6 +14,7 @@ use crate::service_instance::{ConsulService, Locality, ServicePort, TaggedAddres
 /// The notes of the node maintenance check if the operator gave no reason.
 const DEFAULT_NODE_MAINTENANCE_REASON: &str =
     "Maintenance mode is enabled for this node, but no reason was provided. This is a default message.";
+const NODE_DOWN_OUTPUT: &str = "Agent not live or unreachable";
 
 #[derive(Default, Serialize)]
 struct EmptyObject {}
@@ -181,12 +182,18 @@ impl<'a> CheckItem<'a> {
         })
     }
 
+    /// Makes an instance's check show that its node is down.
+    pub(crate) fn with_node_down(self) -> Self {
+        Self { status: Status::Critical, output: NODE_DOWN_OUTPUT, ..self }
+    }
+
     /// Builds the `serfHealth` check that every Consul node has, which reports whether the node is reachable.
     fn serf_health(node: &'a str, host: &'a CatalogNode) -> Self {
-        let (status, output) = if host.is_up {
-            (Status::Passing, "Agent alive and reachable")
-        } else {
-            (Status::Critical, "Agent not live or unreachable")
+        let status = host.liveness;
+        let output = match status {
+            Status::Passing => "Agent alive and reachable",
+            Status::Warning => "Agent may be alive, but this agent has lost contact with all other nodes",
+            Status::Critical => NODE_DOWN_OUTPUT,
         };
         Self {
             check_id: "serfHealth",

@@ -156,6 +156,22 @@ impl Directory {
         }
     }
 
+    /// Sets the nodes that are down only as far as this agent can tell while it is isolated. Call it after
+    /// [`set_hosts`](Self::set_hosts). Responses may [fall back](Self::respond_with_fallback) on these nodes, so a
+    /// change wakes the blocking queries for their services.
+    pub fn set_hosts_lost_in_isolation(&mut self, mut names: BTreeSet<String>, now_ms: u64) {
+        names.retain(|name| self.hosts.get(name).is_some_and(|host| !host.is_up()));
+        let changed_nodes: Vec<_> =
+            names.symmetric_difference(&self.hosts_lost_in_isolation).cloned().collect();
+        self.hosts_lost_in_isolation = names;
+        if !changed_nodes.is_empty() {
+            self.latest_index = self.next_index(now_ms);
+        }
+        for name in changed_nodes {
+            self.mark_services_on_node_changed(&name);
+        }
+    }
+
     /// Applies a write to one of `node`'s keys. `value` is `None` if the key was deleted. Keys are ignored
     /// unless they hold a service registration or the node's maintenance mode.
     pub fn apply_key_update(

@@ -51,7 +51,7 @@ impl Directory {
     fn stats_json(&self) -> Value {
         let services = self.local_instances().count();
         let checks: usize = self.local_instances().map(|listed| listed.check_count()).sum();
-        let failed_members = self.hosts.values().filter(|host| !host.is_up).count();
+        let failed_members = self.hosts.values().filter(|host| !host.is_up()).count();
         json!({
             "agent": {"checks": checks.to_string(), "services": services.to_string()},
             "build": {"prerelease": "", "revision": REVISION, "version": CONSUL_VERSION},
@@ -74,7 +74,7 @@ impl Directory {
             "Name": name,
             "Addr": host.address,
             "Port": SERF_PORT,
-            "Status": if host.is_up { SERF_STATUS_ALIVE } else { SERF_STATUS_FAILED },
+            "Status": if host.is_up() { SERF_STATUS_ALIVE } else { SERF_STATUS_FAILED },
             "Tags": {
                 "acls": "0",
                 // Nomad reads the version from this tag to decide which check options it may use.

@@ -1,5 +1,7 @@
 //! Builds the lists of health checks under `health/state`, `health/node` and `health/checks`.
 
+use std::cell::LazyCell;
+
 use super::json_array::JsonArray;
 use crate::health_check::Status;
 use crate::request::{HealthCheckSelector, ReadRequest};
@@ -10,13 +12,16 @@ use crate::service_catalog::{CatalogInstance, CatalogNode, Directory, InstanceRe
 enum CheckOwner<'a> {
     Node(&'a str, &'a CatalogNode),
     Instance(ListedInstance<'a>),
+    /// An instance of a service that is available elsewhere, on a lost node that the response falls back on for
+    /// another service. A list has one `serfHealth` per node, so this instance's own checks must keep clients away.
+    Unneeded(ListedInstance<'a>),
 }
 
 impl CheckOwner<'_> {
     fn node(&self) -> &str {
         match self {
             Self::Node(node, _) => node,
-            Self::Instance(listed) => listed.node,
+            Self::Instance(listed) | Self::Unneeded(listed) => listed.node,
         }
     }
 
@@ -41,6 +46,11 @@ impl CheckOwner<'_> {
                     visit(&check, Some(instance_ref));
                 }
             }),
+            Self::Unneeded(listed) => listed.read(|(node, _, instance)| {
+                for check in checks_of(node, instance).map(CheckItem::with_node_down).filter(is_selected) {
+                    visit(&check, None);
+                }
+            }),
         }
     }
 }
@@ -59,7 +69,7 @@ impl Directory {
                         });
                     }
                 }
-                CheckOwner::Instance(_) | CheckOwner::Node(..) => {
+                CheckOwner::Instance(_) | CheckOwner::Unneeded(_) | CheckOwner::Node(..) => {
                     owner.for_each_check(request, selector, |check, _| checks.push(check));
                 }
             }
@@ -67,7 +77,7 @@ impl Directory {
         checks.finish()
     }
 
-    /// Calls `visit` with each check that the request selects, and with its instance unless it checks a node.
+    /// Calls `visit` with each check that the request selects, and with the instance whose health it shows, if any.
     pub(super) fn for_each_check(
         &self,
         request: &ReadRequest,
@@ -93,22 +103,30 @@ impl Directory {
     }
 
     /// Returns the nodes and then the instances that may have a check that `selector` selects.
-    fn check_owners(&self, selector: &HealthCheckSelector) -> Vec<CheckOwner<'_>> {
+    fn check_owners<'a>(&'a self, selector: &HealthCheckSelector) -> Vec<CheckOwner<'a>> {
         let nodes = self.hosts.iter().map(|(node, host)| CheckOwner::Node(node, host));
-        match selector {
-            HealthCheckSelector::ByService(name) => {
-                self.instances_of_service(name).map(CheckOwner::Instance).collect()
+        let available = LazyCell::new(|| self.available_services());
+        let to_owner = |listed: ListedInstance<'a>| {
+            if listed.host.liveness == Status::Warning && available.contains(listed.service()) {
+                CheckOwner::Unneeded(listed)
+            } else {
+                CheckOwner::Instance(listed)
             }
+        };
+        match selector {
+            HealthCheckSelector::ByService(name) => self.instances_of_service(name).map(to_owner).collect(),
             HealthCheckSelector::ByNode(name) => {
                 let Some((node, host)) = self.find_host(name) else { return Vec::new() };
-                let instances = self.instances_on_node(node).map(CheckOwner::Instance);
+                let instances = self.instances_on_node(node).map(to_owner);
                 std::iter::once(CheckOwner::Node(node, host)).chain(instances).collect()
             }
             HealthCheckSelector::ByStatus(status) => {
-                let instances = self.all_instances().filter(|listed| listed.status() >= *status);
-                nodes.chain(instances.map(CheckOwner::Instance)).collect()
+                let instances = self
+                    .all_instances()
+                    .filter(|listed| listed.status() >= *status || listed.host.liveness == Status::Warning);
+                nodes.chain(instances.map(to_owner)).collect()
             }
-            HealthCheckSelector::All => nodes.chain(self.all_instances().map(CheckOwner::Instance)).collect(),
+            HealthCheckSelector::All => nodes.chain(self.all_instances().map(to_owner)).collect(),
         }
     }
 }

@@ -1,13 +1,15 @@
-//! Recognises the responses that are empty only because this agent has lost contact with other nodes.
+//! Answers the health queries that find nothing only because this agent has lost contact with other nodes.
 //!
-//! Consul clients take an empty response as authoritative and drop their backends, whereas they keep them
-//! after an error.
+//! Consul clients drop the backends that a response omits or shows as critical. They keep them after an error, but
+//! a client that combines several queries, such as Traefik, then discards the other responses too. Such a response
+//! therefore shows the lost nodes as `warning`, and is an error only if that would still leave it empty.
 
 use std::collections::BTreeSet;
 
+use super::{LatestCheckOutputs, ReadResponse};
 use crate::health_check::Status;
 use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
-use crate::service_catalog::{Directory, InstanceRef};
+use crate::service_catalog::{Directory, InstanceRef, ListedInstance};
 
 /// How much a response offers to a client that looks for instances, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,33 +21,71 @@ enum Offer {
 }
 
 impl Directory {
-    /// Sets the nodes that are down only as far as this agent can tell while it is isolated.
-    pub fn set_hosts_lost_in_isolation(&mut self, names: BTreeSet<String>) {
-        self.hosts_lost_in_isolation = names;
-    }
-
-    /// Returns whether the response to `request` is empty or has no usable instance, although that would not
-    /// be so if the [lost nodes](Self::set_hosts_lost_in_isolation) were up. The catalog is left unchanged.
-    pub fn is_emptied_by_isolation(&mut self, request: &ReadRequest) -> bool {
-        if self.hosts_lost_in_isolation.is_empty() {
-            return false;
-        }
-        let Some(offer) = self.offer(request).filter(|offer| *offer != Offer::UsableInstance) else {
-            return false;
+    /// Returns the response to `request`, which falls back on the [lost nodes](Self::set_hosts_lost_in_isolation) if
+    /// it needs them. Returns `None` if the request rules that out, as `?passing` does. The catalog is left unchanged.
+    pub fn respond_with_fallback(
+        &mut self,
+        request: &ReadRequest,
+        outputs: &LatestCheckOutputs,
+    ) -> Option<ReadResponse> {
+        let lost_hosts = self.hosts_lost_in_isolation.clone();
+        let offer = if lost_hosts.is_empty() { None } else { self.offer(request) };
+        let Some(offer) = offer else { return Some(self.respond(request, outputs)) };
+        // A filter can refer to `serfHealth` in many ways, so the request is evaluated again for each status.
+        let offer_with_contact =
+            self.with_liveness(&lost_hosts, Status::Passing, |this| this.offer(request))?;
+        let covers_many_services = matches!(
+            &request.endpoint,
+            ReadEndpoint::HealthChecks(selector) if !matches!(selector, HealthCheckSelector::ByService(_))
+        );
+        let fallback_hosts = if covers_many_services {
+            self.lost_hosts_with_last_instances()
+        } else if offer < offer_with_contact {
+            lost_hosts
+        } else {
+            BTreeSet::new()
         };
-        // A filter can refer to `serfHealth` in many ways, so the request is evaluated a second time.
-        let is_down = |name: &&String| self.hosts.get(*name).is_some_and(|host| !host.is_up);
-        let down_hosts: Vec<_> = self.hosts_lost_in_isolation.iter().filter(is_down).cloned().collect();
-        self.override_liveness(&down_hosts, true);
-        let offer_with_contact = self.offer(request);
-        self.override_liveness(&down_hosts, false);
-        offer_with_contact > Some(offer)
+        self.with_liveness(&fallback_hosts, Status::Warning, |this| {
+            let is_emptied = offer < offer_with_contact && this.offer(request) <= Some(offer);
+            (!is_emptied).then(|| this.respond(request, outputs))
+        })
     }
 
-    fn override_liveness(&mut self, names: &[String], is_up: bool) {
+    /// Returns the lower-case names of the services that have a usable instance on a node that is up.
+    pub(super) fn available_services(&self) -> BTreeSet<&str> {
+        let is_available = |listed: &ListedInstance<'_>| {
+            listed.host.status() == Status::Passing && listed.status() != Status::Critical
+        };
+        self.all_instances().filter(is_available).map(|listed| listed.service()).collect()
+    }
+
+    /// Returns the lost nodes with a healthy instance of a service that is available nowhere else.
+    fn lost_hosts_with_last_instances(&self) -> BTreeSet<String> {
+        let available = self.available_services();
+        let is_last = |listed: ListedInstance<'_>| {
+            listed.status() != Status::Critical && !available.contains(listed.service())
+        };
+        let lost_hosts = self.hosts_lost_in_isolation.iter();
+        lost_hosts.filter(|name| self.instances_on_node(name).any(is_last)).cloned().collect()
+    }
+
+    /// Calls `read` while the `serfHealth` checks of the lost nodes `names` have `status`.
+    fn with_liveness<T>(
+        &mut self,
+        names: &BTreeSet<String>,
+        status: Status,
+        read: impl FnOnce(&Self) -> T,
+    ) -> T {
+        self.override_liveness(names, status);
+        let result = read(self);
+        self.override_liveness(names, Status::Critical);
+        result
+    }
+
+    fn override_liveness(&mut self, names: &BTreeSet<String>, status: Status) {
         for name in names {
             if let Some(host) = self.hosts.get_mut(name) {
-                host.is_up = is_up;
+                host.liveness = status;
             }
         }
     }
@@ -54,7 +94,7 @@ impl Directory {
     /// other lists include a node whether or not it is up.
     fn offer(&self, request: &ReadRequest) -> Option<Offer> {
         let is_usable =
-            |(_, host, instance): InstanceRef<'_>| host.is_passing() && instance.status() != Status::Critical;
+            |(_, host, instance): InstanceRef<'_>| host.status().max(instance.status()) != Status::Critical;
         let mut offer = Offer::Empty;
         let mut add_item = |is_usable: bool| {
             offer = offer.max(if is_usable { Offer::UsableInstance } else { Offer::NoUsableInstance });

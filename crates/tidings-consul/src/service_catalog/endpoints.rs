@@ -35,7 +35,7 @@ pub struct ServiceEndpoint {
 impl ServiceEndpoint {
     fn new((node, host, instance): InstanceRef<'_>, directory: &Directory) -> Self {
         let service = &instance.service;
-        let status = if host.is_passing() { instance.status() } else { Status::Critical };
+        let status = host.status().max(instance.status());
         let weight = match status {
             Status::Passing => service.weights.passing,
             Status::Warning => service.weights.warning,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::instance::{ItemIndexes, address_family_tags};
+use crate::health_check::Status;
 use crate::name_conversion;
 
 /// A node in the Consul catalog. Every cluster member that has not left appears as such a node.
@@ -23,7 +24,8 @@ pub(crate) struct CatalogNode {
     pub(crate) address: IpAddr,
     pub(crate) address_text: String,
     pub(crate) tagged_addresses: BTreeMap<&'static str, String>,
-    pub(crate) is_up: bool,
+    /// The status of the node's `serfHealth` check. It is `warning` only while a response falls back on the node.
+    pub(crate) liveness: Status,
     pub(crate) maintenance: Option<NodeMaintenance>,
     pub(crate) indexes: ItemIndexes,
     /// The indexes of the node's `serfHealth` check.
@@ -48,7 +50,7 @@ impl CatalogNode {
             indexes.record_change(index);
         }
         let mut liveness_indexes = previous.map(|node| node.liveness_indexes).unwrap_or_default();
-        if previous.is_none_or(|node| node.is_up != host.is_up) {
+        if previous.is_none_or(|node| node.is_up() != host.is_up) {
             liveness_indexes.record_change(index);
         }
         let address_text = host.address.to_string();
@@ -58,7 +60,7 @@ impl CatalogNode {
             address: host.address,
             tagged_addresses: tags.map(|tag| (tag, address_text.clone())).collect(),
             address_text,
-            is_up: host.is_up,
+            liveness: if host.is_up { Status::Passing } else { Status::Critical },
             maintenance: None,
             indexes,
             liveness_indexes,
@@ -66,11 +68,15 @@ impl CatalogNode {
     }
 
     pub(super) fn to_host(&self) -> Host {
-        Host { address: self.address, is_up: self.is_up }
+        Host { address: self.address, is_up: self.is_up() }
     }
 
-    /// Returns whether all checks of the node itself pass.
-    pub(crate) fn is_passing(&self) -> bool {
-        self.is_up && self.maintenance.is_none()
+    pub(crate) fn is_up(&self) -> bool {
+        self.liveness == Status::Passing
+    }
+
+    /// Returns the worst status of the node's own checks.
+    pub(crate) fn status(&self) -> Status {
+        if self.maintenance.is_some() { Status::Critical } else { self.liveness }
     }
 }

@@ -118,7 +118,12 @@ pub(crate) struct ListedInstance<'a> {
     pub(super) cache: &'a InstanceCache,
 }
 
-impl ListedInstance<'_> {
+impl<'a> ListedInstance<'a> {
+    /// Returns the name of the instance's service, in lower case.
+    pub(crate) fn service(&self) -> &'a str {
+        &self.stored.service
+    }
+
     /// Calls `read` with the parsed instance. A response about the whole catalog thus needs only one at a time.
     pub(crate) fn read<T>(&self, read: impl FnOnce(InstanceRef<'_>) -> T) -> T {
         let id = InstanceId { node: Arc::clone(self.node), key: self.key.clone() };

@@ -135,10 +135,7 @@ impl CatalogView {
         outputs: &LatestCheckOutputs,
     ) -> Option<(u64, ReadResponse)> {
         let directory = &mut self.lock().directory;
-        if directory.is_emptied_by_isolation(request) {
-            return None;
-        }
-        Some((directory.request_index(request), directory.respond(request, outputs)))
+        Some((directory.request_index(request), directory.respond_with_fallback(request, outputs)?))
     }
 
     /// Waits until the response to the blocking query `request` has changed, or its wait time is over.
@@ -281,7 +278,7 @@ impl CatalogView {
                 apply_event(directory, event, now_ms);
             }
             directory.set_hosts(hosts, now_ms);
-            directory.set_hosts_lost_in_isolation(lost_hosts);
+            directory.set_hosts_lost_in_isolation(lost_hosts, now_ms);
         });
         self.lock().liveness_read_at = read_at;
         Ok(())

@@ -54,9 +54,9 @@ const ANSWERS: &str = "
     consul health/service/web?passing           | 500      | a b c    | a !       | 503
     consul health/service/web                   | 500      | a b c    | a b c !   | 503
     consul health/service/db?passing            | 500      | b        | 500       | 503
-    consul health/service/db                    | 500      | b        | 500       | 503
+    consul health/service/db                    | 500      | b        | b !       | 503
     consul health/service/none?passing          | 500      | -        | - !       | 503
-    consul health/state/passing?filter=Node==b  | 500      | b        | 500       | 503
+    consul health/state/passing?filter=Node==b  | 500      | b        | b !       | 503
     consul health/state/any                     | 500      | a b c    | a b c !   | 503
     consul catalog/service/db                   | 500      | b        | b !       | 503
     consul status/leader                        | -        | a        | -         | 503
@@ -309,6 +309,58 @@ fn survivor_of_two_keeps_serving_what_it_has() {
     peer.signal("STOP");
     agent.wait_for_live_members(1);
     wait_for_answers(&agent, SURVIVOR_ANSWERS, "one of two");
+}
+
+/// Returns the checks in a Consul response, as `NODE/SERVICE=STATUS`. A node's own check has no service.
+fn consul_checks(agent: &Agent, path: &str) -> String {
+    let response = try_get(agent.consul_address.unwrap(), &format!("/v1/health/{path}")).unwrap();
+    assert_eq!(response.status, 200, "{path}: {}", response.body);
+    let items: Vec<Value> = serde_json::from_str(&response.body).unwrap();
+    let checks =
+        items.iter().flat_map(|item| item["Checks"].as_array().cloned().unwrap_or(vec![item.clone()]));
+    let describe = |check: Value| format!("{}/{}={}", check["Node"], check["ServiceName"], check["Status"]);
+    checks.map(describe).collect::<Vec<_>>().join(" ").replace('"', "")
+}
+
+#[test]
+fn consul_clients_fall_back_on_a_lost_peer_only_for_services_that_need_it() {
+    let (agent, [peer]) = start_cluster(["b"]);
+    peer.signal("STOP");
+    agent.wait_for_live_members(1);
+    wait_for_answers(&agent, SURVIVOR_ANSWERS, "one of two");
+    for (path, expected) in [
+        ("service/db", "b/=warning b/db=passing"),
+        ("service/web", "a/=passing a/web=passing b/=critical b/web=passing"),
+        ("service/web?filter=Node.Node==b", "b/=warning b/web=passing"),
+        ("service/web", "a/=passing a/web=passing b/=critical b/web=passing"),
+        ("state/any", "a/=passing b/=warning a/web=passing b/db=passing b/web=critical"),
+        ("state/critical", "b/web=critical"),
+        ("node/b", "b/=warning b/db=passing b/web=critical"),
+    ] {
+        assert_eq!(consul_checks(&agent, path), expected, "{path}");
+    }
+
+    register(&agent, "db");
+    agent.run_cli_ok(&["wait", "--service", "db"]);
+    wait_until("db has a local instance", || ask(&agent, "consul health/service/db?passing") == "a");
+    assert_eq!(consul_checks(&agent, "service/db"), "a/=passing a/db=passing b/=critical b/db=passing");
+    assert_eq!(consul_checks(&agent, "state/critical"), "b/=critical");
+}
+
+/// `b` is down all the while, so only the end of the isolation changes the answer.
+#[test]
+fn waiting_consul_query_learns_that_a_lost_peer_has_failed() {
+    let (agent, peers) = start_cluster(["b", "c"]);
+    Agent::signal_all(&peers, "STOP");
+    agent.wait_for_live_members(1);
+    wait_until("b is lost", || consul_checks(&agent, "service/db") == "b/=warning b/db=passing");
+    let headers = try_get(agent.consul_address.unwrap(), "/v1/health/service/db").unwrap().headers;
+    let index = headers.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
+    peers[1].signal("CONT");
+    let path = format!("service/db?index={index}&wait=60s");
+    assert_eq!(consul_checks(&agent, &path), "b/=critical b/db=passing");
+    let headers = try_get(agent.consul_address.unwrap(), "/v1/health/service/db").unwrap().headers;
+    assert!(!headers.contains(&format!("x-consul-index: {index}")), "{headers}");
 }
 
 #[test]

@@ -116,6 +116,8 @@ pub(crate) struct RecoveredState {
     /// The saved state, or `None` if neither of the two state files is intact.
     pub(crate) saved_state: Option<SavedState>,
     pub(crate) peers: SavedPeers,
+    /// Whether the node has had peers, and all of them were gone when it stopped.
+    pub(crate) was_last_member: bool,
     /// The damage that was found while reading the files.
     pub(crate) damage: DamageReport,
 }
@@ -190,13 +192,14 @@ impl Disk {
         }
         let mut damage = DamageReport::default();
         let saved = disk.recover_state(slot_scan, &mut damage).map_err(data_dir_error)?;
-        let peers = SavedPeers {
-            addresses: disk.load_peer_addresses(&mut damage).map_err(data_dir_error)?,
-            members: disk.load_node_names(MEMBER_NAMES_FILE, &mut damage),
-            departed: disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage),
-        };
+        let addresses = disk.load_peer_addresses(&mut damage).map_err(data_dir_error)?;
+        let members = disk.load_node_names(MEMBER_NAMES_FILE, &mut damage);
+        let departed = disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage).unwrap_or_default();
+        // The lists are saved only when they change, so a node that has never had a peer has no such file.
+        let was_last_member = members.as_ref().is_some_and(Vec::is_empty) && departed.is_empty();
+        let peers = SavedPeers { addresses, members: members.unwrap_or_default(), departed };
         disk.create_missing_files().map_err(data_dir_error)?;
-        Ok((disk, RecoveredState { saved_state: saved, peers, damage }))
+        Ok((disk, RecoveredState { saved_state: saved, peers, was_last_member, damage }))
     }
 
     /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
@@ -374,17 +377,16 @@ impl Disk {
         self.files.rename(NODE_LIST_TEMP_FILE, file)
     }
 
-    /// Loads the saved names of other nodes. A damaged file counts as empty, because the names serve only to
-    /// report missing nodes in the status.
-    fn load_node_names(&self, file: &'static str, damage: &mut DamageReport) -> Vec<NodeName> {
-        let Some(bytes) = self.read_node_list(file, damage) else { return Vec::new() };
+    /// Loads the saved names of other nodes. Returns `None` if the file is missing or damaged.
+    fn load_node_names(&self, file: &'static str, damage: &mut DamageReport) -> Option<Vec<NodeName>> {
+        let bytes = self.read_node_list(file, damage)?;
         let Some(text) =
             file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
         else {
             self.on_node_list_read_error(file, &io::ErrorKind::InvalidData.into(), damage);
-            return Vec::new();
+            return None;
         };
-        text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
+        Some(text.lines().filter_map(|name| NodeName::new(name).ok()).collect())
     }
 
     /// Reads a saved list of other nodes: the file `peers` (their addresses) or `members` (their names).

@@ -4,12 +4,14 @@
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
 //! only the fields they need: `Transmitter`, `StateSaver`, `KeyringManager` and `AddressUpdater`.
 
+mod alias_sockets;
 mod command;
 mod contested_names;
 mod events;
 pub(crate) mod join_probes;
 mod join_waiters;
 mod keyring_manager;
+mod last_member;
 pub(crate) mod local_address;
 mod lookup_changes;
 mod maintenance;
@@ -35,7 +37,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidings_core::{
-    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestOutcome, Revision,
+    Event, Gossiper, Heartbeat, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestOutcome,
+    Revision,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -66,6 +69,7 @@ use self::missing_members::MissingMemberSync;
 use self::network_io::NetworkIo;
 use self::pending_replies::PendingReplies;
 use self::persistence::Persistence;
+use self::receive::SocketId;
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unheard_seed::SeedCheck;
 
@@ -103,6 +107,8 @@ pub(crate) struct Driver {
     shared_keys: shared_keys::SharedKeysIo,
     persistence: Persistence,
     missing_member_sync: MissingMemberSync,
+    /// The round in which to check whether this node is the last member of its cluster.
+    last_member_check_at: Option<Heartbeat>,
     /// `None` once the shared keys no longer depend on silent seeds.
     seed_check: Option<SeedCheck>,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
@@ -200,6 +206,7 @@ impl Driver {
             shared_keys: shared_keys::SharedKeysIo::default(),
             persistence: Persistence::new(disk),
             missing_member_sync: MissingMemberSync::Done,
+            last_member_check_at: None,
             seed_check: None,
             maintenance_sync_at: Some(Instant::now()),
             replies: PendingReplies::default(),
@@ -233,7 +240,12 @@ impl Driver {
 
     /// Sets the other nodes that were known before the restart. They count as seeds, and the status warns about
     /// missing ones. `expects_others` is true if the cluster is known to have other nodes.
-    pub(crate) fn with_previous_peers(mut self, peers: SavedPeers, expects_others: bool) -> Self {
+    pub(crate) fn with_previous_peers(
+        mut self,
+        peers: SavedPeers,
+        was_last_member: bool,
+        expects_others: bool,
+    ) -> Self {
         self.stats.remembers_peers = !peers.addresses.is_empty() || !peers.members.is_empty();
         let names: BTreeSet<_> = peers.members.iter().chain(&peers.departed).cloned().collect();
         if !names.is_empty() {
@@ -244,6 +256,9 @@ impl Driver {
         self.stats.previously_departed = peers.departed.iter().cloned().collect();
         self.stats.nodes_with_disk.clone_from(&self.stats.previously_departed);
         self.stats.expects_other_nodes = expects_others;
+        self.stats.previous_peer_addresses.clone_from(&peers.addresses);
+        self.last_member_check_at =
+            (was_last_member && !expects_others).then_some(last_member::SEED_SEARCH_ROUNDS);
         self.persistence.saved_peers = peers;
         self
     }
@@ -339,6 +354,7 @@ impl Driver {
     async fn event_loop(&mut self) {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         let mut timer = pin!(sleep_until(Instant::now()));
+        self.bind_aliases_if_due().await;
         loop {
             self.stats.runtime_stalls.on_wakeup();
             self.flush_core_output().await;
@@ -362,11 +378,15 @@ impl Driver {
             tokio::select! {
                 () = &mut timer => self.on_timer().await,
                 readable = await_after_backoff(self.network.receive_paused_until, self.network.socket.readable()) => {
-                    self.receive_datagram_batch(readable, false, &mut buffer).await;
+                    self.receive_datagram_batch(readable, SocketId::Main, &mut buffer).await;
                 }
                 readable = await_after_backoff(self.network.receive_paused_until, self.network.seed_socket.readable()) => {
-                    self.receive_datagram_batch(readable, true, &mut buffer).await;
+                    self.receive_datagram_batch(readable, SocketId::SeedRetry, &mut buffer).await;
                 }
+                (alias, readable) = await_after_backoff(self.network.receive_paused_until, self.network.aliases.readable()) => {
+                    self.receive_datagram_batch(readable, SocketId::Alias(alias), &mut buffer).await;
+                }
+                stream = await_after_backoff(self.network.accept_paused_until, self.network.aliases.accept()) => self.on_stream_accepted(stream),
                 stream = await_after_backoff(self.network.accept_paused_until, self.network.listener.accept()) => self.on_stream_accepted(stream),
                 Some((stream, event)) = self.network.stream_events.recv() => self.on_stream_event(stream, event),
                 Some(result) = self.network.port_checks.join_next() => {
@@ -439,6 +459,7 @@ impl Driver {
         self.transmitter().send_delayed_datagrams().await;
         self.core.handle_timeout(now);
         self.address_updater().check_local_address().await;
+        self.bind_aliases_if_due().await;
         self.save_peers_and_check_seeds_if_due();
         self.log_contested_names();
         self.replies.unresponsive_node_waiters.notify_if_any_node_unresponsive(&self.core, now.moment);
@@ -467,6 +488,7 @@ impl Driver {
     /// Carries out all pending output of the core: emits events, starts saves, sends messages and replies to
     /// callers.
     async fn flush_core_output(&mut self) {
+        self.check_for_last_member_if_due();
         self.update_cluster_founder_flag();
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();

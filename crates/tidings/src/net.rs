@@ -6,7 +6,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 
 /// The maximum number of TCP connections that may wait to be accepted.
 const TCP_LISTEN_BACKLOG: i32 = 1_024;
@@ -18,6 +18,16 @@ const TCP_LISTEN_BACKLOG: i32 = 1_024;
 pub fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = dual_stack_socket(address, Type::DGRAM)?;
     socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+/// Binds a non-blocking UDP socket to `address`, whose port `wildcard` has bound on all addresses.
+pub(crate) fn bind_udp_beside(wildcard: &SockRef<'_>, address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = dual_stack_socket(address, Type::DGRAM)?;
+    // Both sockets must allow this, but only for the moment, so that no other process can share the port.
+    let set_reusable = |is_on| wildcard.set_reuse_address(is_on).and(socket.set_reuse_address(is_on));
+    let bound = set_reusable(true).and_then(|()| socket.bind(&address.into()));
+    set_reusable(false).and(bound)?;
     Ok(socket.into())
 }
 

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::error::Error;
+use crate::net::is_local_ip;
 use crate::transport::memory_network::Network;
 
 /// The port that nodes listen on by default, and the port of seeds that are given without one.
@@ -452,25 +453,22 @@ pub(crate) async fn default_listen_address(
     let mut has_warned = false;
     loop {
         let seeds = resolved.borrow_and_update().clone();
-        let remote_addresses: Vec<_> =
-            seeds.addresses().into_iter().filter(|to| !to.ip().is_loopback()).collect();
-        if let Some(ip) = remote_addresses
-            .iter()
-            .find_map(|to| source_ip_for(*to).filter(|source_ip| *source_ip != to.ip()))
-        {
+        let (own_addresses, remote_addresses): (Vec<_>, Vec<_>) = seeds
+            .addresses()
+            .into_iter()
+            .filter(|to| !to.ip().is_loopback())
+            .partition(|to| is_local_ip(to.ip()) == Some(true));
+        if let Some(ip) = remote_addresses.iter().copied().find_map(source_ip_for) {
             return (ip, DEFAULT_PORT).into();
         }
         let has_unresolved_names = seeds.seeds.iter().any(|(_, addresses)| addresses.is_empty());
-        // A seed is on this machine if the route to it has the seed's own IP as its source.
-        let own_address = remote_addresses.iter().find(|to| source_ip_for(**to) == Some(to.ip()));
-        let has_no_route =
-            !remote_addresses.is_empty() && remote_addresses.iter().all(|to| source_ip_for(*to).is_none());
+        // For a secondary address, which may move to another machine, the route's source is the primary one.
+        let own_ip = own_addresses.into_iter().find_map(source_ip_for);
+        let has_no_route = own_ip.is_none() && !remote_addresses.is_empty();
         let should_wait = has_unresolved_names || (wait_for_network && has_no_route);
-        let has_waited_for_remote_seed =
-            own_address.is_some() && started_at.elapsed() >= REMOTE_SEED_WAIT_TIMEOUT;
+        let has_waited_for_remote_seed = own_ip.is_some() && started_at.elapsed() >= REMOTE_SEED_WAIT_TIMEOUT;
         if !should_wait || has_waited_for_remote_seed {
-            let ip = own_address.map_or(Ipv4Addr::LOCALHOST.into(), SocketAddr::ip);
-            return (ip, DEFAULT_PORT).into();
+            return (own_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), DEFAULT_PORT).into();
         }
         if !has_warned && started_at.elapsed() >= FIRST_SEED_RESOLVE_TIMEOUT {
             let wait_reason = if has_no_route {
@@ -486,6 +484,16 @@ pub(crate) async fn default_listen_address(
         }
         let _ = timeout(Duration::from_secs(1), resolved.changed()).await;
     }
+}
+
+/// Returns whether `seed` is another address of the machine whose node has bound `listen`. A node on loopback has no
+/// such alias, because it may have no encryption key.
+pub(crate) fn is_alias(seed: SocketAddr, listen: SocketAddr) -> bool {
+    seed != listen
+        && seed.port() == listen.port()
+        && socket_address_family(listen).covers(seed)
+        && !(seed.ip().is_loopback() || seed.ip().is_unspecified() || listen.ip().is_loopback())
+        && is_local_ip(seed.ip()) == Some(true)
 }
 
 /// Returns the source IP of this machine's route to `to`, or `None` without a route. Sends nothing.

@@ -65,7 +65,8 @@ impl Builder {
     ///
     /// By default, the node listens on port 8434 of the local IP address that routes to the first remote
     /// seed. If no remote seed is known yet, [`start`](Self::start) waits for the seeds' names to resolve. If
-    /// all seeds are on this machine, the node uses a seed's non-loopback IP address, or else 127.0.0.1.
+    /// all seeds are on this machine, the node uses a seed's non-loopback IP address, or else 127.0.0.1. It also
+    /// answers at any other address of its machine that is a seed.
     ///
     /// If the machine loses an automatically chosen address, the node moves to the address that then routes
     /// to the other nodes, within the same IP version.

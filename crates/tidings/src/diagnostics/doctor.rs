@@ -82,10 +82,17 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         startup_errors.extend(resource_reservations::retry_while_in_use(resource, check_dir).await.err());
     }
 
-    let resolved_seeds: Vec<_> = resolved_seeds
+    let mut resolved_seeds: Vec<_> = resolved_seeds
         .into_iter()
         .map(|(seed, addresses)| (seed, addresses.map(truncate_seed_addresses)))
         .collect();
+    if settings.listen.is_none() && probe_socket.bind_error.is_none() {
+        // Nothing answers at an alias until the node runs.
+        let addresses = resolved_seeds.iter_mut().flat_map(|(_, addresses)| addresses.iter_mut().flatten());
+        for alias in addresses.filter(|address| seeds::is_alias(**address, listen)) {
+            *alias = listen;
+        }
+    }
     let addresses: BTreeSet<_> =
         resolved_seeds.iter().flat_map(|(_, addresses)| addresses.iter().flatten()).copied().collect();
     let mut prober = Prober::new(&name, &config, max_datagram_bytes, encryptor, settings.accepts_plaintext)?;

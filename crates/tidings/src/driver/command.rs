@@ -364,6 +364,9 @@ impl Driver {
     /// node's restart that has not been seen since.
     fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
         let result = self.core.remove(now, name);
+        if result.is_ok() {
+            self.last_member_check_at = Some(self.core.heartbeat());
+        }
         if matches!(result, Err(RemoveError::Unknown { .. }))
             && self.stats.missing_previous_members.contains(name)
         {
@@ -374,6 +377,7 @@ impl Driver {
             self.stats.remembers_peers &=
                 self.stats.missing_previous_members.iter().any(|missing| !departed.contains(missing));
             self.missing_member_sync.on_member_removed();
+            self.last_member_check_at = Some(self.core.heartbeat());
             return Ok(RemovedNode {
                 was: None,
                 quiet: Duration::ZERO,

@@ -12,6 +12,7 @@ use tidings_core::Gossiper;
 use tidings_services::NodeDescription;
 use tokio::time::Instant;
 
+use super::alias_sockets::AliasSockets;
 use super::keyring_manager::publish_own_description;
 use super::{Driver, SeedRetrySocket};
 use crate::diagnostics::socket_errors::SocketErrors;
@@ -109,6 +110,7 @@ impl Driver {
             socket: &mut self.network.socket,
             listener: &mut self.network.listener,
             seed_socket: &mut self.network.seed_socket,
+            aliases: &mut self.network.aliases,
             own_description: &mut self.own_description,
             stats: &mut self.stats,
         }
@@ -125,6 +127,7 @@ pub(super) struct AddressUpdater<'a> {
     socket: &'a mut DatagramSocket,
     listener: &'a mut StreamListener,
     seed_socket: &'a mut SeedRetrySocket,
+    aliases: &'a mut AliasSockets,
     own_description: &'a mut NodeDescription,
     stats: &'a mut DriverStats,
 }
@@ -145,6 +148,8 @@ impl AddressUpdater<'_> {
         let Some(is_local) = is_local_ip(listen_address.ip()) else { return };
         let mut is_lost = !is_local;
         if let Some(new_address) = self.choose_new_address(listen_address, is_lost) {
+            // The new address may be an alias so far.
+            *self.aliases = AliasSockets::default();
             match bind_sockets(new_address).await {
                 Ok((socket, listener, _)) => {
                     tracing::info!(
@@ -204,15 +209,15 @@ impl AddressUpdater<'_> {
                 .iter()
                 .filter(|remote| remote.is_ipv4() == is_ipv4)
                 .take(MAX_ROUTE_LOOKUPS)
-                .filter_map(|remote| {
-                    source_ip_for(*remote).map(|source_ip| (source_ip == remote.ip(), source_ip))
-                })
+                .filter_map(|remote| source_ip_for(*remote).map(|source_ip| (remote.ip(), source_ip)))
                 .collect();
             if !is_lost && routes.iter().any(|(_, source_ip)| *source_ip == listen_address.ip()) {
                 return None;
             }
             // A seed may be this machine itself. A route to any other machine is a better guide.
-            if let Some((_, source_ip)) = routes.into_iter().min_by_key(|(is_self, _)| *is_self) {
+            if let Some((_, source_ip)) =
+                routes.into_iter().min_by_key(|(ip, _)| is_local_ip(*ip) == Some(true))
+            {
                 return Some((source_ip, listen_address.port()).into());
             }
         }

@@ -5,6 +5,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::alias_sockets::AliasSockets;
 use super::seed_retry_socket::SeedRetrySocket;
 use crate::runtime::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::testing::fault_injection::FaultInjector;
@@ -17,6 +18,7 @@ use crate::transport::socket::{DatagramSocket, Sockets, StreamListener};
 pub(super) struct NetworkIo {
     pub(super) socket: DatagramSocket,
     pub(super) seed_socket: SeedRetrySocket,
+    pub(super) aliases: AliasSockets,
     /// The time until which the driver reads no datagrams, as a backoff after a receive error. `None` if
     /// there was no error.
     pub(super) receive_paused_until: Option<Instant>,
@@ -39,6 +41,7 @@ impl NetworkIo {
             _port_reservation: bound_port_resource(&socket).map(ExclusiveResource::reserve),
             socket,
             seed_socket: SeedRetrySocket::default(),
+            aliases: AliasSockets::default(),
             receive_paused_until: None,
             listener,
             accept_paused_until: None,

@@ -23,6 +23,14 @@ const MAX_DISCARD_BATCH: usize = 4_096;
 /// How long the driver stops reading datagrams after a socket error. All other work continues meanwhile.
 const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
+/// One of the sockets at which the node receives datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SocketId {
+    Main,
+    SeedRetry,
+    Alias(SocketAddr),
+}
+
 impl Driver {
     /// Handles the result of accepting a stream from another node. Drops the stream if too many are open.
     pub(super) fn on_stream_accepted(&mut self, accepted: io::Result<(ByteStream, SocketAddr)>) {
@@ -82,12 +90,12 @@ impl Driver {
         self.core.handle_stream_closed(self.clock.now(), stream, stream_end);
     }
 
-    /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the gossip socket or from the `SeedRetrySocket`.
+    /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from one socket.
     /// A socket error is counted and starts a short backoff, but does not stop the node.
     pub(super) async fn receive_datagram_batch(
         &mut self,
         readable: io::Result<()>,
-        is_seed_socket: bool,
+        socket_id: SocketId,
         buffer: &mut [u8],
     ) {
         self.network.receive_paused_until = None;
@@ -97,17 +105,25 @@ impl Driver {
             if result.is_err() {
                 break;
             }
-            if !is_seed_socket && Instant::now() > deadline {
+            if socket_id == SocketId::Main && Instant::now() > deadline {
                 return self.discard_waiting_datagrams(buffer);
             }
             // The socket is looked up each time, because handling the previous datagram may have rebound it.
-            let seed_socket = if is_seed_socket { self.network.seed_socket.socket() } else { None };
-            match seed_socket.unwrap_or(&self.network.socket).try_recv_from(buffer) {
+            let other_socket = match socket_id {
+                SocketId::Main => None,
+                SocketId::SeedRetry => self.network.seed_socket.socket(),
+                SocketId::Alias(alias) => self.network.aliases.socket(alias),
+            };
+            match other_socket.unwrap_or(&self.network.socket).try_recv_from(buffer) {
                 Ok((len, from)) => {
                     let from = canonical_address(from);
+                    if let SocketId::Alias(alias) = socket_id {
+                        self.network.aliases.begin_request(alias, from);
+                    }
                     self.receive_datagram(buffer.get(..len).unwrap_or_default(), from);
                     self.transmitter().flush_encrypted_datagrams().await;
                     self.flush_core_output().await;
+                    self.network.aliases.end_request();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => result = Err(error),

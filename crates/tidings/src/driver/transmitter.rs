@@ -10,6 +10,7 @@ use tidings_core::{Envelope, Gossiper, MessageCodec, StreamEnd, StreamId};
 use tokio::time::Instant;
 
 use super::Driver;
+use super::alias_sockets::AliasSockets;
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
 use super::seed_retry_socket::SeedRetrySocket;
 use crate::diagnostics::gossip_exchange_log::{Exchange, ExchangeLog};
@@ -28,6 +29,7 @@ impl Driver {
             codec: &self.codec,
             socket: &self.network.socket,
             seed_socket: &self.network.seed_socket,
+            aliases: &self.network.aliases,
             core: &mut self.core,
             clock: &mut self.clock,
             encryptor: &mut self.encryptor,
@@ -70,6 +72,7 @@ pub(super) struct Transmitter<'a> {
     codec: &'a MessageCodec,
     socket: &'a DatagramSocket,
     seed_socket: &'a SeedRetrySocket,
+    aliases: &'a AliasSockets,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
     encryptor: &'a mut Option<Encryptor>,
@@ -130,7 +133,8 @@ impl Transmitter<'_> {
     }
 
     async fn send_on_socket(&mut self, to: SocketAddr, bytes: &[u8]) {
-        let socket = self.seed_socket.socket_for(to).unwrap_or(self.socket);
+        let socket =
+            self.aliases.socket_for(to).or_else(|| self.seed_socket.socket_for(to)).unwrap_or(self.socket);
         match socket.send_to(bytes, map_to_socket_family(to, self.core.config().reach)).await {
             Ok(_) => self.stats.sent.record_datagram(bytes.len()),
             Err(error) => {

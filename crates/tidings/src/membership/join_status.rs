@@ -65,12 +65,13 @@ impl DriverStateView<'_> {
     /// state as complete.
     ///
     /// This is false for a node that remembers other members from before a restart, even if it has no seeds.
-    /// Such a node lacks those members' state until it meets them again.
+    /// Such a node lacks those members' state until it meets them again, or they are all removed.
     pub(crate) fn is_first_node_of_cluster(&self) -> bool {
         let is_first_node =
             |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.all_seeds_resolve_to_self(seeds);
-        !self.stats.remembers_peers
-            && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
+        self.stats.is_last_member
+            || !self.stats.remembers_peers
+                && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
     }
 
     /// Returns whether every seed has resolved, and only to this node's own addresses.
@@ -140,7 +141,10 @@ impl DriverStateView<'_> {
             is_own_name || self.core.has_seed_answered(*address) || self.core.is_self_seed(*address)
         };
         let answered = seeds.seeds.iter().flat_map(|(_, addresses)| addresses).copied().filter(has_answered);
-        let heard: BTreeSet<_> = answered.chain(self.member_addresses()).map(identify).collect();
+        let removed =
+            self.stats.previous_peer_addresses.iter().copied().filter(|_| self.stats.is_last_member);
+        let heard: BTreeSet<_> =
+            answered.chain(self.member_addresses()).chain(removed).map(identify).collect();
         let is_heard = |address: &SocketAddr| heard.contains(&identify(*address));
         let are_all_heard = |addresses: &[SocketAddr], is_ipv4: bool| {
             let mut of_version = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();
@@ -203,10 +207,12 @@ impl DriverStateView<'_> {
             0 | 1 => "no seed has answered",
             _ => "some seeds cannot be reached",
         };
-        let last_resort = if live_count <= 1 && !self.has_joined() {
+        let last_resort = if live_count > 1 || self.has_joined() {
+            ""
+        } else if self.missing_members().is_empty() {
             " (if all other nodes are gone for good, take them out of the seeds, and reload or restart this node)"
         } else {
-            ""
+            " (if all other nodes are gone for good, remove each missing one)"
         };
         (!reasons.is_empty()).then(|| format!("{summary}: {}{last_resort}", reasons.join("; ")))
     }

@@ -71,7 +71,15 @@ pub(crate) fn from_transport(transport: Arc<dyn DynTransport>) -> Sockets {
 #[cfg(unix)]
 impl Udp {
     pub(crate) async fn bind(bind_address: impl Into<SocketAddr>) -> io::Result<Self> {
-        let socket = crate::net::bind_udp(bind_address.into())?;
+        Self::from_std(crate::net::bind_udp(bind_address.into())?)
+    }
+
+    /// Binds `address`, whose port this socket has bound on all addresses.
+    pub(crate) fn bind_beside(&self, address: SocketAddr) -> io::Result<Self> {
+        Self::from_std(crate::net::bind_udp_beside(&self.socket.get_ref().into(), address)?)
+    }
+
+    fn from_std(socket: std::net::UdpSocket) -> io::Result<Self> {
         let address = socket.local_addr()?;
         // `with_interest` is deprecated because it accepts types that can change their file descriptor. A std
         // socket never does, and the replacement function is unsafe.
@@ -107,6 +115,10 @@ impl Udp {
 impl Udp {
     pub(crate) async fn bind(bind_address: impl Into<SocketAddr>) -> io::Result<Self> {
         crate::net::bind_udp(bind_address.into()).and_then(UdpSocket::from_std).map(Self)
+    }
+
+    pub(crate) fn bind_beside(&self, address: SocketAddr) -> io::Result<Self> {
+        crate::net::bind_udp_beside(&(&self.0).into(), address).and_then(UdpSocket::from_std).map(Self)
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {

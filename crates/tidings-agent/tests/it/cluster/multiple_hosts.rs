@@ -16,7 +16,10 @@ mod connection_resets;
 #[cfg(feature = "consul")]
 mod dropped_gossip;
 mod first_time_setup;
+mod seed_aliases;
 mod socket_bind_sysctls;
+#[cfg(feature = "consul")]
+mod traefik;
 
 /// The network namespaces of one test. Dropping this value kills their processes and deletes the namespaces.
 pub(crate) struct NamespacedHosts {
@@ -31,6 +34,25 @@ impl NamespacedHosts {
         static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         Self { test_id: format!("{}-{number}-{test_name}", std::process::id()), children: Vec::new() }
+    }
+
+    /// Creates the hosts `names` on one switch, with the addresses 10.9.0.1, 10.9.0.2 and so on.
+    fn on_one_switch(test_name: &str, names: &[&str]) -> Self {
+        let hosts = Self::new(test_name);
+        hosts.run_script(
+            "ip netns add @switch && ip -n @switch link add br0 type bridge && ip -n @switch link set br0 up",
+        );
+        for (host, number) in names.iter().zip(1..) {
+            hosts.run_script(&format!(
+                "
+                ip netns add @{host} && ip -n @{host} link set lo up
+                ip link add eth0 netns @{host} type veth peer name port-{host} netns @switch
+                ip -n @switch link set port-{host} master br0 up
+                ip -n @{host} addr add 10.9.0.{number}/24 dev eth0 && ip -n @{host} link set eth0 up
+                "
+            ));
+        }
+        hosts
     }
 
     fn namespace(&self, host: &str) -> String {

@@ -158,3 +158,73 @@ async fn write_waits_for_confirmation_only_while_a_peer_is_live() -> Result<(), 
     assert!(!timeout(MINUTE, write.confirmed_or_alone()).await.unwrap()?);
     Ok(())
 }
+
+/// Starts ann, who has a disk, and the other `names`, with all of them as seeds. Returns once ann has saved her peers.
+async fn start_with_common_seeds(network: &Network, dir: &Path, names: &[&str]) -> Result<Vec<Node>, Error> {
+    let mut nodes = vec![restart_ann(network, dir).await?];
+    for name in names {
+        nodes.push(builder(name, network).seeds(["ann", "bob"]).start().await?);
+    }
+    sleep(MINUTE).await;
+    assert!(nodes[0].status().await?.joined);
+    Ok(nodes)
+}
+
+async fn restart_ann(network: &Network, dir: &Path) -> Result<Node, Error> {
+    builder("ann", network).seeds(["ann", "bob"]).data_dir(dir).start().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn survivor_joins_once_every_missing_member_is_removed() -> Result<(), Error> {
+    let (network, dir) = (Network::new(), tempdir().unwrap());
+    for node in start_with_common_seeds(&network, dir.path(), &["bob", "cid"]).await? {
+        node.stop().await;
+    }
+    let ann = restart_ann(&network, dir.path()).await?;
+    ann.remove("bob").await?;
+    sleep(MINUTE).await;
+    assert!(!ann.status().await?.joined, "cid may still run");
+    ann.remove("cid").await?;
+    assert!(ann.status().await?.joined);
+    assert!(ann.membership().await?.has_joined());
+    ann.shared()?.set("color", "red").await?;
+
+    ann.stop().await;
+    let ann = restart_ann(&network, dir.path()).await?;
+    sleep(MINUTE).await;
+    assert!(ann.status().await?.joined);
+    assert_eq!(read(&ann, "color")?.as_deref(), Some("red"));
+    let bob = builder("bob", &network).seeds(["ann", "bob"]).start().await?;
+    timeout(MINUTE, bob.shared()?.wait_for_stamp("color", 1)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_member_stays_joined_across_a_restart_but_prefers_a_running_seed() -> Result<(), Error> {
+    let (network, dir) = (Network::new(), tempdir().unwrap());
+    let nodes = start_with_common_seeds(&network, dir.path(), &["bob"]).await?;
+    nodes[1].leave().await?;
+    sleep(20 * MINUTE).await;
+    nodes[0].stop().await;
+    let ann = restart_ann(&network, dir.path()).await?;
+    timeout(MINUTE, ann.joined()).await.unwrap()?;
+    ann.stop().await;
+
+    let bob = builder("bob", &network).start().await?;
+    bob.set("color", "red").await?;
+    let ann = restart_ann(&network, dir.path()).await?;
+    timeout(MINUTE, ann.joined()).await.unwrap()?;
+    assert!(ann.get("bob", "color").await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_never_met_its_seeds_keeps_waiting_after_a_restart() -> Result<(), Error> {
+    let (network, dir) = (Network::new(), tempdir().unwrap());
+    for _ in 0..2 {
+        let ann = restart_ann(&network, dir.path()).await?;
+        sleep(MINUTE).await;
+        assert!(!ann.status().await?.joined);
+        ann.stop().await;
+    }
+    Ok(())
+}

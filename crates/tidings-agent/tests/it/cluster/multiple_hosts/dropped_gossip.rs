@@ -8,19 +8,8 @@ const PASSING_WEB_URL: &str = "http://127.0.0.1:8500/v1/health/service/web?passi
 
 /// Starts an agent on each of the hosts `names`. All but the first, `a`, have an instance of `web`.
 fn start_cluster(names: &[&str]) -> NamespacedHosts {
-    let mut hosts = NamespacedHosts::new("dropped");
-    hosts.run_script(
-        "ip netns add @switch && ip -n @switch link add br0 type bridge && ip -n @switch link set br0 up",
-    );
+    let mut hosts = NamespacedHosts::on_one_switch("dropped", names);
     for (host, number) in names.iter().zip(1..) {
-        hosts.run_script(&format!(
-            "
-            ip netns add @{host} && ip -n @{host} link set lo up
-            ip link add eth0 netns @{host} type veth peer name port-{host} netns @switch
-            ip -n @switch link set port-{host} master br0 up
-            ip -n @{host} addr add 10.9.0.{number}/24 dev eth0 && ip -n @{host} link set eth0 up
-            "
-        ));
         let address = format!("10.9.0.{number}");
         hosts.start_agent(host, &["--listen", &address, "--seed", "10.9.0.1", "--consul", "127.0.0.1:8500"]);
         assert!(hosts.run(host, &["wait", "--ready"]).status.success());

@@ -1,10 +1,11 @@
 //! Implements `--exec`, which runs a command (the handler) whenever a watched list changes.
 //!
 //! As with `consul watch`, the handler gets the whole list rather than the change. The list is fetched only
-//! between runs, so runs cannot overlap, and nothing queues up behind a slow handler.
+//! between runs, so runs cannot overlap, and nothing queues up behind a slow handler. A list counts as delivered only
+//! once a run has succeeded.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidings_api::bodies::StatusBody;
 use tidings_api::error::CliError;
@@ -17,11 +18,13 @@ use crate::output;
 mod join_tracker;
 mod missing_members;
 mod process;
+mod retry;
 mod shared_source;
 mod sources;
 
 use join_tracker::JoinTracker;
 use missing_members::{ListedMember, MissingMembers};
+use retry::RetryBackoff;
 use shared_source::SharedSource;
 use sources::{InstanceSource, KeySource};
 
@@ -50,6 +53,13 @@ struct Snapshot {
     members: Vec<ListedMember>,
 }
 
+/// The outcome of giving a list to the handler.
+enum Delivery {
+    Done,
+    /// The handler failed, and has to run again after this pause.
+    RetryAfter(Duration),
+}
+
 /// The reason why there is no list to give to the handler.
 enum FetchError {
     /// A request to the agent failed.
@@ -63,6 +73,15 @@ enum FetchError {
 impl FetchError {
     fn incomplete(reason: impl Into<String>) -> Self {
         Self::Incomplete(reason.into())
+    }
+
+    /// Returns why the watch has to wait for the agent, or fails if waiting cannot help.
+    fn into_reason_to_wait(self) -> Result<String, CliError> {
+        match self {
+            Self::Incomplete(reason) => Ok(reason),
+            Self::Request(error) => Ok(describe_transient_error(&error).ok_or(error)?),
+            Self::InvalidResponse(error) => Err(error),
+        }
     }
 }
 
@@ -95,27 +114,41 @@ pub(crate) fn watch_shared_keys(
     command: Option<&str>,
     path: String,
     client: &AgentClient,
-    print: impl FnMut(&str) -> Result<(), CliError>,
+    mut print: impl FnMut(&str) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let source = SharedSource::new(path);
     match command {
         Some(command) => run(command, client, &source),
-        None => follow("show the shared keys", client, &source, print),
+        None => follow("show the shared keys", client, &source, |json| print(json).map(|()| Delivery::Done)),
     }
 }
 
 fn run(command: &str, client: &AgentClient, source: &impl WatchSource) -> Result<(), CliError> {
-    follow("run the --exec command", client, source, |json| process::run_handler(command, json))
+    let mut backoff = RetryBackoff::default();
+    follow("run the --exec command", client, source, |json| {
+        let (delivery, warning) = match process::run_handler(command, json)? {
+            Ok(()) => (Delivery::Done, backoff.record_success()),
+            Err(reason) => {
+                let warning = backoff.record_failure(&reason, Instant::now());
+                (Delivery::RetryAfter(backoff.pause()), warning)
+            }
+        };
+        if let Some(warning) = warning {
+            print_warning(&warning);
+        }
+        Ok(delivery)
+    })
 }
 
-/// Calls `handle` with the current list of `source`, and again after each change. Warnings name the `purpose`.
+/// Calls `handle` with the current list of `source`, and again after each change or failure. Warnings name the
+/// `purpose`.
 ///
 /// Returns only with an error: if the agent is unreachable at the start, or rejects a request for good.
 fn follow<S: WatchSource>(
     purpose: &str,
     client: &AgentClient,
     source: &S,
-    mut handle: impl FnMut(&str) -> Result<(), CliError>,
+    mut handle: impl FnMut(&str) -> Result<Delivery, CliError>,
 ) -> Result<(), CliError> {
     // Later outages are waited out, but this one probably means that `--api` is wrong.
     match client.get("/v1/status") {
@@ -125,39 +158,44 @@ fn follow<S: WatchSource>(
     let mut join_tracker = JoinTracker::default();
     let mut missing_members =
         if S::WAITS_FOR_MEMBERS { MissingMembers::default() } else { MissingMembers::without_waiting() };
-    let mut last_fingerprint = None;
+    let mut delivered_fingerprint = None;
+    let mut undelivered = None;
+    let mut last_reason = None;
     loop {
-        let Snapshot { json, fingerprint, .. } =
-            wait_for_complete_list(purpose, client, source, &mut join_tracker, &mut missing_members)?;
-        if last_fingerprint.as_ref() != Some(&fingerprint) {
-            handle(&json)?;
-        }
-        source.wait_for_change(client, &fingerprint);
-        last_fingerprint = Some(fingerprint);
-    }
-}
-
-/// Fetches the list, retrying while the agent is down or does not know the cluster's state.
-fn wait_for_complete_list(
-    purpose: &str,
-    client: &AgentClient,
-    source: &impl WatchSource,
-    join_tracker: &mut JoinTracker,
-    missing_members: &mut MissingMembers,
-) -> Result<Snapshot, CliError> {
-    let mut last_reason = String::new();
-    loop {
-        let reason = match fetch_complete_list(client, source, join_tracker, missing_members) {
-            Ok(snapshot) => return Ok(snapshot),
-            Err(FetchError::Incomplete(reason)) => reason,
-            Err(FetchError::Request(error)) => describe_transient_error(&error).ok_or(error)?,
-            Err(FetchError::InvalidResponse(error)) => return Err(error),
+        let snapshot = match fetch_complete_list(client, source, &mut join_tracker, &mut missing_members) {
+            Ok(snapshot) => {
+                last_reason = None;
+                snapshot
+            }
+            Err(error) => {
+                let reason = error.into_reason_to_wait()?;
+                if last_reason.as_ref() != Some(&reason) {
+                    print_warning(&format!("waiting to {purpose}: {reason}"));
+                    last_reason = Some(reason);
+                }
+                // While the agent has no list, the one that the handler failed on is the newest.
+                let Some(snapshot) = undelivered.take() else {
+                    sleep(RECONNECT_DELAY);
+                    continue;
+                };
+                snapshot
+            }
         };
-        if reason != last_reason {
-            print_warning(&format!("waiting to {purpose}: {reason}"));
-            last_reason = reason;
+        if delivered_fingerprint.as_ref() != Some(&snapshot.fingerprint)
+            && let Delivery::RetryAfter(pause) = handle(&snapshot.json)?
+        {
+            // The run may have done half its work, so even a return to the previous list needs another.
+            delivered_fingerprint = None;
+            undelivered = Some(snapshot);
+            sleep(pause);
+            continue;
         }
-        sleep(RECONNECT_DELAY);
+        undelivered = None;
+        // An agent can become usable again without announcing a change, so it is polled until then.
+        if last_reason.is_none() {
+            source.wait_for_change(client, &snapshot.fingerprint);
+        }
+        delivered_fingerprint = Some(snapshot.fingerprint);
     }
 }
 

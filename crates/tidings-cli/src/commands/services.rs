@@ -152,7 +152,8 @@ pub struct ServicesArgs {
     #[arg(long)]
     watch: bool,
     /// With --watch, run this shell command at the start and after each change, instead of printing. The
-    /// command gets the whole list as JSON on stdin. Changes during a run are combined into one further run
+    /// command gets the whole list as JSON on stdin. Changes during a run are combined into one further run.
+    /// A command that fails runs again until it exits with 0
     #[arg(long, value_name = "COMMAND", requires = "watch", conflicts_with = "checks", value_parser = exec_handler::parse_command)]
     exec: Option<String>,
     #[command(flatten)]

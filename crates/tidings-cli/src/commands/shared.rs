@@ -51,7 +51,7 @@ pub enum SharedCommand {
     /// Print shared keys and then each change, or run a command after each change
     Watch {
         /// Run this shell command at the start and after each change. It gets the keys on stdin, in the format of
-        /// `tidings shared list -o json`
+        /// `tidings shared list -o json`. A command that fails runs again until it exits with 0
         #[arg(long, value_name = "COMMAND", value_parser = exec_handler::parse_command)]
         exec: Option<String>,
         #[command(flatten)]

@@ -40,7 +40,7 @@ pub struct WatchArgs {
     changes: bool,
     /// Run this shell command at the start and after each change, instead of printing. The command gets
     /// all nodes and their matching keys on stdin, in the format of `tidings state -o json`. Changes
-    /// during a run are combined into one further run
+    /// during a run are combined into one further run. A command that fails runs again until it exits with 0
     #[arg(long, value_name = "COMMAND", value_parser = exec_handler::parse_command)]
     exec: Option<String>,
     #[command(flatten)]

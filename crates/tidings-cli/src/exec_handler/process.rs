@@ -5,31 +5,32 @@ use std::process::{Command, ExitStatus};
 use std::thread;
 
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::likely_mistakes::print_warning;
 
 /// Runs `command` in a shell with the line `json` on stdin, and waits for it to exit.
 ///
-/// A command that fails causes only a warning. It stays in our process group, so Ctrl-C stops it too.
-pub(super) fn run_handler(command: &str, json: &str) -> Result<(), CliError> {
-    let status = run_with_input(command, json).map_err(|error| {
-        CliError::new(
+/// The inner error says why this run failed, and the outer one that no run can succeed. The command stays in our
+/// process group, so Ctrl-C stops it too.
+pub(super) fn run_handler(command: &str, json: &str) -> Result<Result<(), String>, CliError> {
+    match run_with_input(command, json) {
+        Ok(status) if status.success() => Ok(Ok(())),
+        Ok(status) => Ok(Err(status.to_string())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(CliError::new(
             ExitKind::Failed,
             format!("cannot start the --exec command: {error}"),
-            "check that `sh` is in PATH, and that this user may start more processes",
-        )
-    })?;
-    if !status.success() {
-        print_warning(&format!("the --exec command failed ({status}); it will run again at the next change"));
+            "check that `sh` is in PATH",
+        )),
+        // A shortage of processes, memory or file descriptors may pass.
+        Err(error) => Ok(Err(format!("cannot start `sh`: {error}"))),
     }
-    Ok(())
 }
 
 fn run_with_input(command: &str, line: &str) -> io::Result<ExitStatus> {
     let (reader, mut writer) = io::pipe()?;
-    let mut child = Command::new("sh").args(["-c", command]).stdin(reader.try_clone()?).spawn()?;
+    let stdin = reader.try_clone()?;
     thread::scope(|scope| {
+        // The writer starts first, so that the command never runs without its input.
         thread::Builder::new().spawn_scoped(scope, move || writeln!(writer, "{line}"))?;
-        let status = child.wait();
+        let status = Command::new("sh").args(["-c", command]).stdin(stdin).status();
         discard_unread_input(reader);
         status
     })

@@ -21,11 +21,13 @@ pub(super) struct SharedSource {
     index: Cell<u64>,
     /// Whether the last list had any keys.
     had_keys: Cell<bool>,
+    /// Whether the last list came with a warning.
+    had_warning: Cell<bool>,
 }
 
 impl SharedSource {
     pub(super) fn new(path: String) -> Self {
-        Self { path, index: Cell::new(0), had_keys: Cell::new(false) }
+        Self { path, index: Cell::new(0), had_keys: Cell::new(false), had_warning: Cell::new(false) }
     }
 }
 
@@ -41,7 +43,10 @@ impl WatchSource for SharedSource {
         self.had_keys.set(!list.keys.is_empty());
         let is_new = self.index.replace(list.index) != list.index;
         let hint = list.unusable_map.or(list.hint).filter(|_| is_new);
-        for warning in list.warning.iter().chain(&hint) {
+        // Each retry of a failing handler fetches the same list again.
+        let had_warning = self.had_warning.replace(list.warning.is_some());
+        let warning = list.warning.filter(|_| is_new || !had_warning);
+        for warning in warning.iter().chain(&hint) {
             print_warning(warning);
         }
         // The index also changes when the agent restarts, and a stamp when the same value is written again.

@@ -1,8 +1,10 @@
 //! Tests `--exec` on `tidings watch` and `tidings services --watch`.
 
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
@@ -50,6 +52,10 @@ impl Watch {
 
     fn open_gate(&self) {
         fs::write(self.dir.path().join("gate"), "\n").expect("the handler reads");
+    }
+
+    fn finish_run(&self, exit_code: u8) {
+        fs::write(self.dir.path().join("gate"), exit_code.to_string()).expect("the handler reads");
     }
 
     fn wait_for_warning(&self, text: &str) {
@@ -103,8 +109,56 @@ fn watch_survives_a_handler_that_fails_and_leaves_its_input_unread() {
     let watch = Watch::start(&agent, &["watch"], "exec 3<&0; cat gate & echo ran; exit 7");
     assert_eq!(watch.next_line(), "ran");
     watch.wait_for_warning("the --exec command failed (exit status: 7)");
-    agent.run_cli_ok(&["set", "color", "green"]);
     assert_eq!(watch.next_line(), "ran");
+}
+
+/// Prints its input, and exits with the code that the test gives to `Watch::finish_run`.
+const SCRIPTED_HANDLER: &str = "cat; exit $(cat gate)";
+
+#[test]
+fn failed_handler_runs_again_with_the_current_state_in_every_kind_of_watch() {
+    let agent = Agent::start("api-1", &[]);
+    let write = |color: &str| {
+        agent.run_cli_ok(&["set", "color", color]);
+        agent.run_cli_ok(&["shared", "set", "color", color]);
+        agent.run_cli_ok(&["service", "register", "web", "--address", ":80", "--tag", color]);
+    };
+    write("green");
+    let watches = [&["watch", "color", "--changes"][..], &["shared", "watch", "color"], &WATCH_WEB]
+        .map(|args| Watch::start(&agent, args, SCRIPTED_HANDLER));
+    let expect_runs = |color: &str| {
+        for watch in &watches {
+            let input = watch.next_line();
+            assert!(input.contains(color), "{color}: {input}");
+        }
+    };
+    let finish_runs = |exit_code: u8| {
+        for watch in &watches {
+            watch.finish_run(exit_code);
+        }
+    };
+    expect_runs("green");
+    finish_runs(1);
+    expect_runs("green");
+    write("purple");
+    finish_runs(2);
+    expect_runs("purple");
+    write("orange");
+    finish_runs(0);
+    expect_runs("orange");
+    for watch in &watches {
+        let log = wait_for_log(&watch.dir.path().join("stderr"), &["succeeded at attempt 3"]);
+        assert_eq!(log.matches("failed").count(), 1, "{log}");
+    }
+
+    // The failed run may have applied a part of its list, so the list of the last success is needed again.
+    write("purple");
+    finish_runs(1);
+    expect_runs("purple");
+
+    drop(agent);
+    finish_runs(1);
+    expect_runs("purple");
 }
 
 #[test]
@@ -198,7 +252,7 @@ fn mistakes_fail_at_once() {
 }
 
 #[test]
-#[ignore = "needs nginx, jq and curl"]
+#[ignore = "needs nginx, jq, curl and /dev/full"]
 fn manual_example_keeps_an_nginx_upstream_up_to_date() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
@@ -206,7 +260,7 @@ fn manual_example_keeps_an_nginx_upstream_up_to_date() {
     let example_with = |text| &examples.iter().find(|example| example.text.contains(text)).expect(text).text;
     let script = example_with("nginx -s reload")
         .replace("/etc/nginx/conf.d", path)
-        .replace("nginx -s", &format!("nginx -p {path} -c {path}/conf -s"));
+        .replace("\nnginx -", &format!("\nnginx -p {path} -c {path}/conf -"));
     let args: Vec<_> = example_with("--exec").split(' ').skip(1).take_while(|arg| *arg != "--exec").collect();
 
     let [proxy, first, second] = [(); 3].map(|()| reserve_address());
@@ -214,13 +268,14 @@ fn manual_example_keeps_an_nginx_upstream_up_to_date() {
     fs::write(&upstream_file, format!("upstream web {{ server {second}; }}")).expect("the file is written");
     let config = format!(
         "daemon off; pid pid; error_log error; events {{}}
-         http {{ access_log off; client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f;
+         http {{ access_log logs/access; client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f;
                  uwsgi_temp_path u; scgi_temp_path s; include {upstream_file};
                  server {{ listen {proxy}; location / {{ proxy_pass http://web; }} }}
                  server {{ listen {first}; return 201; }}
                  server {{ listen {second}; return 202; }} }}"
     );
     fs::write(dir.path().join("conf"), config).expect("the file is written");
+    fs::create_dir(dir.path().join("logs")).expect("the directory is created");
     let _nginx = start_server(Command::new("nginx").args(["-p", path, "-c", "conf"]), proxy);
     let wait_for_status = |status: u16| {
         // A worker that exits during a reload may drop the connection, which curl reports as status 000.
@@ -235,8 +290,34 @@ fn manual_example_keeps_an_nginx_upstream_up_to_date() {
 
     let agent = Agent::start("api-1", &[]);
     register_web(&agent, &first.to_string());
-    let _watch = Watch::start(&agent, &args, &script);
+    let watch = Watch::start(&agent, &args, &format!("(\n{script}\n); code=$?; echo $code; exit $code"));
+    assert_eq!(watch.next_line(), "0");
     wait_for_status(201);
+
+    // On a full disk, the handler fails for long enough to reach its longest pause.
+    let new_file = format!("{upstream_file}.new");
+    symlink("/dev/full", &new_file).expect("the link is created");
+    agent.run_cli_ok(&["service", "drain", "web"]);
+    for _ in 0..7 {
+        assert_ne!(watch.next_line(), "0");
+    }
+    wait_for_status(201);
+    fs::remove_file(&new_file).expect("the link is removed");
+    let repaired_at = Instant::now();
+    wait_for_status(502);
+    assert!(repaired_at.elapsed() < Duration::from_secs(10));
+
+    // The file is written, but nginx cannot be signalled, or cannot open its log and so would reject the reload.
+    for (needed_file, maintenance, status) in [("pid", "off", 201), ("logs", "on", 502)] {
+        while watch.next_line() != "0" {}
+        let [needed, hidden] = [needed_file, "hidden"].map(|name| dir.path().join(name));
+        fs::rename(&needed, &hidden).expect("the file is moved");
+        agent.run_cli_ok(&["service", "maintenance", "web", maintenance]);
+        assert_ne!(watch.next_line(), "0", "{needed_file}");
+        fs::rename(&hidden, &needed).expect("the file is moved");
+        wait_for_status(status);
+    }
+
     // nginx would refuse the next reload if this address lacked its brackets.
     register_web(&agent, &format!("[::1]:{}", reserve_address().port()));
     register_web(&agent, &second.to_string());

@@ -14,14 +14,13 @@ use tokio::time::timeout;
 
 const NODE_NAMES: [&str; 5] = ["ann", "bob", "cyd", "dan", "eve"];
 
-/// Returns the primary: the first live node by name, provided that a majority is live. This is the logic
-/// under test.
+/// Returns the primary: the first live candidate, provided that a majority of the candidates is live. Other
+/// members of the cluster, such as agents, do not count. This is the logic under test.
 fn elect_primary(live_nodes: &LiveNodes) -> Option<&str> {
-    let is_majority = live_nodes.len() > NODE_NAMES.len() / 2;
-    if !is_majority {
-        return None;
-    }
-    live_nodes.iter().next().map(|node| node.name.as_str())
+    let live_names = live_nodes.iter().map(|node| node.name.as_str());
+    let candidates: Vec<_> = live_names.filter(|name| NODE_NAMES.contains(name)).collect();
+    let is_majority = candidates.len() > NODE_NAMES.len() / 2;
+    is_majority.then(|| candidates[0])
 }
 
 /// Waits until each of `nodes` sees `expected` as the primary. The timeout can be generous, because the clock
@@ -43,9 +42,10 @@ async fn main() -> Result<(), Error> {
     for name in NODE_NAMES {
         nodes.push(Node::builder(name).network(&network).seeds(["ann"]).start().await?);
     }
+    let _agent = Node::builder("agent").network(&network).seeds(["ann"]).start().await?;
     wait_for_primary(&nodes, Some("ann")).await?;
 
-    network.cut(["ann", "bob"], ["cyd", "dan", "eve"]);
+    network.cut(["agent", "ann", "bob"], ["cyd", "dan", "eve"]);
     wait_for_primary(&nodes[..2], None).await?;
     wait_for_primary(&nodes[2..], Some("cyd")).await?;
 

@@ -12,6 +12,9 @@ const CUT_OFF: &str = "nft 'table ip cut { chain i { type filter hook input prio
     chain o { type filter hook output priority 0; oifname eth0 drop; }; }'";
 const RECONNECT: &str = "nft delete table ip cut";
 const START_SERVER: &str = "python3 -m http.server --directory site 8080 >web.log 2>&1 & server=$!";
+const SAVED_SERVERS: &str = "/var/lib/haproxy-saved.cfg";
+const HAPROXY_WORKER: &str = "$(echo 'show info' | socat - /run/haproxy.sock | sed -n 's/^Pid: //p')";
+const HAPROXY_STATUS: &str = "curl -so /dev/null -w '%{http_code}' api-1:8000/health";
 
 /// Three machines with the page's files and agents.
 struct Cluster {
@@ -80,6 +83,38 @@ impl Cluster {
         self.run(machine, &format!("until [ \"$({command})\" = '{expected}' ]; do :; done"));
     }
 
+    /// Starts `HAProxy` and its handler on api-1.
+    fn start_haproxy(&mut self) {
+        self.run("api-1", &self.documented("tidings services web"));
+        self.run("api-1", &format!("until [ -e {SAVED_SERVERS} ]; do :; done"));
+        self.run("api-1", &self.documented("haproxy"));
+    }
+
+    /// Reloads `HAProxy`, and waits until the old worker has exited.
+    fn reload_haproxy(&mut self) {
+        self.run("api-1", &format!("old={HAPROXY_WORKER}; {}", self.documented("kill -USR2")));
+        self.run("api-1", "while [ -e /proc/$old ]; do sleep 0.01; done");
+    }
+
+    /// Registers the service of `by-route.sh` on `machines`, and waits until all agents know them.
+    fn register_for_jobs(&mut self, machines: &[&str]) {
+        for machine in machines {
+            self.run(machine, &self.documented("tidings service register nightly"));
+        }
+        self.run_everywhere(&format!("tidings wait --service nightly={}", machines.len()));
+    }
+
+    /// Starts two more members on each machine. They run no jobs, like an application's workers.
+    fn start_other_members(&mut self) {
+        self.run_everywhere(
+            "for port in 9001 9002; do
+                tidings agent --name $HOSTNAME-$port --listen $(hostname -i):$port --api 127.0.0.1:1$port \
+                    --data-dir off --cluster shop-production --seed $HOSTNAME --key-file ~/keys >$port.log 2>&1 &
+            done",
+        );
+        self.run_everywhere("tidings wait --members 9");
+    }
+
     /// Starts a Python process that runs `setup`, and then evaluates the expressions of the shell function `ask`.
     fn start_worker(&mut self, machine: &str, setup: &str) {
         let program = format!(
@@ -121,7 +156,7 @@ fn flags_outlive_their_writer_and_an_isolated_restart() {
 }
 
 #[test]
-#[ignore = "needs root, jq and haproxy"]
+#[ignore = "needs root, jq, socat and haproxy"]
 fn rolling_upgrade_fails_no_request() {
     // The old server fails every request while it is being replaced, which HAProxy's retries do not hide.
     const DEPLOY: &str = "#!/bin/bash
@@ -139,9 +174,9 @@ fn rolling_upgrade_fails_no_request() {
     let upgrade = cluster.documented("./upgrade.sh");
     cluster.install("deploy-web", DEPLOY);
     cluster.run_everywhere("VERSION=1 ./deploy-web; export VERSION=2; until curl 127.0.0.1:8080; do :; done");
-    cluster.run_everywhere(&cluster.documented("tidings service register"));
+    cluster.run_everywhere(&cluster.documented("tidings service register web"));
     cluster.run_everywhere("tidings wait --service web=3");
-    cluster.run("api-1", &cluster.documented("haproxy"));
+    cluster.start_haproxy();
     cluster.wait_for_output("api-1", "curl -fs api-1:8000/version", "1");
 
     cluster.run("api-1", START_CLIENT);
@@ -166,10 +201,10 @@ fn start_behind_haproxy(test_name: &str, hosts: &[&str]) -> Cluster {
     for host in hosts {
         cluster.run(host, "mkdir site; hostname >site/health");
         cluster.run(host, START_SERVER);
-        cluster.run(host, &cluster.documented("tidings service register"));
+        cluster.run(host, &cluster.documented("tidings service register web"));
     }
     cluster.run("api-1", &format!("tidings wait --service web={}", hosts.len()));
-    cluster.run("api-1", &cluster.documented("haproxy"));
+    cluster.start_haproxy();
     for host in hosts {
         cluster.wait_for_output("api-1", "curl -fs api-1:8000/health", host);
     }
@@ -177,9 +212,8 @@ fn start_behind_haproxy(test_name: &str, hosts: &[&str]) -> Cluster {
 }
 
 #[test]
-#[ignore = "needs root and haproxy"]
+#[ignore = "needs root, jq, socat and haproxy"]
 fn haproxy_answers_503_once_the_last_instance_has_gone() {
-    const STATUS: &str = "curl -so /dev/null -w '%{http_code}' api-1:8000/health";
     let mut cluster = start_behind_haproxy("last", &["api-2"]);
     let restart_server = format!("kill $server; wait $server; {START_SERVER}");
     for (withdrawal, recovery) in [
@@ -189,17 +223,17 @@ fn haproxy_answers_503_once_the_last_instance_has_gone() {
     ] {
         let started_at = Instant::now();
         cluster.run("api-2", withdrawal);
-        while cluster.run("api-1", STATUS) != "503" {
+        while cluster.run("api-1", HAPROXY_STATUS) != "503" {
             assert!(started_at.elapsed() < Duration::from_secs(10), "{withdrawal}");
         }
         assert_eq!(cluster.run("api-1", "curl -fsS api-2:8080/health"), "api-2");
         cluster.run("api-2", recovery);
-        cluster.wait_for_output("api-1", STATUS, "200");
+        cluster.wait_for_output("api-1", HAPROXY_STATUS, "200");
     }
 }
 
 #[test]
-#[ignore = "needs root, nft and haproxy"]
+#[ignore = "needs root, nft, jq, socat and haproxy"]
 fn haproxy_keeps_its_servers_while_its_agent_has_no_answer() {
     // This outlasts `hold nx`, and the three attempts after which HAProxy gives up a query.
     const REQUESTS: &str =
@@ -228,6 +262,47 @@ fn haproxy_keeps_its_servers_while_its_agent_has_no_answer() {
     cluster.run("api-1", &format!("{RECONNECT}; tidings wait --at-least 3"));
     cluster.run("api-3", "tidings maintenance on");
     cluster.wait_for_output("api-1", "curl -fsS 'api-1:8000/health?[1-4]' | sort -u", "api-2");
+}
+
+#[test]
+#[ignore = "needs root, jq, socat and haproxy"]
+fn haproxy_fails_no_request_in_twenty_reloads_with_or_without_its_agent() {
+    // Two clients reconnect for each request, and two keep their connections. Unlike curl, none of them retries.
+    const CLIENT: &str = "import http.client, os, sys
+connection = http.client.HTTPConnection('api-1', 8000)
+while not os.path.exists('stop'):
+    connection.request('GET', '/health', headers={'Connection': sys.argv[1]})
+    print(connection.getresponse().read().decode().strip(), flush=True)";
+    const START_CLIENTS: &str =
+        "rm -f stop replies; clients=; for mode in close close keep-alive keep-alive; do
+        python3 client.py $mode >>replies 2>&1 & clients+=\" $!\"; done";
+    const WAIT_FOR_REPLIES: &str = "goal=$(($(wc -l <replies) + 20))
+        while [ $(wc -l <replies) -lt $goal ] && kill -0 $clients; do sleep 0.01; done";
+    const SERVERS: &str = "curl -fsS 'api-1:8000/health?[1-4]' | sort -u";
+    let mut cluster = start_behind_haproxy("reload", &["api-2", "api-3"]);
+    cluster.install("client.py", CLIENT);
+    for setup in ["true", KILL_AGENT] {
+        cluster.run("api-1", &format!("{setup}; {START_CLIENTS}; touch replies"));
+        for _ in 0..20 {
+            cluster.reload_haproxy();
+            cluster.run("api-1", WAIT_FOR_REPLIES);
+        }
+        let replies = cluster.run("api-1", "touch stop; wait $clients; sort -u replies");
+        assert_eq!(replies, "api-2\napi-3", "{setup}");
+    }
+
+    // HAProxy starts with a server that its agent will never mention.
+    cluster.run("api-3", "tidings maintenance on");
+    cluster.reload_haproxy();
+    assert_eq!(cluster.run("api-1", SERVERS), "api-2\napi-3");
+    cluster.start_agent("api-1");
+    cluster.wait_for_output("api-1", SERVERS, "api-2");
+
+    cluster.reload_haproxy();
+    cluster.run("api-2", "tidings service drain web");
+    cluster.wait_for_output("api-1", HAPROXY_STATUS, "503");
+    cluster.run("api-3", "tidings maintenance off");
+    cluster.wait_for_output("api-1", SERVERS, "api-3");
 }
 
 #[test]
@@ -291,6 +366,7 @@ fn cache_survives_ten_thousand_invalidations() {
 fn routed_job_moves_away_from_an_isolated_node() {
     let mut cluster = Cluster::start("route");
     let job = cluster.documented("./by-route.sh");
+    cluster.register_for_jobs(&MACHINE_NAMES);
     cluster.install("report", "#!/bin/sh\nhostname");
     let first_runner = cluster.run_everywhere(&job);
     let others: Vec<_> = MACHINE_NAMES.into_iter().filter(|&machine| machine != first_runner).collect();
@@ -301,6 +377,40 @@ fn routed_job_moves_away_from_an_isolated_node() {
     let run_job = |machine: &&str| cluster.run(machine, &format!("tidings wait --members 2 >&2 && {job}"));
     let second_runner: String = others.iter().map(run_job).collect();
     assert!(others.contains(&&*second_runner), "{second_runner}");
+}
+
+#[test]
+#[ignore = "needs root, jq and nft"]
+fn routed_jobs_each_run_once_beside_members_that_run_no_jobs() {
+    let mut cluster = Cluster::start("members");
+    let job = cluster.documented("./by-route.sh");
+    let assert_each_runs_once = |cluster: &mut Cluster, machines: [&str; 2]| {
+        let jobs = format!("(for n in {{0..9}}; do {job} $n || exit; done)");
+        let mut runs: Vec<_> = machines.map(|machine| cluster.run(machine, &jobs)).concat().chars().collect();
+        runs.sort_unstable();
+        assert_eq!(String::from_iter(runs), "0123456789");
+    };
+    cluster.install("report", "#!/bin/sh\nprintf $2");
+    cluster.start_other_members();
+    cluster.assert_fails("api-1", &job, "nightly");
+    cluster.register_for_jobs(&["api-1", "api-2"]);
+    assert_each_runs_once(&mut cluster, ["api-1", "api-2"]);
+    cluster.assert_fails("api-3", &job, "register the service on this machine");
+
+    // An isolated machine still has its workers, so its agent does not consider itself cut off.
+    cluster.run("api-3", &cluster.documented("tidings service register nightly"));
+    cluster.run_everywhere("tidings wait --service nightly=3");
+    cluster.run("api-1", CUT_OFF);
+    cluster.assert_fails("api-1", &job, "the route is uncertain");
+    for machine in ["api-2", "api-3"] {
+        cluster.run(machine, "tidings wait --members 6");
+    }
+    assert_each_runs_once(&mut cluster, ["api-2", "api-3"]);
+
+    cluster.run("api-1", RECONNECT);
+    cluster.run_everywhere("tidings maintenance on");
+    cluster.wait_for_output("api-2", "tidings services nightly --live -o json", "[]");
+    cluster.assert_fails("api-2", &job, "the route is uncertain");
 }
 
 #[test]
@@ -328,7 +438,9 @@ fn leased_job_runs_once_a_day_and_reports_a_missing_owner() {
 #[ignore = "needs root and jq"]
 fn different_jobs_each_run_once() {
     let mut cluster = Cluster::start("jobs");
-    for script in ["./by-route.sh", "./by-lease.sh"] {
+    cluster.start_other_members();
+    cluster.register_for_jobs(&MACHINE_NAMES);
+    for script in ["./by-route.sh nightly", "./by-lease.sh"] {
         // The last two differ only in an argument, like two scripts for one interpreter.
         for (job, output) in [("id -un", "root"), ("echo report", "report"), ("echo backup", "backup")] {
             assert_eq!(cluster.run_everywhere(&format!("{script} {job}")), output, "{script}");

@@ -169,7 +169,7 @@ fn haproxy_discovers_all_instances_by_dns() {
         output.stdout
     };
     let mut registered_count = 0;
-    let base_config = ("own.cfg", "global\n stats socket ipv4@127.0.0.1:9999\n");
+    let base_config = ("own.cfg", "global\n stats socket ipv4@127.0.0.1:9999\nbackend saved\n mode http\n");
     let fast_resolve_config =
         documented_config("server-template").replace("  accepted", "  timeout resolve 50ms\n  accepted");
     // The second and third cases cover users who omit `tcp@`. In the last, the answer exceeds 8 KiB.

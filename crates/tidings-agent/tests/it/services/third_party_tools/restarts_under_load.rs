@@ -198,6 +198,9 @@ fn start_haproxy(dns_address: SocketAddr) -> (Process, SocketAddr) {
     let config = super::dns_resolvers::documented_config("server-template")
         // Retries on another server would hide requests to a stopped instance.
         .replace("option redispatch 1", "")
+        // This test never reloads HAProxy, so it needs no saved servers.
+        .replace("stats socket", "# stats socket")
+        .replace("use_backend saved", "# use_backend saved")
         .replace("127.0.0.1:8600", &dns_address.to_string())
         .replace("bind :8000", &format!("bind {address}"));
     let (dir, path) = write_temp_file("haproxy.cfg", &config);

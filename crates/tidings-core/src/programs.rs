@@ -19,7 +19,7 @@ pub(crate) mod node_description;
 use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
 use crate::programs::shared::SharedState;
-use crate::programs::topic::Topic;
+use crate::programs::topic::departures::ForgottenPublisher;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::write_request::RequestsState;
 use crate::types::node_name::NodeId;
@@ -38,10 +38,9 @@ pub(crate) struct ProgramStates {
 
 impl ProgramStates {
     /// Drops what the programs (features built on gossip, such as topics) store about the forgotten node
-    /// `id`. Notifies the readers of `unfinished_topics`, on which that node may have published messages that
-    /// never arrived.
-    pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
-        self.topics.forget_node(id, unfinished_topics);
+    /// `id`, except for its `remains` as a publisher.
+    pub(crate) fn forget_node(&mut self, id: NodeId, remains: Option<ForgottenPublisher>) {
+        self.topics.forget_node(id, remains);
         self.requests.forget_node(id);
         if let Some(shared) = &mut self.shared {
             shared.forget_node(id);

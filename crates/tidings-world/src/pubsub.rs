@@ -148,6 +148,17 @@ impl Simulation {
         for publisher in publishers {
             self.read_messages_from_publisher(subscriber_index, node_index, publisher);
         }
+        self.tidy_reader(subscriber_index, node_index);
+    }
+
+    /// Tidies a subscriber's reader, and reads the publishers that this reveals.
+    fn tidy_reader(&mut self, subscriber_index: usize, node_index: NodeIndex) {
+        let node = &self.nodes[node_index.0];
+        let Some(core) = &node.core else { return };
+        let reader = &mut self.subscriptions[subscriber_index].reader;
+        for publisher in core.tidy_topic_reader(node.local_time(self.now), reader) {
+            self.read_messages_from_publisher(subscriber_index, node_index, publisher);
+        }
     }
 
     /// Polls a node's core for topic updates, and delivers them to the node's subscribers of those topics.
@@ -162,6 +173,11 @@ impl Simulation {
                 {
                     self.read_messages_from_publisher(subscriber_index, node_index, publisher);
                 }
+            }
+        }
+        for subscriber_index in 0..self.subscriptions.len() {
+            if self.subscriptions[subscriber_index].is_attached_to(node_index) {
+                self.tidy_reader(subscriber_index, node_index);
             }
         }
     }
@@ -198,9 +214,14 @@ impl Simulation {
                 _ => {}
             }
             if let Some(checker) = &mut self.checker {
-                checker.on_delivery(self.now, subscriber_index, publisher, &delivery);
+                let is_forgotten = core.replica(publisher).is_none();
+                checker.on_delivery(self.now, subscriber_index, publisher, &delivery, is_forgotten);
             }
             subscription.deliveries.push((self.now, delivery));
+        }
+        let departure = core.replica(publisher).and_then(|replica| replica.entry("tidings/departed"));
+        if let Some(checker) = self.checker.as_mut().filter(|_| departure.is_some()) {
+            checker.on_departure_read(subscriber_index, publisher);
         }
     }
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidings_core::{Delivery as CoreDelivery, Gossiper, NodeId, Time, TopicReader};
+use tidings_core::{Delivery as CoreDelivery, Gossiper, Moment, NodeId, Time, TopicReader};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{Command, ResumableRead};
@@ -163,10 +163,16 @@ impl Subscription {
                 if let Some(query) = inbox.undelivered_queries.pop_front() {
                     return Some(Delivery::Query(query));
                 }
-                (inbox.buffered_deliveries.pop_front(), !inbox.publishers_to_fetch.is_empty())
+                let delivery = inbox.buffered_deliveries.pop_front();
+                if let Some(delivery) = &delivery {
+                    self.delivered_cursor.advance_past(delivery);
+                }
+                if inbox.buffered_deliveries.is_empty() {
+                    self.delivered_cursor.catch_up_with(&inbox.fetched_cursor);
+                }
+                (delivery, !inbox.publishers_to_fetch.is_empty())
             };
             if let Some(delivery) = delivery {
-                self.delivered_cursor.advance_past(&delivery);
                 return Some(match delivery {
                     CoreDelivery::Message(message) => Delivery::Message(message),
                     CoreDelivery::Gap(gap) => Delivery::Gap(gap),
@@ -192,10 +198,15 @@ impl Subscription {
     /// Returns the position after the last delivered item, from which
     /// [`Node::resume_subscription`](crate::Node::resume_subscription) can continue on any node.
     ///
-    /// The position is opaque, and takes about 16 bytes per publisher.
+    /// The position is opaque, and takes about 20 bytes per running publisher. Publishers that are gone take
+    /// less than 300 bytes together.
     #[must_use]
     pub fn position(&self) -> Vec<u8> {
-        self.delivered_cursor.position(Clock::for_network(self.network.as_ref()).now().wall)
+        let wall = Clock::for_network(self.network.as_ref()).now().wall;
+        let inbox = lock_inbox(&self.inbox);
+        let reader =
+            if inbox.buffered_deliveries.is_empty() { &inbox.fetched_cursor } else { &self.delivered_cursor };
+        reader.position(wall)
     }
 
     /// Returns the topic of this subscription.
@@ -261,6 +272,16 @@ impl SubscriptionInbox {
                 self.buffered_deliveries.push_back(delivery);
             }
         }
+        self.tidy(core, now);
+    }
+
+    /// Tidies the reader if it has fetched everything. Returns whether that revealed more to fetch.
+    fn tidy(&mut self, core: &Gossiper, now: Time) -> bool {
+        if !self.publishers_to_fetch.is_empty() {
+            return false;
+        }
+        self.publishers_to_fetch.extend(core.tidy_topic_reader(now, &mut self.fetched_cursor));
+        !self.publishers_to_fetch.is_empty()
     }
 }
 
@@ -273,7 +294,11 @@ fn approximate_delivery_bytes(delivery: &CoreDelivery) -> usize {
 
 /// The driver's registry of this node's subscriptions, by topic.
 #[derive(Debug, Default)]
-pub(crate) struct Subscriptions(BTreeMap<Topic, Vec<Subscriber>>);
+pub(crate) struct Subscriptions {
+    by_topic: BTreeMap<Topic, Vec<Subscriber>>,
+    /// When the idle subscriptions were last tidied.
+    tidied_at: Moment,
+}
 
 /// The driver's end of one subscription.
 #[derive(Debug)]
@@ -303,7 +328,7 @@ impl Subscriptions {
         let unread_publishers = core.node_ids().iter().copied().collect();
         let inbox = Arc::new(Mutex::new(SubscriptionInbox::new(reader, unread_publishers)));
         let (wakeup, wakeup_receiver) = mpsc::channel(1);
-        let subscribers = self.0.entry(topic).or_default();
+        let subscribers = self.by_topic.entry(topic).or_default();
         subscribers.retain(|subscriber| !subscriber.wakeup.is_closed());
         subscribers.push(Subscriber { inbox: Arc::clone(&inbox), wakeup });
         Ok((inbox, wakeup_receiver))
@@ -315,7 +340,7 @@ impl Subscriptions {
             let is_affected =
                 |subscribed_topic: &Topic| topic.as_ref().is_none_or(|topic| topic == subscribed_topic);
             for (_, subscribers) in
-                self.0.iter_mut().filter(|(subscribed_topic, _)| is_affected(subscribed_topic))
+                self.by_topic.iter_mut().filter(|(subscribed_topic, _)| is_affected(subscribed_topic))
             {
                 subscribers.retain(|subscriber| !subscriber.wakeup.is_closed());
                 for Subscriber { inbox, wakeup } in subscribers.iter() {
@@ -324,7 +349,15 @@ impl Subscriptions {
                     let _ = wakeup.try_send(());
                 }
             }
-            self.0.retain(|_, subscribers| !subscribers.is_empty());
+            self.by_topic.retain(|_, subscribers| !subscribers.is_empty());
+        }
+        if now.moment.since(self.tidied_at) >= core.config().interval / 2 {
+            self.tidied_at = now.moment;
+            for Subscriber { inbox, wakeup } in self.by_topic.values().flatten() {
+                if lock_inbox(inbox).tidy(core, now) {
+                    let _ = wakeup.try_send(());
+                }
+            }
         }
     }
 
@@ -337,7 +370,7 @@ impl Subscriptions {
         commands: &mpsc::WeakSender<Command>,
     ) {
         while let Some(query) = core.poll_query() {
-            let subscribers = self.0.get(&query.topic).into_iter().flatten();
+            let subscribers = self.by_topic.get(&query.topic).into_iter().flatten();
             let answering = subscribers.filter(|subscriber| {
                 !subscriber.wakeup.is_closed() && lock_inbox(&subscriber.inbox).answers_queries
             });

@@ -3,6 +3,7 @@
 mod access_control;
 mod basic_routes;
 mod change_timeline;
+mod departed_publishers;
 pub(crate) mod event_stream;
 mod key_reads;
 mod metrics;

@@ -240,6 +240,9 @@ impl Gossiper {
         if has_departed && self.cluster.member_state(id) != Some(MemberState::Departed) {
             self.detection_handler(now).on_leave(id);
         }
+        if has_departed {
+            self.programs.topics.on_departure(id, now.moment);
+        }
         if has_departed && !planted!(KeepsEphemeralKeysAfterLeave) {
             self.drop_ephemeral_keys(now, id);
         }

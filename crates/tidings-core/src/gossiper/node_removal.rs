@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use super::Gossiper;
-use crate::programs::topic::state::TopicsState;
 use crate::protocol::lifecycle::retention::RetentionRules;
 use crate::state::event::EventKind;
 use crate::state::outbox;
@@ -141,7 +140,7 @@ impl Gossiper {
         let previous_digest_entry = self.cluster.digest_entry(id);
         let kind = EventKind::Forgotten { remembered_for: certificate.until.since(now.moment) };
         let event = outbox::build_event(&self.cluster, now.wall, id, kind);
-        let unfinished_topics = TopicsState::possibly_incomplete_topics(&self.cluster, id);
+        let remains = self.publisher_view(now).remains_of(id);
         if !self.cluster.forget_node(id, certificate, now.moment) {
             self.count_drop("full");
             return;
@@ -149,7 +148,7 @@ impl Gossiper {
         self.outbox.events.extend(event);
         self.detector.forget_node(id);
         self.health.forget_node(id);
-        self.programs.forget_node(id, unfinished_topics);
+        self.programs.forget_node(id, remains);
         self.paths.forget_node(id);
         let local_id = self.cluster.local_id();
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);

@@ -83,7 +83,7 @@ impl Gossiper {
         self.cluster.bump_heartbeat(now);
         self.paths.address_book.expire_self_address_blocks(now.moment);
         self.cluster.begin_round();
-        self.programs.topics.begin_round(self.cluster.round());
+        self.programs.topics.begin_round(&self.cluster);
         self.forget_expired_nodes(now);
         self.request_last_heartbeats(now);
         self.detector.update_heartbeat_rate(&self.config);

@@ -7,8 +7,10 @@
 //! incarnation continues these ranges.
 
 mod cursor;
+pub(crate) mod departures;
 mod gossiper_methods;
 mod numbering;
+mod position;
 mod publisher;
 mod reader;
 mod retained;
@@ -278,7 +280,7 @@ impl PublicationEntry {
 
 /// The consecutive sequence numbers that a publisher has used on a topic, from `first` to `last` inclusive.
 /// After a crash the publisher starts a new range above all earlier ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SequenceRange {
     pub first: u64,
     pub last: u64,

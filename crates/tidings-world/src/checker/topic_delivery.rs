@@ -85,6 +85,8 @@ struct ReadProgress {
     unknown_size_gap_count: u32,
     /// Whether the subscriber's node has forgotten the publisher since the last received message.
     is_publisher_forgotten: bool,
+    /// Whether the subscriber has read a replica of the publisher that had the publisher's departure.
+    has_read_departure: bool,
 }
 
 /// The tolerance for clock drift, as a divisor of the measured duration: 25 allows for 4%.
@@ -338,7 +340,18 @@ impl Checker {
     /// Records that a subscriber has resumed its subscription at the node `node_index`. `None` means that the
     /// subscriber's node has crashed.
     pub(crate) fn on_resubscribe(&mut self, subscriber_index: usize, node_index: Option<NodeIndex>) {
-        self.topic_oracle.subscribers[subscriber_index].node_index = node_index;
+        let subscriber = &mut self.topic_oracle.subscribers[subscriber_index];
+        subscriber.node_index = node_index;
+        // The new node may forget a publisher without having seen its departure.
+        for progress in subscriber.progress_by_publisher.values_mut() {
+            progress.has_read_departure = false;
+        }
+    }
+
+    /// Records that a subscriber has read all that `publisher` published before it departed.
+    pub(crate) fn on_departure_read(&mut self, subscriber_index: usize, publisher: NodeId) {
+        let subscriber = &mut self.topic_oracle.subscribers[subscriber_index];
+        subscriber.progress_by_publisher.entry(publisher).or_default().has_read_departure = true;
     }
 
     /// Records that some node's wall clock was changed.
@@ -374,13 +387,15 @@ impl Checker {
     }
 
     /// Checks a message or gap (a notice of missed messages) that a subscriber receives from `publisher`, and
-    /// advances the subscriber's progress.
+    /// advances the subscriber's progress. `is_forgotten` means that the subscriber's node has no replica of the
+    /// publisher.
     pub(crate) fn on_delivery(
         &mut self,
         now: Moment,
         subscriber_index: usize,
         publisher: NodeId,
         delivery: &Delivery,
+        is_forgotten: bool,
     ) {
         let subscriber = &self.topic_oracle.subscribers[subscriber_index];
         let node_index = subscriber.node_index;
@@ -434,7 +449,8 @@ impl Checker {
                     let is_replica_empty = self.has_empty_replica(node_index, publisher);
                     progress.last_gap_of_unknown_size_at = Some(now);
                     progress.unknown_size_gap_count += u32::from(!is_replica_empty);
-                    let is_unjustified = !is_replica_empty
+                    progress.is_publisher_forgotten |= is_forgotten;
+                    let is_unjustified = (is_forgotten || !is_replica_empty)
                         && !self.is_gap_of_unknown_size_justified(now, subscriber_index, publisher, progress);
                     is_unjustified.then(|| "was told that it missed messages, but none were lost".to_owned())
                 }
@@ -476,7 +492,7 @@ impl Checker {
 
     /// Returns whether it is legitimate to tell the subscriber that it missed an unknown number of
     /// `publisher`'s messages. That is the case only if the number cannot be known, for example because the
-    /// publisher crashed, was forgotten or dropped the topic.
+    /// publisher crashed, dropped the topic, or was forgotten before the subscriber had read up to its departure.
     fn is_gap_of_unknown_size_justified(
         &self,
         now: Moment,
@@ -494,8 +510,11 @@ impl Checker {
         let key = format!("tidings/topic/{}", subscriber.topic);
         let was_topic_dropped =
             self.owner_history(publisher).is_some_and(|history| history.has_deleted(&key));
-        progress.unknown_size_gap_count <= 2 * unclean_restarts
-            || progress.is_publisher_forgotten
+        let has_read_everything = progress.has_read_departure
+            && unclean_restarts == 0
+            && !self.topic_oracle.restart_counts.contains_key(&publisher);
+        progress.unknown_size_gap_count.max(1) <= 2 * unclean_restarts
+            || progress.is_publisher_forgotten && !has_read_everything
             || may_have_missed_expired
             || was_topic_dropped
     }

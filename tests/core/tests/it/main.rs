@@ -5,6 +5,7 @@
 
 mod connectivity_checks;
 mod delta_properties;
+mod departed_publishers;
 mod embedder;
 mod exchange_byte_cost;
 mod golden_messages;

@@ -2,7 +2,7 @@
 //!
 //! Cursors are encoded into a reader's position, so that reading can resume on any node.
 
-use super::{CleanShutdownHistory, numbering};
+use super::{CleanShutdownHistory, SequenceRange, numbering};
 use crate::types::time::WallClock;
 use crate::types::version::Generation;
 use crate::wire::{Reader, WireError, Writer};
@@ -19,11 +19,21 @@ pub(crate) struct TopicCursor {
     /// Whether the reader has already been told that it may have missed an unknown number of messages after
     /// `last_read_seq`.
     pub is_gap_reported: bool,
-    /// When the last message was read, by the wall clock of the reader's node.
+    /// When the last message was read, by the wall clock of the reader's node, or its timestamp if that is later.
     pub last_read_at: WallClock,
 }
 
 impl TopicCursor {
+    /// Creates a cursor at the end of `range`.
+    pub(super) fn after(range: SequenceRange, generation: Generation) -> Self {
+        Self { range_start_seq: range.first, last_read_seq: range.last, generation, ..Self::default() }
+    }
+
+    /// Returns the part of the current range that has been read.
+    pub(super) fn range(&self) -> SequenceRange {
+        SequenceRange { first: self.range_start_seq, last: self.last_read_seq }
+    }
+
     /// Sets the cursor's generation when reading starts from a publisher that is in `generation`. If the
     /// cursor's sequence range belongs to an earlier incarnation that crashed, the cursor gets generation 0
     /// instead. The reader is then told that messages may have been lost.

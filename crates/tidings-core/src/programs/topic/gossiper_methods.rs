@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::ProgramContext;
+use crate::programs::topic::departures::PublisherView;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::topic::{Delivery, PublishError, PublisherSummary, Topic, TopicReader};
 use crate::types::key_value::Value;
@@ -19,7 +20,8 @@ use crate::wire::WireError;
 /// once, and a [`Gap`](crate::Gap) in place of any that it missed.
 ///
 /// To subscribe, create a [`topic_reader`](Self::topic_reader). Then call [`read_topic`](Self::read_topic)
-/// for each publisher that [`poll_topic_update`](Self::poll_topic_update) returns.
+/// for each publisher that [`poll_topic_update`](Self::poll_topic_update) returns, and afterwards
+/// [`tidy_topic_reader`](Self::tidy_topic_reader).
 impl Gossiper {
     /// Publishes `value` on `topic`, and returns its sequence number. The message is visible immediately, is
     /// saved with the next write, and is kept for the [retention](crate::Config::retention) time, unless
@@ -63,9 +65,8 @@ impl Gossiper {
     /// Returns the next publisher that has something new to [read](Self::read_topic), together with the
     /// topic.
     ///
-    /// A topic of `None` means that readers of all topics should read this publisher, because it is in a new
-    /// incarnation and may have lost earlier messages. Forgotten publishers are returned too, because their
-    /// readers may get a gap.
+    /// A topic of `None` means that readers of all topics should read this publisher, because it has
+    /// restarted, departed or been forgotten.
     pub fn poll_topic_update(&mut self) -> Option<(NodeId, Option<Topic>)> {
         self.program_context::<TopicsState>().state.poll_update()
     }
@@ -74,14 +75,7 @@ impl Gossiper {
     /// `replay` before `now`.
     #[must_use]
     pub fn topic_reader(&self, now: Time, topic: Topic, replay: Duration) -> TopicReader {
-        let cluster = self.cluster();
-        let mut reader = TopicReader::new(topic, replay, self.config().retention, now);
-        for &id in cluster.endpoints().ids() {
-            if let Some(endpoint) = cluster.endpoint(id) {
-                reader.add_initial_publisher(id, endpoint.replica());
-            }
-        }
-        reader
+        TopicReader::new(topic, replay, &self.publisher_view(now))
     }
 
     /// Creates a reader of `topic` that continues from an earlier reader's
@@ -95,14 +89,23 @@ impl Gossiper {
         topic: Topic,
         position: &[u8],
     ) -> Result<TopicReader, WireError> {
-        let cluster = self.cluster();
-        let replicas =
-            cluster.endpoints().ids().iter().filter_map(|&id| Some((id, cluster.endpoint(id)?.replica())));
-        TopicReader::resume(topic, position, replicas, self.config().retention, now)
+        TopicReader::resume(topic, position, &self.publisher_view(now))
     }
 
     /// Returns the messages and gaps from `publisher` that `reader` has not had yet, and advances the reader.
     pub fn read_topic(&self, now: Time, reader: &mut TopicReader, publisher: NodeId) -> Vec<Delivery> {
-        self.topics().read(self.cluster(), reader, publisher, now)
+        self.topics().read(&self.publisher_view(now), reader, publisher)
+    }
+
+    /// Shortens the position of `reader` by the publishers that are gone, and returns further publishers to
+    /// [read](Self::read_topic), such as those that were forgotten while the reader was away.
+    ///
+    /// Call this whenever the reader has no unread publisher, and then at least once per gossip interval.
+    pub fn tidy_topic_reader(&self, now: Time, reader: &mut TopicReader) -> Vec<NodeId> {
+        reader.tidy(&self.publisher_view(now), self.has_joined())
+    }
+
+    pub(crate) fn publisher_view(&self, now: Time) -> PublisherView<'_> {
+        self.topics().view(self.config(), self.cluster(), now)
     }
 }

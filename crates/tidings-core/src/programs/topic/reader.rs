@@ -4,18 +4,24 @@
 //! publisher's order, and reports a gap wherever publications may be missing (docs/protocol/messages.md,
 //! "Topics").
 
+mod finished;
+mod membership;
+mod resumption;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::cursor::{DeliveryCursor, TopicCursor};
+use super::departures::PublisherView;
 use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic, numbering};
 use crate::state::replica::Replica;
 use crate::types::key_value::{Entry, Key};
 use crate::types::node_name::{NodeId, NodeName};
-use crate::types::time::{Moment, Time, WallClock, saturating_millis};
+use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Generation, Version};
-use crate::wire::{Reader, WireError, Writer};
+use finished::FinishedCursors;
+use resumption::Unrestored;
 
 /// One item that a [`TopicReader`] produces: a message or a gap.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,10 +58,25 @@ pub struct TopicReader {
     replay_from: Moment,
     /// How long this node retains publications.
     retention: Duration,
+    /// The publishers from which more may come.
     publishers: BTreeMap<NodeId, PublisherProgress>,
+    finished: FinishedCursors,
+    unrestored: Option<Unrestored>,
     /// The nodes that were known when this reader was created or resumed and had not published on the
     /// topic, in ascending order.
     initial_non_publishers: Arc<Vec<NodeId>>,
+    /// When this reader was created or resumed on this node.
+    attached_at: Moment,
+    /// When this reader had last read everything that its node knew of.
+    caught_up_at: Time,
+    /// A forgotten publisher without a cursor causes a gap if it ended at this time or later.
+    forgotten_since: Moment,
+    /// A forgotten node that this node never knew causes a gap if it started at this time or later.
+    unseen_since: WallClock,
+    /// When to compare the cursors with the death certificates again.
+    next_review_at: Moment,
+    /// Counts the changes that [`advance_past`](Self::advance_past) cannot repeat in another reader.
+    revision: u64,
 }
 
 /// A reader's cursor for one publisher, together with state that is valid only on this node.
@@ -69,18 +90,8 @@ struct PublisherProgress {
     is_first_read: bool,
 }
 
-/// The maximum number of cursors (one per publisher) in the encoded position from which a reader can resume.
-/// The limit keeps a position, as text, small enough for an HTTP header that every web server accepts.
-const MAX_CURSORS_PER_POSITION: usize = 280;
 /// The tolerance for clock drift: a measured duration may be wrong by one part in this many.
 const CLOCK_DRIFT_DIVISOR: u32 = 50;
-
-/// Returns the wall clock time from `earlier` to `now`. If the clock went back, the true duration is unknown.
-/// The result is then longer than `retention`, so that the reader is told that messages may have expired.
-fn elapsed_wall_time(earlier: WallClock, now: WallClock, retention: Duration) -> Duration {
-    let went_back = earlier.since(now) > retention / CLOCK_DRIFT_DIVISOR;
-    if went_back { retention * 2 } else { now.since(earlier) }
-}
 
 /// Returns whether the publisher has recently dropped messages, on any topic, within their retention time.
 fn has_dropped_early(replica: &Replica) -> bool {
@@ -91,16 +102,24 @@ fn has_dropped_early(replica: &Replica) -> bool {
 }
 
 impl TopicReader {
-    /// Creates a reader of `topic` that gets the messages published after `now`, and those from the last
-    /// `replay` before it.
-    pub(crate) fn new(topic: Topic, replay: Duration, retention: Duration, now: Time) -> Self {
+    /// Creates a reader that starts now and has no cursors.
+    fn empty(topic: Topic, view: &PublisherView<'_>) -> Self {
+        let now = view.now;
         Self {
             topic,
             started_at: now,
-            replay_from: now.moment - replay,
-            retention,
+            replay_from: now.moment,
+            retention: view.config.retention,
             publishers: BTreeMap::new(),
+            finished: FinishedCursors::default(),
+            unrestored: None,
             initial_non_publishers: Arc::default(),
+            attached_at: now.moment,
+            caught_up_at: now,
+            forgotten_since: now.moment,
+            unseen_since: now.wall,
+            next_review_at: now.moment,
+            revision: 0,
         }
     }
 
@@ -110,46 +129,31 @@ impl TopicReader {
         &self.topic
     }
 
-    /// Encodes how far this reader has read, so that
-    /// [`resume_topic_reader`](crate::Gossiper::resume_topic_reader) can continue from there on any node.
-    /// `wall` is the current wall clock time.
-    #[must_use]
-    pub fn position(&self, wall: WallClock) -> Vec<u8> {
-        let mut cursors: Vec<_> =
-            self.publishers.iter().map(|(id, progress)| (progress.cursor, *id)).collect();
-        // If not all cursors fit, the most recently used ones are kept.
-        cursors.sort_by_key(|(cursor, id)| (std::cmp::Reverse(cursor.last_read_at), *id));
-        let newest_omitted_read_at =
-            cursors.get(MAX_CURSORS_PER_POSITION).map_or(WallClock(0), |(cursor, _)| cursor.last_read_at);
-        cursors.truncate(MAX_CURSORS_PER_POSITION);
-        let base_seq = cursors.iter().map(|(cursor, _)| cursor.last_read_seq).min().unwrap_or(0);
-        let reader_age = elapsed_wall_time(self.started_at.wall, wall, self.retention);
-        let replay_window = reader_age + self.started_at.moment.since(self.replay_from);
-        let mut writer = Writer::default();
-        writer.write_varint(wall.0);
-        writer.write_varint(saturating_millis(reader_age));
-        // If cursors are omitted, the window must exclude what was already read from those publishers.
-        // Otherwise a longer window does no harm, and it allows for clocks that differ between nodes.
-        let has_all_cursors = newest_omitted_read_at == WallClock(0);
-        let resumed_window =
-            if has_all_cursors { replay_window + self.retention } else { wall.since(newest_omitted_read_at) };
-        writer.write_varint(saturating_millis(resumed_window));
-        writer.write_varint(cursors.len() as u64);
-        writer.write_varint(base_seq);
-        for (cursor, id) in cursors {
-            writer.write_u64(id.0);
-            cursor.encode(base_seq, &mut writer);
-        }
-        writer.into_bytes()
-    }
-
     /// Moves this reader to just after `delivery`, which another reader of the same topic produced.
     pub fn advance_past(&mut self, delivery: &Delivery) {
         let (node, cursor) = match delivery {
             Delivery::Message(message) => (&message.node, message.cursor.0),
             Delivery::Gap(gap) => (&gap.node, gap.cursor.0),
         };
-        self.publishers.insert(node.id(), PublisherProgress { cursor, ..PublisherProgress::default() });
+        self.set_cursor(node.id(), cursor);
+    }
+
+    /// Makes this copy of `original`, which has advanced past all of its deliveries, as compact as `original`.
+    #[doc(hidden)]
+    pub fn catch_up_with(&mut self, original: &Self) {
+        if self.revision == original.revision {
+            self.caught_up_at = original.caught_up_at;
+        } else {
+            self.clone_from(original);
+        }
+    }
+
+    fn has_cursor(&self, id: NodeId) -> bool {
+        self.publishers.contains_key(&id) || self.finished.get(id).is_some()
+    }
+
+    fn has_published(&self, replica: &Replica) -> bool {
+        self.sequence_range(replica).is_some() || !self.publications_after(replica, Version(0)).is_empty()
     }
 
     /// Returns whether this reader has a place in the messages of `publisher`, without which it notices no loss.
@@ -163,62 +167,12 @@ impl TopicReader {
     #[doc(hidden)]
     pub fn rewind_to(&mut self, message: &Publication) {
         let cursor = TopicCursor { last_read_seq: message.seq - 1, ..message.cursor.0 };
-        self.publishers
-            .insert(message.node.id(), PublisherProgress { cursor, ..PublisherProgress::default() });
-    }
-
-    /// Creates a reader that continues from an encoded [`position`](Self::position). `replicas` are those of
-    /// the known nodes, in ascending order of id.
-    pub(crate) fn resume<'a>(
-        topic: Topic,
-        position: &[u8],
-        replicas: impl Iterator<Item = (NodeId, &'a Replica)>,
-        retention: Duration,
-        now: Time,
-    ) -> Result<Self, WireError> {
-        let reader = &mut Reader::new(position);
-        let position_wall_time = WallClock(reader.read_varint()?);
-        let reader_age_millis = reader.read_varint()?;
-        let replay_window = Duration::from_millis(reader.read_varint()?);
-        let cursor_count = reader.read_item_count(size_of::<u64>() + TopicCursor::MIN_ENCODED_BYTES)?;
-        let base_seq = reader.read_varint()?;
-        let mut publishers = BTreeMap::new();
-        for _ in 0..cursor_count {
-            let id = NodeId(reader.read_u64()?);
-            let cursor = TopicCursor::decode(base_seq, reader)?;
-            publishers.insert(id, PublisherProgress { cursor, ..PublisherProgress::default() });
-        }
-        if !reader.is_empty() {
-            return Err(WireError::Malformed("trailing bytes after a subscription position"));
-        }
-        let reader_age = Duration::from_millis(reader_age_millis);
-        let time_away = elapsed_wall_time(position_wall_time, now.wall, retention);
-        let position_taken_at = now.moment - time_away;
-        let started_wall_time =
-            WallClock(now.wall.0.saturating_sub(saturating_millis(time_away + reader_age)));
-        let started_at = Time { moment: position_taken_at - reader_age, wall: started_wall_time };
-        let mut resumed = Self {
-            topic,
-            started_at,
-            replay_from: position_taken_at - replay_window,
-            retention,
-            publishers,
-            initial_non_publishers: Arc::default(),
-        };
-        // A full position may omit a publisher that was already read, and whose messages this node still lacks.
-        if cursor_count < MAX_CURSORS_PER_POSITION {
-            let non_publishers = replicas.filter(|(_, replica)| {
-                resumed.sequence_range(replica).is_none()
-                    && resumed.publications_after(replica, Version(0)).is_empty()
-            });
-            resumed.initial_non_publishers = Arc::new(non_publishers.map(|(id, _)| id).collect());
-        }
-        Ok(resumed)
+        self.set_cursor(message.node.id(), cursor);
     }
 
     /// Sets the starting cursor for a node that is already known when the reader is created. Nodes must be
     /// added in ascending order of id.
-    pub(crate) fn add_initial_publisher(&mut self, id: NodeId, replica: &Replica) {
+    fn add_initial_publisher(&mut self, id: NodeId, replica: &Replica) {
         let publications = self.publications_after(replica, Version(0));
         let Some(SequenceRange { first, last }) = self.sequence_range(replica) else {
             // After a crash, a publisher has its messages but no range. The first read judges those by their age.
@@ -242,13 +196,7 @@ impl TopicReader {
 
     /// Returns the new messages and gaps in the `replica` of the publisher `name`, and advances its cursor.
     /// `is_own` says whether the publisher is the node that this reader runs on.
-    pub(crate) fn read(
-        &mut self,
-        name: &NodeName,
-        replica: &Replica,
-        now: Time,
-        is_own: bool,
-    ) -> Vec<Delivery> {
+    fn read_replica(&mut self, name: &NodeName, replica: &Replica, now: Time, is_own: bool) -> Vec<Delivery> {
         let id = name.id();
         let generation = replica.generation();
         let progress = self.publishers.get(&id).copied();
@@ -283,6 +231,7 @@ impl TopicReader {
             is_first_read: is_unread,
             has_dropped_early: is_unread && has_dropped_early(replica),
             clean_shutdowns: CleanShutdownHistory::from_replica(replica),
+            read_through: self.unrestored.as_ref().map(Unrestored::read_through),
             now,
             deliveries: Vec::new(),
         };
@@ -325,16 +274,6 @@ impl TopicReader {
         deliveries
     }
 
-    /// Handles the publisher `name` being forgotten without a clean shutdown. It may have published more
-    /// messages, so this returns a gap of unknown size. Returns `None` if the reader has no cursor for the
-    /// publisher, or has already had such a gap.
-    pub(crate) fn on_publisher_forgotten(&mut self, name: &NodeName) -> Option<Delivery> {
-        let progress =
-            self.publishers.get_mut(&name.id()).filter(|progress| !progress.cursor.is_gap_reported)?;
-        progress.cursor.is_gap_reported = true;
-        Some(Delivery::Gap(Gap { node: name.clone(), missed: None, cursor: DeliveryCursor(progress.cursor) }))
-    }
-
     fn sequence_range(&self, replica: &Replica) -> Option<SequenceRange> {
         SequenceRange::from_entry(replica.entry(self.topic.sequence_key().as_str())?)
     }
@@ -354,7 +293,7 @@ impl TopicReader {
     }
 }
 
-/// Collects the deliveries and advances the cursor during one call of [`TopicReader::read`].
+/// Collects the deliveries and advances the cursor during one call of [`TopicReader::read_replica`].
 struct DeliveryCollector<'a> {
     publisher: &'a NodeName,
     cursor: TopicCursor,
@@ -363,6 +302,8 @@ struct DeliveryCollector<'a> {
     has_dropped_early: bool,
     /// The publisher's earlier incarnations that shut down cleanly.
     clean_shutdowns: CleanShutdownHistory,
+    /// See [`Unrestored::read_through`].
+    read_through: Option<WallClock>,
     now: Time,
     deliveries: Vec<Delivery>,
 }
@@ -402,9 +343,14 @@ impl DeliveryCollector<'_> {
         {
             return;
         }
-        if self.is_first_read && !is_in_replay_window {
+        // A lagging node can receive further messages that were read elsewhere.
+        let may_be_read = self.cursor.is_gap_reported && Some(publication.published_at) <= self.read_through;
+        if may_be_read || self.is_first_read && !is_in_replay_window {
             self.cursor.range_start_seq = publication.first_seq;
             self.cursor.last_read_seq = publication.seq;
+            if may_be_read && self.deliveries.is_empty() {
+                self.report_unknown_size_gap();
+            }
             return;
         }
         if self.is_first_read {
@@ -414,7 +360,7 @@ impl DeliveryCollector<'_> {
         self.skip_missed_publications(publication.seq - self.cursor.last_read_seq - 1);
         self.cursor.last_read_seq = publication.seq;
         self.cursor.is_gap_reported = false;
-        self.cursor.last_read_at = self.now.wall;
+        self.cursor.last_read_at = self.now.wall.max(publication.published_at);
         let PublicationEntry { seq, published_at, value, .. } = publication;
         let node = self.publisher.clone();
         let cursor = DeliveryCursor(self.cursor);

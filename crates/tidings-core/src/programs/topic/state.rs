@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::departures::{Departures, ForgottenPublisher, PublisherView};
 use super::publisher::Publisher;
-use super::{CleanShutdownHistory, Delivery, PublicationEntry, PublishError, Topic, TopicReader};
+use super::{Delivery, PublicationEntry, PublishError, Topic, TopicReader};
 use crate::state::cluster::Cluster;
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
@@ -24,18 +25,21 @@ pub(crate) struct TopicsState {
     publisher: Publisher,
     /// The publishers and topics with new publications that have not been polled yet.
     updated_topics: BTreeSet<(NodeId, Topic)>,
-    /// The nodes with a new incarnation that has not been polled yet. Readers of all topics must check them,
-    /// because a restart may have lost publications.
-    new_incarnations: BTreeSet<NodeId>,
+    /// The nodes that have restarted, departed or been forgotten, and have not been polled yet. Readers of all
+    /// topics must check them.
+    changed_members: BTreeSet<NodeId>,
     /// The nodes whose new incarnation has not been fully replicated yet, so the record of their clean
     /// shutdowns may still be missing. Maps each node to the version that readers are waiting for, and the
     /// round in which the wait began.
     partially_synced_nodes: BTreeMap<NodeId, (Version, u64)>,
+    departures: Departures,
 }
 
 /// The maximum number of rounds for which topic readers wait for a restarted publisher's state to be
 /// replicated to this node. The wait is limited because that state may never arrive.
 const MAX_SYNC_WAIT_ROUNDS: u64 = 12;
+/// How many rounds pass between two searches for expired records of forgotten nodes.
+const EXPIRY_ROUNDS: u64 = 16;
 
 impl TopicsState {
     /// Restores the state of a starting node, and returns it with the entries that the node starts with. See
@@ -49,8 +53,9 @@ impl TopicsState {
         let state = Self {
             publisher,
             updated_topics: BTreeSet::new(),
-            new_incarnations: BTreeSet::new(),
+            changed_members: BTreeSet::new(),
             partially_synced_nodes: BTreeMap::new(),
+            departures: Departures::default(),
         };
         (state, entries)
     }
@@ -117,7 +122,7 @@ impl TopicsState {
     /// Returns the next publisher with something new to read, and the topic. A topic of `None` stands for all
     /// topics.
     pub(crate) fn poll_update(&mut self) -> Option<(NodeId, Option<Topic>)> {
-        if let Some(id) = self.new_incarnations.pop_first() {
+        if let Some(id) = self.changed_members.pop_first() {
             return Some((id, None));
         }
         self.updated_topics.pop_first().map(|(id, topic)| (id, Some(topic)))
@@ -127,20 +132,23 @@ impl TopicsState {
     /// publisher's new incarnation is only partly replicated.
     pub(crate) fn read(
         &self,
-        cluster: &Cluster,
+        view: &PublisherView<'_>,
         reader: &mut TopicReader,
         publisher: NodeId,
-        now: Time,
     ) -> Vec<Delivery> {
         if self.partially_synced_nodes.contains_key(&publisher) {
             return Vec::new();
         }
-        if let Some(endpoint) = cluster.endpoint(publisher) {
-            let is_own = publisher == cluster.local_id();
-            return reader.read(endpoint.name(), endpoint.replica(), now, is_own);
-        }
-        let Some(stored) = cluster.death_certificates().get(publisher) else { return Vec::new() };
-        reader.on_publisher_forgotten(&stored.certificate.name).into_iter().collect()
+        reader.read(publisher, view)
+    }
+
+    pub(crate) fn view<'a>(
+        &'a self,
+        config: &'a Config,
+        cluster: &'a Cluster,
+        now: Time,
+    ) -> PublisherView<'a> {
+        PublisherView { config, cluster, departures: &self.departures, now }
     }
 
     /// Records that node `id` has published on `topic`.
@@ -167,17 +175,22 @@ impl TopicsState {
     /// Records that node `id` has a new incarnation. Readers are notified once its state has arrived up to
     /// `target_version`.
     pub(crate) fn on_remote_incarnation(&mut self, cluster: &Cluster, id: NodeId, target_version: Version) {
+        self.departures.on_incarnation(id);
         self.partially_synced_nodes.insert(id, (target_version.max(Version(1)), cluster.round()));
         self.on_replica_updated(cluster, id);
     }
 
     /// Stops waiting for restarted publishers whose state has not fully arrived within
     /// `MAX_SYNC_WAIT_ROUNDS`, and tells topic readers to read what has arrived.
-    pub(crate) fn begin_round(&mut self, round: u64) {
+    pub(crate) fn begin_round(&mut self, cluster: &Cluster) {
+        let round = cluster.round();
+        if round.is_multiple_of(EXPIRY_ROUNDS) {
+            self.departures.expire(cluster);
+        }
         self.partially_synced_nodes.retain(|id, (_, start_round)| {
             let has_timed_out = *start_round + MAX_SYNC_WAIT_ROUNDS <= round;
             if has_timed_out {
-                self.new_incarnations.insert(*id);
+                self.changed_members.insert(*id);
             }
             !has_timed_out
         });
@@ -192,29 +205,22 @@ impl TopicsState {
             .is_some_and(|(target_version, _)| cluster.digest_entry(id).max >= *target_version)
         {
             self.partially_synced_nodes.remove(&id);
-            self.new_incarnations.insert(id);
+            self.changed_members.insert(id);
         }
     }
 
-    /// Drops the state for the forgotten node `id`. Notifies the readers of its [unfinished
-    /// topics](Self::possibly_incomplete_topics), on which it may have published messages that never arrived.
-    pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
+    /// Notifies topic readers that the departure of node `id` has arrived, so that they can finish its cursor.
+    pub(crate) fn on_departure(&mut self, id: NodeId, now: Moment) {
+        self.departures.on_departure(id, now);
+        self.changed_members.insert(id);
+    }
+
+    /// Replaces the state for the forgotten node `id` with its `remains`, and notifies topic readers.
+    pub(crate) fn forget_node(&mut self, id: NodeId, remains: Option<ForgottenPublisher>) {
         self.partially_synced_nodes.remove(&id);
-        self.updated_topics.extend(unfinished_topics.into_iter().map(|topic| (id, topic)));
-    }
-
-    /// Returns the topics on which node `id` may have published more than this node knows of. There are none
-    /// if it shut down cleanly.
-    pub(crate) fn possibly_incomplete_topics(cluster: &Cluster, id: NodeId) -> Vec<Topic> {
-        let Some(replica) = cluster.endpoint(id).map(|endpoint| endpoint.replica()) else {
-            return Vec::new();
-        };
-        if CleanShutdownHistory::from_replica(replica).0.first() == Some(&replica.generation()) {
-            return Vec::new();
+        self.changed_members.insert(id);
+        if let Some(remains) = remains {
+            self.departures.on_forgotten(id, remains);
         }
-        replica
-            .entries_with_prefix(Key::TOPIC_SEQUENCE_PREFIX)
-            .filter_map(|(key, _)| Topic::from_key(key))
-            .collect()
     }
 }

@@ -190,6 +190,21 @@ fn publisher_leaving_during_a_partition_causes_a_delivery_gap() {
     assert_cluster_settles(&mut sim);
 }
 
+#[test]
+fn forgetting_a_departed_publisher_causes_no_gap() {
+    let (mut sim, nodes) = cluster_with_invariant_checks(24, 4, &Config { forget_after: MINUTE, ..config() });
+    let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
+    publish_numbers(&mut sim, nodes[3], 0, 3, SECOND);
+    sim.leave(nodes[3]);
+    sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
+    sim.crash(nodes[3]);
+    sim.run(2 * MINUTE);
+    assert!(sim.core(nodes[1]).replica(sim.name(nodes[3]).id()).is_none());
+    sim.resubscribe(subscriber, nodes[2]);
+    assert_cluster_settles(&mut sim);
+    assert_eq!(deliveries_as_text(&sim, subscriber), number_range_as_strings(0, 3));
+}
+
 /// A subscriber misses nothing if its node is partitioned for less than the topic's retention period. After a
 /// longer partition, the subscriber learns how many messages it missed.
 #[test]

@@ -1,0 +1,378 @@
+//! Tests what subscribers see of publishers that leave and are forgotten, and the positions that result.
+//!
+//! The nodes exchange datagrams without loss or delay. A node that is taken out of the network is paused.
+
+use std::time::Duration;
+
+use tidings_core::wire::Writer;
+use tidings_core::{Config, Delivery, Gossiper, NodeId, TopicReader, Value};
+
+use crate::network::{TestNetwork, address, node_name, start_node, topic};
+
+const ANN: usize = 0;
+const BOB: usize = 1;
+const RETENTION_MILLIS: u64 = 20_000;
+/// The longest position whose event ID, in Base64, has less than 500 bytes.
+const MAX_POSITION_BYTES: usize = 374;
+const NOTHING: [&str; 0] = [];
+
+fn config() -> Config {
+    Config {
+        retention: Duration::from_millis(RETENTION_MILLIS),
+        forget_after: Duration::from_secs(300),
+        ..Config::new("test")
+    }
+}
+
+/// The permanent nodes ann and bob, and one subscriber that reads as a driver does.
+struct Cluster {
+    network: TestNetwork,
+    /// The subscriber's node and reader, while it is connected.
+    subscriber: Option<(usize, TopicReader)>,
+    /// Each message's value, `NODE-N` for a gap of N messages, and `NODE-?` for a gap of unknown size.
+    received: Vec<String>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let network = TestNetwork::from_nodes(vec![start_node("ann", config(), 0)]);
+        let mut cluster = Self { network, subscriber: None, received: Vec::new() };
+        cluster.start("bob");
+        cluster.run(5_000);
+        let reader = cluster.network.nodes[ANN].topic_reader(cluster.network.now(), topic(), Duration::ZERO);
+        cluster.subscriber = Some((ANN, reader));
+        cluster
+    }
+
+    /// Returns a cluster whose subscriber has read the `count` publishers `job-0` and so on, which have left.
+    fn after_jobs(count: usize) -> Self {
+        let mut cluster = Self::new();
+        let names: Vec<_> = (0..count).map(|index| format!("job-{index}")).collect();
+        for name in &names {
+            cluster.run_job(name);
+        }
+        assert_eq!(cluster.take_received(), names);
+        cluster
+    }
+
+    fn run(&mut self, millis: u64) {
+        for _ in 0..millis / 50 {
+            self.network.now_millis += 50;
+            let now = self.network.now();
+            for node in &mut self.network.nodes {
+                node.handle_timeout(now);
+            }
+            self.network.deliver_until_quiet(0);
+            self.network.sent_datagrams.clear();
+            if let Some((index, _)) = self.subscriber {
+                let updates = std::iter::from_fn(|| self.network.nodes[index].poll_topic_update());
+                let publishers = updates.map(|(id, _)| id).collect();
+                self.read(publishers);
+            }
+        }
+    }
+
+    fn read(&mut self, mut publishers: Vec<NodeId>) {
+        let now = self.network.now();
+        let (index, reader) = self.subscriber.as_mut().unwrap();
+        let node = &self.network.nodes[*index];
+        loop {
+            for delivery in publishers.into_iter().flat_map(|id| node.read_topic(now, reader, id)) {
+                self.received.push(match delivery {
+                    Delivery::Message(message) => message.value.to_string(),
+                    Delivery::Gap(gap) => {
+                        format!(
+                            "{}-{}",
+                            gap.node,
+                            gap.missed.map_or("?".to_owned(), |count| count.to_string())
+                        )
+                    }
+                    _ => unreachable!("there are two kinds"),
+                });
+            }
+            publishers = node.tidy_topic_reader(now, reader);
+            if publishers.is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn take_received(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.received)
+    }
+
+    fn start(&mut self, name: &str) {
+        let mut node = start_node(name, config(), self.network.now_millis);
+        node.handle_seeds(self.network.now(), vec![address("ann")]);
+        self.network.nodes.push(node);
+    }
+
+    fn last_node(&mut self) -> &mut Gossiper {
+        self.network.nodes.last_mut().unwrap()
+    }
+
+    /// Publishes at the node that started last, and waits until all nodes have the message.
+    fn publish(&mut self, text: &str) {
+        let now = self.network.now();
+        self.last_node().publish(now, &topic(), Value::from(text)).unwrap();
+        self.spread();
+    }
+
+    fn leave(&mut self) {
+        let now = self.network.now();
+        self.last_node().leave(now);
+        self.spread();
+        self.network.nodes.pop();
+    }
+
+    fn spread(&mut self) {
+        let id = self.last_node().name().id();
+        let revision = |node: &Gossiper| node.replica(id).map(|own| (own.generation(), own.max_version()));
+        for _ in 0..200 {
+            self.run(50);
+            let latest = revision(self.last_node());
+            if self.network.nodes.iter().all(|node| revision(node) == latest) {
+                return;
+            }
+        }
+        panic!("the write does not spread");
+    }
+
+    /// Runs a node that publishes its `name` and leaves.
+    fn run_job(&mut self, name: &str) {
+        self.start(name);
+        self.publish(name);
+        self.leave();
+    }
+
+    fn remove(&mut self, name: &str) {
+        let now = self.network.now();
+        self.network.nodes[ANN].remove(now, &node_name(name)).unwrap();
+    }
+
+    fn remove_jobs(&mut self, indices: impl Iterator<Item = usize>) {
+        for index in indices {
+            self.remove(&format!("job-{index}"));
+        }
+        self.run(5_000);
+    }
+
+    fn disconnect(&mut self) -> Vec<u8> {
+        self.subscriber.take().unwrap().1.position(self.network.now().wall)
+    }
+
+    fn resume(&mut self, index: usize, position: &[u8]) {
+        let node = &self.network.nodes[index];
+        self.subscriber =
+            Some((index, node.resume_topic_reader(self.network.now(), topic(), position).unwrap()));
+        self.read(self.network.nodes[index].node_ids().to_vec());
+    }
+
+    /// Asserts that the position is short, and that resuming from it at another node delivers nothing.
+    #[track_caller]
+    fn assert_moves_quietly(&mut self, index: usize) {
+        let position = self.disconnect();
+        assert!(position.len() <= MAX_POSITION_BYTES, "{} bytes", position.len());
+        self.resume(index, &position);
+        self.run(15_000);
+        assert_eq!(self.take_received(), NOTHING);
+    }
+}
+
+#[test]
+fn publishers_that_leave_and_are_forgotten_cause_no_gap() {
+    let mut cluster = Cluster::after_jobs(40);
+    cluster.assert_moves_quietly(BOB);
+    cluster.run(2 * RETENTION_MILLIS);
+    cluster.assert_moves_quietly(ANN);
+    cluster.remove_jobs((0..40).step_by(3));
+    cluster.assert_moves_quietly(BOB);
+    // The others are forgotten after `forget_after`, and then the death certificates expire.
+    for index in [ANN, BOB].repeat(5) {
+        cluster.run(85_000);
+        cluster.assert_moves_quietly(index);
+    }
+    assert_eq!(cluster.network.nodes[BOB].node_ids().len(), 2);
+    assert!(cluster.disconnect().len() < 100);
+}
+
+#[test]
+fn publishers_may_be_forgotten_while_the_subscriber_is_away() {
+    let mut cluster = Cluster::after_jobs(20);
+    let position = cluster.disconnect();
+    cluster.remove_jobs((0..20).step_by(2));
+    cluster.resume(BOB, &position);
+    cluster.assert_moves_quietly(ANN);
+}
+
+#[test]
+fn resuming_at_a_node_that_has_not_forgotten_repeats_nothing() {
+    let mut cluster = Cluster::after_jobs(20);
+    let bob = cluster.network.nodes.remove(BOB);
+    cluster.remove_jobs(0..20);
+    cluster.network.nodes.push(bob);
+    cluster.assert_moves_quietly(BOB);
+}
+
+#[test]
+fn resuming_at_a_new_node_causes_no_gap() {
+    let mut cluster = Cluster::after_jobs(30);
+    cluster.remove_jobs((0..30).step_by(2));
+    cluster.start("cid");
+    cluster.assert_moves_quietly(2);
+    cluster.run(3 * RETENTION_MILLIS);
+    cluster.assert_moves_quietly(BOB);
+}
+
+#[test]
+fn subscriber_that_was_away_gets_the_messages_or_a_gap() {
+    for (away_millis, is_removed, expected) in
+        [(0, false, "late"), (2 * RETENTION_MILLIS, false, "late-?"), (0, true, "late-?")]
+    {
+        for job_count in [0, 10] {
+            let mut cluster = Cluster::after_jobs(job_count);
+            // The publisher is older than some that the position omits.
+            cluster.start("late");
+            cluster.run(2_000);
+            for index in 0..job_count {
+                cluster.run_job(&format!("next-{index}"));
+            }
+            cluster.take_received();
+            let position = cluster.disconnect();
+            cluster.publish("late");
+            cluster.leave();
+            if is_removed {
+                cluster.remove("late");
+            }
+            cluster.run(away_millis + 3_000);
+            cluster.resume(BOB, &position);
+            cluster.run(15_000);
+            assert_eq!(cluster.take_received(), [expected], "{away_millis} ms, {job_count} jobs");
+            cluster.assert_moves_quietly(ANN);
+        }
+    }
+}
+
+#[test]
+fn node_that_never_knew_a_forgotten_publisher_reports_a_gap() {
+    let mut cluster = Cluster::new();
+    let position = cluster.disconnect();
+    cluster.run_job("job-0");
+    cluster.remove_jobs(0..1);
+    cluster.start("cid");
+    cluster.resume(2, &position);
+    cluster.run(2 * RETENTION_MILLIS);
+    assert_eq!(cluster.take_received(), ["job-0-?"]);
+}
+
+#[test]
+fn unread_message_of_a_forgotten_publisher_is_a_gap() {
+    let mut cluster = Cluster::new();
+    cluster.start("job-0");
+    cluster.publish("read");
+    let position = cluster.disconnect();
+    cluster.publish("unread");
+    cluster.leave();
+    cluster.remove_jobs(0..1);
+    cluster.resume(BOB, &position);
+    assert_eq!(cluster.take_received(), ["read", "job-0-?"]);
+    cluster.assert_moves_quietly(ANN);
+}
+
+#[test]
+fn crashed_publisher_causes_one_gap_and_its_name_can_return() {
+    let mut cluster = Cluster::new();
+    cluster.start("job-0");
+    cluster.publish("first");
+    cluster.network.nodes.pop();
+    cluster.run(30_000);
+    cluster.remove_jobs(0..1);
+    assert_eq!(cluster.take_received(), ["first", "job-0-?"]);
+    cluster.assert_moves_quietly(BOB);
+    cluster.run_job("job-0");
+    assert_eq!(cluster.take_received().last().unwrap(), "job-0");
+}
+
+#[test]
+fn omitted_publisher_that_returns_is_read_again() {
+    let mut cluster = Cluster::after_jobs(10);
+    cluster.remove_jobs(0..10);
+    cluster.assert_moves_quietly(BOB);
+    cluster.run_job("job-0");
+    // The node has lost its disk, so its earlier run may not be its only one.
+    assert_eq!(cluster.take_received(), ["job-0-?", "job-0"]);
+    cluster.assert_moves_quietly(ANN);
+}
+
+/// Returns a cluster without bob, who has only the first of two messages of a publisher that a position omits.
+fn cluster_and_lagging_bob() -> (Cluster, Gossiper) {
+    let mut cluster = Cluster::after_jobs(3);
+    cluster.start("twice");
+    cluster.publish("first");
+    let bob = cluster.network.nodes.remove(BOB);
+    cluster.publish("second");
+    cluster.leave();
+    for index in 0..8 {
+        cluster.run_job(&format!("next-{index}"));
+    }
+    assert_eq!(cluster.take_received().len(), 10);
+    (cluster, bob)
+}
+
+#[test]
+fn resuming_at_a_lagging_node_waits_for_it() {
+    let (mut cluster, bob) = cluster_and_lagging_bob();
+    cluster.network.nodes.push(bob);
+    cluster.assert_moves_quietly(BOB);
+}
+
+#[test]
+fn node_that_cannot_match_a_position_reports_gaps_and_repeats_nothing() {
+    let (mut cluster, bob) = cluster_and_lagging_bob();
+    let position = cluster.disconnect();
+    let ann = std::mem::replace(&mut cluster.network.nodes[ANN], bob);
+    cluster.resume(0, &position);
+    cluster.run(13_000);
+    assert!(cluster.received.contains(&"twice-?".to_owned()), "{:?}", cluster.received);
+    let position = cluster.disconnect();
+    cluster.network.nodes.insert(ANN, ann);
+    cluster.resume(ANN, &position);
+    cluster.run(15_000);
+    assert!(cluster.take_received().iter().all(|text| text.ends_with("-?")));
+    cluster.run(3 * RETENTION_MILLIS);
+    cluster.assert_moves_quietly(BOB);
+}
+
+#[test]
+fn publisher_that_the_previous_node_never_knew_is_not_taken_as_read() {
+    let mut cluster = Cluster::after_jobs(10);
+    let (_, reader) = cluster.subscriber.take().unwrap();
+    // The reader's node is cut off, so its later position knows nothing of this job.
+    cluster.run_job("unseen");
+    cluster.run(1_000);
+    cluster.resume(BOB, &reader.position(cluster.network.now().wall));
+    assert_eq!(cluster.take_received(), ["unseen"]);
+}
+
+#[test]
+fn position_of_an_earlier_release_resumes_and_shrinks() {
+    let mut cluster = Cluster::after_jobs(30);
+    cluster.disconnect();
+    let ann = &cluster.network.nodes[ANN];
+    let mut writer = Writer::default();
+    // The time, the reader's age, its replay window, the number of cursors, and the base of their numbers.
+    for number in [cluster.network.now().wall.0, 60_000, 80_000, 30, 0] {
+        writer.write_varint(number);
+    }
+    for summary in ann.publisher_summaries() {
+        writer.write_u64(summary.node.id().0);
+        for number in [summary.seq, 1 << 1, ann.replica(summary.node.id()).unwrap().generation().0] {
+            writer.write_varint(number);
+        }
+    }
+    cluster.remove_jobs(0..15);
+    cluster.run_job("late");
+    cluster.resume(BOB, &writer.into_bytes());
+    assert_eq!(cluster.take_received(), ["late"]);
+    cluster.assert_moves_quietly(ANN);
+}

@@ -47,6 +47,8 @@ pub struct ReadRequest {
     /// Whether the client asked for indented JSON (`?pretty`).
     pub is_pretty: bool,
     pub(crate) passing_only: bool,
+    /// Whether the client prefers an outdated answer to an error (`?stale`).
+    pub(crate) allows_stale: bool,
     pub(crate) required_tags: Vec<String>,
     /// Whether `?node-meta` asks for metadata that Tidings nodes do not have.
     pub(crate) excludes_all_nodes: bool,
@@ -418,6 +420,7 @@ impl ReadRequest {
             wait: if wait.is_zero() { DEFAULT_BLOCKING_WAIT } else { wait.min(MAX_BLOCKING_WAIT) },
             is_pretty: query.first_value("pretty").is_some(),
             passing_only: is_health_lookup && query.parse_flag("passing")?,
+            allows_stale: query.parse_flag("stale").unwrap_or(true),
             required_tags: query
                 .non_empty_values("tag")
                 .filter(|_| accepts_tags)

@@ -235,10 +235,10 @@ impl Directory {
 
     fn health_entries_text(&self, request: &ReadRequest, service: &str) -> String {
         let mut entries = JsonArray::new();
-        self.for_each_health_entry(request, service, |instance_ref @ (_, host, instance)| {
+        self.for_each_health_entry(request, service, |instance_ref @ (node, _, instance)| {
             let build_entry = || HealthEntry::new(instance_ref, &self.datacenter);
-            if host.liveness == Status::Warning {
-                // Other requests see this node as critical, so the entry must not be cached.
+            if self.hosts_lost_in_isolation.contains(node) {
+                // This node's status depends on the request, so the entry must not be cached.
                 entries.push(&build_entry());
             } else {
                 instance.health_entry_json.append_to(entries.begin_item(), build_entry);

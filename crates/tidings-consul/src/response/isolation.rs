@@ -2,7 +2,8 @@
 //!
 //! Consul clients drop the backends that a response omits or shows as critical. They keep them after an error, but
 //! a client that combines several queries, such as Traefik, then discards the other responses too. Such a response
-//! therefore shows the lost nodes as `warning`, and is an error only if that would still leave it empty.
+//! therefore shows the lost nodes as `warning`. If that would still leave it empty, as with `?passing`, it is an error,
+//! unless `?stale` asks for the last known state.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ enum Offer {
 
 impl Directory {
     /// Returns the response to `request`, which falls back on the [lost nodes](Self::set_hosts_lost_in_isolation) if
-    /// it needs them. Returns `None` if the request rules that out, as `?passing` does. The catalog is left unchanged.
+    /// it needs them. Returns `None` if the request rules that out. The catalog is left unchanged.
     pub fn respond_with_fallback(
         &mut self,
         request: &ReadRequest,
@@ -45,10 +46,13 @@ impl Directory {
         } else {
             BTreeSet::new()
         };
-        self.with_liveness(&fallback_hosts, Status::Warning, |this| {
-            let is_emptied = offer < offer_with_contact && this.offer(request) <= Some(offer);
-            (!is_emptied).then(|| this.respond(request, outputs))
-        })
+        let mut respond_as = |status| {
+            self.with_liveness(&fallback_hosts, status, |this| {
+                let is_emptied = offer < offer_with_contact && this.offer(request) <= Some(offer);
+                (!is_emptied).then(|| this.respond(request, outputs))
+            })
+        };
+        respond_as(Status::Warning).or_else(|| request.allows_stale.then(|| respond_as(Status::Passing))?)
     }
 
     /// Returns the lower-case names of the services that have a usable instance on a node that is up.

@@ -6,8 +6,10 @@
 mod answers;
 mod backlog;
 
+use std::fs;
 use std::io::{Write as _, read_to_string};
 use std::net::TcpStream;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
@@ -16,9 +18,11 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::cluster::crash_watch::wait_until_crashes_are_detectable;
+use crate::harness::process::Process;
 use crate::harness::wait::{poll_until_ok, sleep_between_polls, wait_until};
 use crate::harness::{Agent, http_request};
 use crate::process::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
+use crate::services::third_party_tools::write_temp_file;
 use answers::{NO_RESPONSE, ask, try_get};
 
 /// The interval is long enough that a busy machine does not make a running peer look silent.
@@ -331,6 +335,9 @@ fn consul_clients_fall_back_on_a_lost_peer_only_for_services_that_need_it() {
     for (path, expected) in [
         ("service/db", "b/=warning b/db=passing"),
         ("service/web", "a/=passing a/web=passing b/=critical b/web=passing"),
+        ("service/db?passing&stale", "b/=passing b/db=passing"),
+        ("service/db?stale", "b/=warning b/db=passing"),
+        ("service/web?passing&stale", "a/=passing a/web=passing"),
         ("service/web?filter=Node.Node==b", "b/=warning b/web=passing"),
         ("service/web", "a/=passing a/web=passing b/=critical b/web=passing"),
         ("state/any", "a/=passing b/=warning a/web=passing b/db=passing b/web=critical"),
@@ -345,6 +352,22 @@ fn consul_clients_fall_back_on_a_lost_peer_only_for_services_that_need_it() {
     wait_until("db has a local instance", || ask(&agent, "consul health/service/db?passing") == "a");
     assert_eq!(consul_checks(&agent, "service/db"), "a/=passing a/db=passing b/=critical b/db=passing");
     assert_eq!(consul_checks(&agent, "state/critical"), "b/=critical");
+}
+
+#[test]
+#[ignore = "needs consul-template"]
+fn real_consul_template_renders_all_services_beside_a_lost_one() {
+    let (agent, [peer]) = start_cluster(["b"]);
+    peer.signal("STOP");
+    agent.wait_for_live_members(1);
+    let template = "{{ range services }}{{ range service .Name }}{{ .Node }}/{{ .Name }} {{ end }}{{ end }}";
+    let (dir, _) = write_temp_file("in", template);
+    let args = ["-consul-addr", &agent.consul_address.unwrap().to_string(), "-template", "in:out"];
+    let _template = Process::spawn(Command::new("consul-template").args(args).current_dir(&dir));
+    let output = || fs::read_to_string(dir.path().join("out")).unwrap_or_default();
+    wait_until("the first rendering", || output() == "b/db a/web ");
+    register(&agent, "shop");
+    wait_until("the new service is rendered", || output() == "b/db a/shop a/web ");
 }
 
 /// `b` is down all the while, so only the end of the isolation changes the answer.

@@ -78,18 +78,18 @@ function removeUnkeyedBefore(nextNode, target) {
 
 /**
  * Removes each child of `parent` whose `key` prop is not among the new children. Returns the remaining children that have a
- * `key`, indexed by it.
+ * `key`, indexed by it. Siblings with the same `key`, such as two instances on one node, each keep their own element.
  * @param {Element} parent
  * @param {(VirtualElement | string)[]} desiredChildren
  */
 function pruneKeyedChildren(parent, desiredChildren) {
   const keys = new Set(desiredChildren.map((child) => (typeof child === "string" ? undefined : child.props.key)));
-  /** @type {Map<unknown, Node>} */
+  /** @type {Map<unknown, Node[]>} */
   const keyedNodes = new Map();
   for (const node of [...parent.childNodes]) {
     const key = lastRendered.get(node)?.props.key;
     if (key === undefined) continue;
-    if (keys.has(key)) keyedNodes.set(key, node);
+    if (keys.has(key)) keyedNodes.set(key, [...(keyedNodes.get(key) ?? []), node]);
     else /** @type {Element} */ (node).remove();
   }
   return keyedNodes;
@@ -133,12 +133,12 @@ function reuseOrCreateText(existing, text) {
  * @param {Element} parent
  * @param {ChildNode | null} existing
  * @param {VirtualElement} virtualElement
- * @param {Map<unknown, Node>} keyedNodes
+ * @param {Map<unknown, Node[]>} keyedNodes
  * @returns {ChildNode}
  */
 function reuseOrCreateElement(parent, existing, virtualElement, keyedNodes) {
   const { key } = virtualElement.props;
-  const candidate = key === undefined ? existing : keyedNodes.get(key);
+  const candidate = key === undefined ? existing : keyedNodes.get(key)?.shift();
   const previous = candidate && lastRendered.get(candidate);
   if (previous && previous.tag === virtualElement.tag && previous.props.key === key) return /** @type {ChildNode} */ (candidate);
   const isSvg = virtualElement.tag === "svg" || (parent.namespaceURI === SVG_NAMESPACE && parent.tagName !== "foreignObject");

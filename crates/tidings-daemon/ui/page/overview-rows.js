@@ -7,7 +7,7 @@ import { groupByService, groupByZone, listNodes, worstSeverity } from "./cluster
 import { formatDuration, formatNumber, pluralise, shortName } from "./format.js";
 import { routeUrl } from "./routes.js";
 import { SILENT_SEED_ATTEMPTS } from "./single-node.js";
-import { buildTrack, instanceHistory, nodeHistory, summariseInstances, summariseNodes } from "./timeline.js";
+import { buildTrack, forgottenNodes, nodeHistory, serviceHistoryLookup, summariseInstances, summariseNodes } from "./timeline.js";
 
 /** @import { App } from "./main.js" */
 /** @import { ChartRow, ChartSection } from "./timeline-chart.js" */
@@ -19,6 +19,7 @@ import { buildTrack, instanceHistory, nodeHistory, summariseInstances, summarise
  * @property {import("./cluster.js").Severity} severity
  * @property {SubjectHistory[]} histories
  * @property {number} liveCount
+ * @property {number} presentCount
  * @property {boolean} isChecked
  * @property {string} [note] describes a problem other than unreachability
  * @property {number} [suspectedCount] how many of the live nodes are suspected
@@ -37,15 +38,21 @@ const MAX_ROWS_PER_SECTION = 4;
 export function overviewSections(app, timeWindow) {
   const nodes = listNodes(app);
   const presentNodes = nodes.filter((node) => node.state !== "departed");
+  const goneNodes = [
+    ...nodes.filter((node) => node.state === "departed"),
+    ...forgottenNodes(timeWindow, new Map(nodes.map((node) => [node.name, node]))),
+  ];
+  const goneRows = rowsForGoneNodes(timeWindow, goneNodes);
   if (presentNodes.length < 2)
     return [
-      { name: "Nodes", rows: presentNodes.map((node) => singleNodeRow(app, timeWindow, node)) },
+      { name: "Nodes", rows: [...presentNodes.map((node) => singleNodeRow(app, timeWindow, node)), ...goneRows] },
       ...seedSections(app, timeWindow),
     ];
-  const nodeByName = new Map(nodes.map((node) => [node.name, node]));
+  const historiesOf = serviceHistoryLookup(timeWindow, nodes);
   const serviceGroups = groupByService(app.services ?? []).map((service) => ({
     ...service,
-    histories: service.listedInstances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
+    histories: historiesOf(service),
+    presentCount: service.instances.length,
     href: routeUrl("services", service.name),
   }));
   const zoneGroups = groupByZone(nodes).map((zone) => ({
@@ -53,6 +60,7 @@ export function overviewSections(app, timeWindow) {
     name: zone.name || "no zone",
     isChecked: true,
     note: describeWarnings(zone.nodes),
+    presentCount: zone.nodes.length,
     suspectedCount: countSuspected(zone.nodes),
     histories: zone.nodes.map((node) => nodeHistory(timeWindow, node)),
     href: routeUrl("nodes", "", { find: zone.name }),
@@ -64,23 +72,38 @@ export function overviewSections(app, timeWindow) {
     severity: node.severity,
     histories: [nodeHistory(timeWindow, node)],
     liveCount: node.state === "unreachable" ? 0 : 1,
+    presentCount: 1,
     isChecked: true,
     note: describeWarnings([node]),
     href: routeUrl("nodes", node.name),
   }));
-  const departedHistories = nodes.filter((node) => node.state === "departed").map((node) => nodeHistory(timeWindow, node));
   const nodeGroups = hasNoZones
     ? presentNodes.length <= MAX_ROWS_PER_SECTION
       ? singleNodeGroups
       : [{ ...zoneGroups[0], name: "all", href: "#/nodes" }]
     : zoneGroups;
-  nodeGroups[nodeGroups.length - 1].histories.push(...departedHistories.filter(({ steps }) => steps.length > 1));
   return [
-    { name: "Nodes", rows: chartRowsForGroups(timeWindow, nodeGroups, summariseNodes, "#/nodes") },
+    { name: "Nodes", rows: [...chartRowsForGroups(timeWindow, nodeGroups, summariseNodes, "#/nodes"), ...goneRows] },
     ...(serviceGroups.length
       ? [{ name: "Services", rows: chartRowsForGroups(timeWindow, serviceGroups, summariseInstances, "#/services") }]
       : []),
   ];
+}
+
+/**
+ * Returns one row for the history of the departed and forgotten nodes, or no row if nothing happened to them in the window.
+ * @param {TimeWindow} timeWindow
+ * @param {import("./cluster.js").ClusterNode[]} nodes
+ * @returns {ChartRow[]}
+ */
+function rowsForGoneNodes(timeWindow, nodes) {
+  const histories = nodes
+    .map((node) => nodeHistory(timeWindow, node))
+    .filter(({ steps }) => steps.some(({ condition }) => condition !== "absent"));
+  if (!histories.length) return [];
+  const name = histories.length === 1 ? histories[0].name : pluralise(histories.length, "node");
+  const track = buildTrack(timeWindow, histories, summariseNodes);
+  return [{ name, severity: "", state: "departed", statusText: "gone", href: "#/nodes", track }];
 }
 
 /**
@@ -106,16 +129,19 @@ function chartRowsForGroups(timeWindow, groups, summarise, href) {
     const histories = mergedGroups.flatMap((group) => group.histories);
     const liveCount = mergedGroups.reduce((sum, group) => sum + group.liveCount, 0);
     const suspectedCount = mergedGroups.reduce((sum, group) => sum + (group.suspectedCount ?? 0), 0);
+    const track = buildTrack(timeWindow, histories, summarise);
+    // The instances of other services do not make up for a service that has none.
+    if (summarise === summariseInstances) track.blocks.push(...mergedGroups.flatMap(namedAlarms));
     return [
       chartRowForGroup({
         name: `${formatNumber(mergedGroups.length)} more`,
         severity: worstSeverity(mergedGroups),
-        histories,
         liveCount,
+        presentCount: mergedGroups.reduce((sum, group) => sum + group.presentCount, 0),
         suspectedCount,
         isChecked: true,
         href,
-        track: buildTrack(timeWindow, histories, summarise),
+        track,
       }),
     ];
   };
@@ -125,6 +151,15 @@ function chartRowsForGroups(timeWindow, groups, summarise, href) {
     ...mergeIntoRow(groupsWithoutEvents),
   ];
 }
+
+/**
+ * Returns the alarms of a group's track, labelled with the group's name.
+ * @param {{name: string, track: import("./timeline.js").Track}} group
+ */
+const namedAlarms = ({ name, track }) =>
+  track.blocks
+    .filter((block) => block.severity === "alarm")
+    .map((block) => ({ ...block, labels: block.labels.map((label) => `${name}: ${label}`) }));
 
 /**
  * Returns how many of the nodes are suspected.
@@ -149,17 +184,15 @@ function describeWarnings(nodes) {
 
 /**
  * Returns the timeline chart's row for a zone, a service or a node, with a status such as "2 of 3 live".
- * @param {RowGroup & {track: import("./timeline.js").Track}} group
+ * @param {Omit<RowGroup, "histories"> & {track: import("./timeline.js").Track}} group
  * @returns {ChartRow}
  */
-function chartRowForGroup({ name, severity, histories, liveCount, suspectedCount = 0, isChecked, note, href, track }) {
-  const presentCount = histories.filter(
-    ({ steps }) => !["absent", "departed"].includes(steps[steps.length - 1].condition),
-  ).length;
+function chartRowForGroup({ name, severity, liveCount, presentCount, suspectedCount = 0, isChecked, note, href, track }) {
   let statusText = `${formatNumber(liveCount - suspectedCount)} of ${formatNumber(presentCount)} live`;
   if (liveCount === presentCount && !isChecked) statusText = pluralise(presentCount, "instance");
   else if (liveCount === presentCount && note) statusText = note;
-  return { name, severity, state: severity || (isChecked ? "live" : "unchecked"), statusText, href, track };
+  const state = severity || (!liveCount ? "maintenance" : isChecked ? "live" : "unchecked");
+  return { name, severity, state, statusText, href, track };
 }
 
 /**

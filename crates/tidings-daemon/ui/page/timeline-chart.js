@@ -6,11 +6,12 @@
 import { severityBadge, statusIcon } from "./components.js";
 import { h } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
+import { splitIntoSequences } from "./tables/grouping.js";
 import { chooseTicks } from "./ticks.js";
 import { SAME_EVENT_WINDOW_MS, describeTimeWindow } from "./timeline.js";
 
 /** @import { App } from "./main.js" */
-/** @import { TimeWindow, Track } from "./timeline.js" */
+/** @import { TimeWindow, Track, TrackBlock } from "./timeline.js" */
 
 /**
  * @typedef ChartRow One row of the chart.
@@ -32,6 +33,7 @@ const CHAR_WIDTH_PX = 7;
 const MIN_BAR_SPACING_PX = 5.5;
 /** A chart with more rows than this uses a smaller row height. */
 const DENSE_ROW_THRESHOLD = 6;
+const DRAWING_ORDER = ["maintenance", "warn", "alarm"];
 
 /**
  * Returns the chart's UI state, which holds the time under the pointer.
@@ -91,6 +93,23 @@ export function placeSideLabels(items, width) {
 }
 
 /**
+ * Joins each series of adjoining blocks of one severity, unless all of them have room for their own label. The label of just one
+ * would seem to describe the whole series.
+ * @param {TrackBlock[]} blocks
+ * @param {(block: TrackBlock) => boolean} hasRoomForLabel
+ * @returns {TrackBlock[]}
+ */
+function joinNarrowBlocks(blocks, hasRoomForLabel) {
+  const adjoins = (/** @type {TrackBlock} */ a, /** @type {TrackBlock} */ b) =>
+    Boolean(a.peak && b.peak) && a.to === b.from && a.severity === b.severity;
+  return splitIntoSequences(blocks, adjoins).flatMap((series) => {
+    if (series.length === 1 || series.every(hasRoomForLabel)) return series;
+    const [{ label }] = series.flatMap((block) => block.peak ?? []).sort((a, b) => b.rank - a.rank);
+    return [{ from: series[0].from, to: series[series.length - 1].to, severity: series[0].severity, labels: [label] }];
+  });
+}
+
+/**
  * Renders the timeline of one chart row, with a block for each period of problems and a mark for each event, such as a restart.
  * @param {TimeWindow} timeWindow
  * @param {Track} track
@@ -101,9 +120,14 @@ export function renderTrack(timeWindow, track, width) {
   const toPixels = (/** @type {number} */ at) => ((at - timeWindow.from) / (timeWindow.to - timeWindow.from)) * width;
   /** @type {Parameters<typeof placeSideLabels>[0]} */
   const items = track.marks.map(({ at, text }) => ({ start: toPixels(at) - 7, end: toPixels(at) + 7, text }));
-  const blocks = track.blocks.map(({ from, to, severity, labels, sideLabel = labels[0] }) => {
-    const blockWidth = toPixels(to) - toPixels(from);
-    const innerLabel = severity === "maintenance" ? undefined : labels.find((text) => textWidth(text) <= blockWidth);
+  const findInnerLabel = (/** @type {TrackBlock} */ { from, to, severity, labels }) =>
+    severity === "maintenance" ? undefined : labels.find((text) => textWidth(text) <= toPixels(to) - toPixels(from));
+  const joinedBlocks = joinNarrowBlocks(track.blocks, (block) => findInnerLabel(block) !== undefined);
+  // Blocks can overlap, so the worst are drawn last.
+  const blocksBySeverity = DRAWING_ORDER.flatMap((severity) => joinedBlocks.filter((block) => block.severity === severity));
+  const blocks = blocksBySeverity.map((block) => {
+    const { from, to, severity, labels, sideLabel = labels[0] } = block;
+    const innerLabel = findInnerLabel(block);
     items.push({ start: toPixels(from), end: toPixels(to), text: innerLabel ? undefined : sideLabel, isBlock: true });
     const width = `max(${severity === "maintenance" ? 0 : 5}px, ${((to - from) / (timeWindow.to - timeWindow.from)) * 100}%)`;
     // A block that is still open is anchored on the right, so that it is visible even if it has only just begun.
@@ -120,7 +144,10 @@ export function renderTrack(timeWindow, track, width) {
   return h(
     "span",
     { class: "track", "aria-hidden": "true" },
-    h("span", { class: "baseline", style: { left: offsetAt(track.from) } }),
+    h("span", {
+      class: "baseline",
+      style: { left: offsetAt(track.from), right: `calc(100% - ${offsetAt(track.to ?? timeWindow.to)})` },
+    }),
     blocks,
     marks,
     sideLabels,
@@ -136,7 +163,7 @@ export function renderTrack(timeWindow, track, width) {
 function renderChartRow(timeWindow, width, { name, state, severity, statusText, href, track }) {
   const cells = [
     state ? statusIcon(state) : h("span", null),
-    h("span", { class: severity ? "row-name problem" : "row-name" }, name),
+    h("span", { class: severity ? "row-name problem" : "row-name", title: name }, name),
     h("span", { class: "count" }, severityBadge(severity, statusText)),
     renderTrack(timeWindow, track, width),
   ];

@@ -7,7 +7,7 @@ import { recentChanges } from "./changes.js";
 import { UNRECORDED_REASON, groupBy, hasDeparted, outOfServiceLabel } from "./cluster.js";
 import { formatNumber, shortName } from "./format.js";
 
-/** @import { Severity } from "./cluster.js" */
+/** @import { ClusterNode, Severity } from "./cluster.js" */
 /** @import { Instance } from "./endpoints.js" */
 /** @import { App } from "./main.js" */
 
@@ -25,6 +25,7 @@ import { formatNumber, shortName } from "./format.js";
  * @property {Severity | "maintenance"} severity
  * @property {string[]} labels alternative descriptions, longest first
  * @property {string} [sideLabel] the label shown next to the block if none fits inside it
+ * @property {{rank: number, label: string}} [peak] describes a series of blocks in which this one has the highest `rank`
  *
  * @typedef TrackMark An event in the timeline chart, drawn as a ring for an arrival and as a dot for a departure.
  * @property {number} at
@@ -33,7 +34,8 @@ import { formatNumber, shortName } from "./format.js";
  * @property {string} verb
  *
  * @typedef Track The problem periods and events that one row of the timeline chart shows.
- * @property {number} from the start of the known history
+ * @property {number} from the start of the known history, or the later time at which the first node or instance appeared
+ * @property {number} [to] when the last node or instance disappeared, if none is left
  * @property {TrackBlock[]} blocks
  * @property {{at: number, isRemoval: boolean, text: string}[]} marks
  *
@@ -45,14 +47,14 @@ import { formatNumber, shortName } from "./format.js";
  * @property {string} startedNode the name of the agent's node if the agent started within the window; otherwise empty
  * @property {Map<string, TimedChange[]>} changes keyed by node name, or by service and node, such as `pay api-6`
  *
- * @typedef {{at: number, state?: string, health?: string, was?: string, reason?: string, id?: string}} TimedChange
+ * @typedef {Omit<import("./endpoints.js").TimelineChange, "at"> & {at: number}} TimedChange
  */
 
 const SECOND = 1_000;
 const MINUTE = 60_000;
 const HOUR = 3_600_000;
 const DAY = 86_400_000;
-/** A problem period shorter than this is merged into the adjacent period on the timeline. */
+/** A problem period shorter than this is merged into an adjacent period that is at least as bad. */
 const MIN_BLOCK_DURATION_MS = 10 * SECOND;
 /** Events within this time of each other are treated as one event. */
 export const SAME_EVENT_WINDOW_MS = 10 * SECOND;
@@ -82,9 +84,12 @@ const CONDITION_BY_NODE_STATE = {
  */
 const CONDITION_BY_HEALTH = { passing: "live", failing: "failing", maintenance: "maintenance", deregistered: "absent" };
 
+/** @type {Condition[]} */
+const FAULTY_CONDITIONS = ["suspected", "failing", "unreachable"];
+
 /**
  * Returns the map key for `TimeWindow.changes`, which identifies the node or instance that a change is about.
- * @param {import("./endpoints.js").TimelineChange} change
+ * @param {{service?: string, node: string}} change
  */
 const subjectKey = ({ service, node }) => (service === undefined ? node : `${service} ${node}`);
 
@@ -103,13 +108,17 @@ export function currentTimeWindow(app) {
   const parseTimes = (/** @type {import("./endpoints.js").TimelineChange[]} */ changes) =>
     changes.map((change) => ({ ...change, at: Date.parse(change.at) }));
   // Changes saved by an earlier run of the agent are dropped, because the states between the two runs are unknown.
-  const changesBySubject = groupBy(recentChanges(app), subjectKey).map(
-    ([name, changes]) => /** @type {const} */ ([name, parseTimes(changes).filter(({ at }) => at >= observedSince)]),
+  const knownChanges = parseTimes(recentChanges(app)).filter(({ at }) => at >= observedSince);
+  const knownSince = Math.max(observedSince, to - durationMs);
+  // A change just before the window decides the state at its start.
+  const changesBySubject = groupBy(
+    knownChanges.map((change) => ({ ...change, at: Math.max(change.at, knownSince) })),
+    subjectKey,
   );
   return {
     from: to - durationMs,
     to,
-    knownSince: Math.max(observedSince, to - durationMs),
+    knownSince,
     startedNode: app.timeline && observedSince > to - durationMs ? app.self : "",
     changes: new Map(changesBySubject),
   };
@@ -157,10 +166,51 @@ export function nodeHistory({ changes, knownSince, startedNode }, node) {
 }
 
 /**
+ * Returns the nodes that the timeline mentions, but that the cluster has since forgotten.
+ * @param {TimeWindow} timeWindow
+ * @param {Map<string, ClusterNode>} nodeByName
+ * @returns {ClusterNode[]}
+ */
+export function forgottenNodes({ changes }, nodeByName) {
+  return [...changes.values()].flatMap((subjectChanges) => {
+    const { node: name, service, at } = subjectChanges[subjectChanges.length - 1];
+    if (service !== undefined || nodeByName.has(name)) return [];
+    return [{ name, state: "departed", zone: "", since: at, missingWrites: 0, isCatchingUp: false, severity: "" }];
+  });
+}
+
+/**
+ * Returns a function that gives the histories of a service's instances, including those that are no longer registered. Without
+ * those, replacing a failed instance would erase its outage.
+ * @param {TimeWindow} timeWindow
+ * @param {ClusterNode[]} nodes
+ * @returns {(service: import("./cluster.js").Service) => SubjectHistory[]}
+ */
+export function serviceHistoryLookup(timeWindow, nodes) {
+  const nodeByName = new Map(nodes.map((node) => [node.name, node]));
+  const forgotten = new Map(forgottenNodes(timeWindow, nodeByName).map((node) => [node.name, node]));
+  const instanceChanges = [...timeWindow.changes.values()].flat().filter(({ service }) => service !== undefined);
+  const changesByService = new Map(groupBy(instanceChanges, ({ service = "" }) => service));
+  const instanceId = (/** @type {{node: string, id?: string}} */ { node, id }) => `${node} ${id}`;
+  return ({ name, listedInstances }) => {
+    const lastChanges = new Map((changesByService.get(name) ?? []).map((change) => [instanceId(change), change]));
+    for (const instance of listedInstances) lastChanges.delete(instanceId(instance));
+    const formerInstances = [...lastChanges.values()].map(({ node, id = "" }) => {
+      // The deregistration may not be in the timeline yet.
+      const since = new Date(forgotten.get(node)?.since ?? timeWindow.to).toISOString();
+      return { service: name, node, id, health: "deregistered", since };
+    });
+    return [...listedInstances, ...formerInstances].map((instance) =>
+      instanceHistory(timeWindow, instance, nodeByName.get(instance.node) ?? forgotten.get(instance.node)),
+    );
+  };
+}
+
+/**
  * Returns the states that an instance went through. They come from the instance's health check, except while the instance's node
  * is unreachable or has departed.
  * @param {TimeWindow} timeWindow
- * @param {Instance} instance
+ * @param {Pick<Instance, "service" | "node" | "id" | "since" | "healthSince" | "reason"> & {health: string}} instance
  * @param {import("./cluster.js").ClusterNode | undefined} node
  * @returns {SubjectHistory}
  */
@@ -244,7 +294,7 @@ function mergeCheckAndNodeHistories(checkSteps, nodeSteps) {
     if (step.isNode) nodeStep = step;
     else checkStep = step;
     let { condition } = checkStep;
-    if (nodeStep.condition === "unreachable" && condition !== "maintenance") condition = "unreachable";
+    if (nodeStep.condition === "unreachable" && condition !== "maintenance" && condition !== "absent") condition = "unreachable";
     else if (nodeStep.condition === "absent" && condition !== "absent") {
       const hasYetToJoin = nodeSteps.length > 1 && step.at < nodeSteps[1].at;
       condition = hasYetToJoin ? "absent" : "departed";
@@ -267,54 +317,79 @@ export function buildTrack({ from, to, knownSince }, histories, summarise) {
   /** @type {Map<SubjectHistory, typeof steps[number]>} */
   const latestSteps = new Map();
   const counts = { live: 0, suspected: 0, failing: 0, unreachable: 0, maintenance: 0, departed: 0, absent: 0 };
-  /** @type {TrackBlock[]} */
-  const blocks = [];
+  /** @type {Set<SubjectHistory>} */
+  const faulty = new Set();
+  /** @type {Period[]} */
+  const periods = [];
+  /** @type {number | undefined} */
+  let absentSince;
   steps.forEach((step, i) => {
     const previousStep = latestSteps.get(step.history);
     if (previousStep) counts[previousStep.condition]--;
     counts[step.condition]++;
     latestSteps.set(step.history, step);
+    if (FAULTY_CONDITIONS.includes(step.condition)) faulty.add(step.history);
+    else faulty.delete(step.history);
     const stepEnd = Math.min(to, steps[i + 1]?.at ?? to);
-    if (stepEnd <= from || stepEnd === step.at) return;
+    const presentCount = histories.length - counts.absent - counts.departed;
+    absentSince = counts.absent === histories.length ? (absentSince ?? step.at) : undefined;
+    const hasBegun = periods.length > 0 || absentSince === undefined;
+    if (stepEnd <= from || stepEnd <= step.at || !hasBegun) return;
     const summary = summarise({
       counts,
-      presentCount: histories.length - counts.absent - counts.departed,
+      presentCount,
       subjectsIn: (condition) => [...latestSteps.values()].filter((step) => step.condition === condition),
     });
-    appendBlock(blocks, { from: Math.max(from, step.at), to: stepEnd, ...summary }, stepEnd === to);
+    const block = { from: Math.max(from, step.at), to: stepEnd, ...summary };
+    appendPeriod(periods, { block, faulty: new Set(faulty), liveCount: counts.live + counts.suspected }, stepEnd === to);
   });
   return {
-    from: Math.max(from, knownSince),
-    blocks: blocks.filter((block) => block.severity),
+    from: Math.max(knownSince, periods[0]?.block.from ?? to),
+    to: absentSince,
+    blocks: periods.map(({ block }) => block).filter((block) => block.severity),
     marks: mergeMarks(histories.flatMap((history) => history.marks).filter(({ at }) => at >= from)),
   };
 }
 
 /**
- * @typedef {Pick<TrackBlock, "severity" | "labels" | "sideLabel">} BlockSummary
+ * @typedef {Pick<TrackBlock, "severity" | "labels" | "sideLabel" | "peak">} BlockSummary
  *
  * @typedef ConditionTally The number of nodes or instances in each condition at one time.
  * @property {Record<Condition, number>} counts
  * @property {number} presentCount
  * @property {(condition: Condition) => {name: string, reason?: string}[]} subjectsIn
+ *
+ * @typedef Period A block, with the facts that decide whether it may stand for its neighbour.
+ * @property {TrackBlock} block
+ * @property {Set<SubjectHistory>} faulty
+ * @property {number} liveCount
  */
 
 /**
- * Appends a block (a period with a problem) to a timeline. The block is merged into the previous block if both have the same
- * severity, or if either is brief. This avoids slivers when nodes fail or recover moments apart.
- * @param {TrackBlock[]} blocks
- * @param {TrackBlock} block
+ * Appends a period to a track. A brief problem is merged into an adjacent one that includes it, which avoids slivers when nodes
+ * fail or recover moments apart. No merge makes a period look milder, or attributes it to other nodes.
+ * @param {Period[]} periods
+ * @param {Period} period
  * @param {boolean} isOngoing
  */
-function appendBlock(blocks, block, isOngoing) {
-  const previous = blocks[blocks.length - 1];
-  const isBrief = (/** @type {TrackBlock} */ candidate) => candidate.to - candidate.from < MIN_BLOCK_DURATION_MS;
-  const isTransient = !isOngoing && isBrief(block);
-  const shouldMerge =
-    previous &&
-    (previous.severity === block.severity || (previous.severity && block.severity && (isTransient || isBrief(previous))));
-  if (!shouldMerge) blocks.push(block);
-  else Object.assign(previous, isTransient && !isBrief(previous) ? { to: block.to } : { ...block, from: previous.from });
+function appendPeriod(periods, period, isOngoing) {
+  const previous = periods.at(-1);
+  if (!previous) return void periods.push(period);
+  const absorbs = (/** @type {Period} */ worse, /** @type {Period} */ { block, faulty, liveCount }) =>
+    block.to - block.from < MIN_BLOCK_DURATION_MS &&
+    (block.severity === "warn" || block.severity === "alarm") &&
+    (worse.block.severity === block.severity || worse.block.severity === "alarm") &&
+    worse.liveCount <= liveCount &&
+    [...faulty].every((history) => worse.faulty.has(history));
+  const looksSame = previous.block.severity === period.block.severity && previous.block.labels[0] === period.block.labels[0];
+  if (looksSame || (!isOngoing && absorbs(previous, period))) {
+    previous.block.to = period.block.to;
+  } else if (absorbs(period, previous)) {
+    period.block.from = previous.block.from;
+    periods[periods.length - 1] = period;
+  } else {
+    periods.push(period);
+  }
 }
 
 /**
@@ -353,6 +428,7 @@ export function summariseNodes({ counts, subjectsIn }) {
   return {
     severity: counts.unreachable ? "alarm" : "warn",
     labels: [...namedLabels, `${formatNumber(affectedCount)} ${condition}`, condition],
+    peak: { rank: affectedCount, label: `up to ${formatNumber(affectedCount)} ${condition}` },
   };
 }
 
@@ -362,7 +438,7 @@ export function summariseNodes({ counts, subjectsIn }) {
  * @returns {BlockSummary}
  */
 export function summariseInstances({ counts, presentCount, subjectsIn }) {
-  if (counts.departed && !presentCount) return { severity: "alarm", labels: ["no instance left", "none left"] };
+  if (!presentCount) return { severity: "alarm", labels: ["no instance left", "none left"] };
   const liveCount = counts.live + counts.suspected;
   const faultyCount = counts.unreachable + counts.failing;
   if (!faultyCount && !counts.maintenance) return { severity: "", labels: [] };
@@ -372,10 +448,11 @@ export function summariseInstances({ counts, presentCount, subjectsIn }) {
       labels: [`${formatNumber(counts.maintenance)} ${outOfServiceLabel(subjectsIn("maintenance"))}`],
     };
   const labels = [`${formatNumber(liveCount)} of ${formatNumber(presentCount)} live`];
+  if (!liveCount) return { severity: "alarm", labels: ["no live instance", "none live"] };
   const [sideLabel] = labels;
   const [firstFailing] = subjectsIn("failing");
   if (faultyCount === 1 && firstFailing?.reason) labels.unshift(`${firstFailing.name} is failing: ${firstFailing.reason}`);
-  return { severity: liveCount ? "warn" : "alarm", sideLabel, labels: liveCount ? labels : ["no live instance", "none live"] };
+  return { severity: "warn", sideLabel, labels, peak: { rank: -liveCount, label: `down to ${sideLabel}` } };
 }
 
 /**

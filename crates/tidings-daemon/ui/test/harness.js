@@ -67,6 +67,8 @@ export async function startAgent(name, { seed, api = "127.0.0.1:0", interval = "
     child.kill("SIGKILL");
     await exited;
   };
+  /** @type {(name: NodeJS.Signals) => void} */
+  const signal = (name) => void child.kill(name);
   cleanups.push(kill);
   const [readyLine] = await Promise.race([
     once(createInterface(child.stdout), "line"),
@@ -79,7 +81,7 @@ export async function startAgent(name, { seed, api = "127.0.0.1:0", interval = "
     const response = await fetch(`${url}${path}`, { method, body });
     if (!response.ok) throw new Error(await response.text());
   };
-  return { name, api: readyMessage.api, gossip: readyMessage.gossip, pageUrl, kill, request };
+  return { name, api: readyMessage.api, gossip: readyMessage.gossip, pageUrl, kill, signal, request };
 }
 
 /**

@@ -18,7 +18,7 @@ import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableH
 import { timelineColumn } from "../tables/timeline-column.js";
 import { timeContext } from "../tables/timestamps.js";
 import { filterButtons, groupingToggle, searchField } from "../tables/toolbar.js";
-import { buildTrack, currentTimeWindow, instanceHistory, summariseInstances } from "../timeline.js";
+import { buildTrack, currentTimeWindow, serviceHistoryLookup, summariseInstances } from "../timeline.js";
 
 /** @import { Content } from "../dom.js" */
 /** @import { App } from "../main.js" */
@@ -36,19 +36,14 @@ export function render(app) {
   const { find: query = "", health = "", sort = "health" } = app.route.params;
   const nodeByName = new Map(listNodes(app).map((node) => [node.name, node]));
   const timeWindow = currentTimeWindow(app);
+  const historiesOf = serviceHistoryLookup(timeWindow, listNodes(app));
   const allRows = serviceRows(
     withDisplayedSince(app.services, listNodes(app)),
     new Map([...nodeByName].map(([name, node]) => [name, node.state])),
   );
   const columns = [
     ...serviceColumns(timeContext(app)),
-    timelineColumn(timeWindow, (/** @type {ServiceRow} */ row) =>
-      buildTrack(
-        timeWindow,
-        row.listedInstances.map((instance) => instanceHistory(timeWindow, instance, nodeByName.get(instance.node))),
-        summariseInstances,
-      ),
-    ),
+    timelineColumn(timeWindow, (/** @type {ServiceRow} */ row) => buildTrack(timeWindow, historiesOf(row), summariseInstances)),
   ];
   const matchesFilter = SERVICE_FILTERS.find(([filter]) => filter === health)?.[2] ?? (() => true);
   const { rows, movedCount } = sortRowsStably(
@@ -99,8 +94,8 @@ export function render(app) {
  */
 function serviceIconState({ severity, isChecked, liveCount }) {
   if (severity) return severity;
-  if (!isChecked) return "unchecked";
-  return liveCount ? "passing" : "maintenance";
+  if (!liveCount) return "maintenance";
+  return isChecked ? "passing" : "unchecked";
 }
 
 /** @type {Record<string, (row: ServiceRow) => Content>} */

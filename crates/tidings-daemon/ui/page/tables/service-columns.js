@@ -132,12 +132,12 @@ export function describeProblems(instances, nodeStates) {
 }
 
 /**
- * Formats how many of a service's instances are live. A service without health checks shows only its total number of instances,
+ * Formats how many of a service's instances are live. If all are, but none has a health check, it shows only their number,
  * because their health is unknown.
  * @param {Service} row
  */
-export function formatLiveCount({ instances, liveCount, isChecked, severity }) {
-  if (!instances.length || (!isChecked && !severity)) return pluralise(instances.length, "instance");
+export function formatLiveCount({ instances, liveCount, isChecked }) {
+  if (!isChecked && liveCount === instances.length) return pluralise(instances.length, "instance");
   return `${formatNumber(liveCount)} of ${formatNumber(instances.length)} live`;
 }
 

@@ -40,6 +40,6 @@ export function summariseSingleInstance(tally) {
   if (failingInstance)
     return { severity: /** @type {const} */ ("warn"), labels: [failingInstance.reason ?? "failing", "failing"] };
   if (tally.counts.unreachable) return { severity: /** @type {const} */ ("alarm"), labels: ["node unreachable", "unreachable"] };
-  if (tally.counts.departed) return { severity: /** @type {const} */ (""), labels: [] };
+  if (!tally.presentCount) return { severity: /** @type {const} */ (""), labels: [] };
   return { ...summariseInstances(tally), labels: [outOfServiceLabel(tally.subjectsIn("maintenance"))] };
 }

@@ -11,11 +11,17 @@ const DRAINED = { health: "maintenance", reason: "it was drained" };
 /**
  * Returns the labels in the timeline of one instance.
  * @param {object} currentState
- * @param {import("../../page/timeline.js").TimedChange[]} changes
+ * @param {Omit<import("../../page/timeline.js").TimedChange, "node">[]} changes
  */
 function blockLabels(currentState, changes) {
   const [instance] = buildKnowledge({ a: "live" }, { services: ["web a"] }).services;
-  const timeWindow = { from: 0, to: 60_000, knownSince: 0, startedNode: "", changes: new Map([["web a", changes]]) };
+  const timeWindow = {
+    from: 0,
+    to: 60_000,
+    knownSince: 0,
+    startedNode: "",
+    changes: new Map([["web a", changes.map((change) => ({ ...change, node: "a" }))]]),
+  };
   const history = instanceHistory(timeWindow, { ...instance, ...currentState }, undefined);
   return buildTrack(timeWindow, [history], summariseInstances).blocks.flatMap((block) => block.labels);
 }

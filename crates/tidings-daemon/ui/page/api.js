@@ -14,26 +14,61 @@ export class ApiError extends Error {
   }
 }
 
+/** The agent could not be reached, or did not respond in time. */
+export class NoResponseError extends Error {
+  /** @param {boolean} isWrite */
+  constructor(isWrite) {
+    super("The agent did not respond");
+    this.fix = isWrite
+      ? "The change may still be applied, so check that before you try again"
+      : "Check that the agent is running, and try again";
+  }
+}
+
+/** @type {(error: unknown) => error is ApiError} */
+export const isUnauthorised = (error) => error instanceof ApiError && error.status === 401;
+
+/**
+ * Returns whether an agent could have this token. `fetch` throws on some other characters in a header.
+ * @param {string} text
+ */
+export const isWellFormedToken = (text) => /^[!-~]{1,4096}$/.test(text);
+
 /** The API token is kept in session storage under this key, so it is discarded when the tab closes. */
 const TOKEN_STORAGE_KEY = "tidings token";
 
 export const tokenStore = {
-  get: () => sessionStorage.getItem(TOKEN_STORAGE_KEY),
+  get() {
+    const token = sessionStorage.getItem(TOKEN_STORAGE_KEY) ?? "";
+    return isWellFormedToken(token) ? token : "";
+  },
   /** @param {string} text */
   set: (text) => sessionStorage.setItem(TOKEN_STORAGE_KEY, text),
 };
 
+/** A request without its own `signal` fails after this long. The agent waits at most ten seconds for other nodes. */
+const REQUEST_TIMEOUT_MS = 30_000;
+
 /**
- * Sends a request with the stored token. Throws an `ApiError` if the response status is not 2xx.
+ * Sends a request. Throws an `ApiError` if the response status is not 2xx, and a `NoResponseError` if there is no response.
  * @param {string} path
  * @param {RequestInit} [options]
+ * @param {string} [token]
  * @returns {Promise<Response>}
  */
-export async function apiFetch(path, options = {}) {
+export async function apiFetch(path, options = {}, token = tokenStore.get()) {
+  // The browser would resolve such a segment, and so send the request to another route.
+  if (/\/\.\.?([/?]|$)/.test(path))
+    throw new ApiError(400, {
+      detail: "a browser cannot send the names “.” and “..”",
+      fix: "use the command line for this name",
+    });
   const headers = new Headers(options.headers);
-  const token = tokenStore.get();
   if (token) headers.set("Authorization", `Bearer ${token}`);
-  const response = await fetch(path, { ...options, headers, cache: "no-store" });
+  const signal = options.signal ?? AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+  const response = await fetch(path, { ...options, headers, signal, cache: "no-store" }).catch(() => {
+    throw new NoResponseError(options.method !== undefined);
+  });
   if (response.ok) return response;
   throw new ApiError(response.status, await response.json().catch(() => ({})));
 }

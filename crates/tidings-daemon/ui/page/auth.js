@@ -1,35 +1,73 @@
 /** Sends requests that change the agent's state, and prompts the user for the API token when the agent requires one. */
 
-import { ApiError, apiFetch, tokenStore } from "./api.js";
+import { ApiError, apiFetch, isUnauthorised, isWellFormedToken, tokenStore } from "./api.js";
 
 /** @import { App } from "./main.js" */
 
 /**
- * Prompts the user for the agent's API token. The promise resolves when the user submits a token or cancels.
- * @param {App} app
- * @param {ApiError} error
- * @returns {Promise<void>}
+ * @typedef TokenPrompt The open prompt for the API token.
+ * @property {string} message why a token is needed
+ * @property {string} text the contents of the field
+ * @property {boolean} takesFocus whether the user's own action opened the prompt
+ * @property {((hasNewToken: boolean) => void)[]} waiters
+ * @property {boolean} [isBusy]
+ * @property {unknown} [error]
  */
-export function promptForToken(app, error) {
-  const previousPrompt = app.tokenPrompt;
-  return new Promise((resolve) => {
-    app.tokenPrompt = {
-      wasRejected: error.kind !== "no-token",
-      submit(enteredToken) {
-        if (enteredToken !== null) tokenStore.set(enteredToken);
-        app.tokenPrompt = null;
-        previousPrompt?.submit(enteredToken);
-        resolve();
-        app.redraw();
-      },
-    };
-    app.redraw();
-  });
+
+const TOKEN_REQUIRED = "This agent requires an API token.";
+const TOKEN_REJECTED = "The agent rejected this API token.";
+const TOKEN_READ_ONLY = "This API token can only read. Enter one that can write.";
+const TOKEN_MALFORMED = "This is not an API token. Copy it again, without spaces, curly quotes or other non-ASCII characters.";
+
+/**
+ * Prompts the user for the agent's API token. Resolves to `true` once a token is stored, or to `false` if the user cancels.
+ * @param {App} app
+ * @param {{takesFocus: boolean, isReadOnly?: boolean}} options
+ * @returns {Promise<boolean>}
+ */
+export function promptForToken(app, { takesFocus, isReadOnly = false }) {
+  const message = isReadOnly ? TOKEN_READ_ONLY : tokenStore.get() ? TOKEN_REJECTED : TOKEN_REQUIRED;
+  const prompt = (app.tokenPrompt ??= { message, text: "", takesFocus, waiters: [] });
+  prompt.takesFocus ||= takesFocus;
+  app.redraw();
+  return new Promise((resolve) => prompt.waiters.push(resolve));
 }
 
 /**
- * Sends a mutating request and returns its JSON body. If the agent wants another token, it prompts for one and retries,
- * unless the token is unchanged.
+ * Stores the entered token and closes the prompt, unless the agent rejects the token. A typing error therefore never replaces a
+ * token that can read.
+ * @param {App} app
+ * @param {TokenPrompt} prompt
+ */
+export async function submitToken(app, prompt) {
+  // The agent ignores the same padding in its token file.
+  const token = prompt.text.replace(/^[\s\u200b]+|[\s\u200b]+$/g, "");
+  const reject = (/** @type {string} */ message) => void Object.assign(prompt, { message, text: "" });
+  if (!isWellFormedToken(token)) return reject(TOKEN_MALFORMED);
+  try {
+    await apiFetch("v1/status", {}, token);
+  } catch (error) {
+    if (isUnauthorised(error)) return reject(TOKEN_REJECTED);
+    if (!(error instanceof ApiError)) throw error;
+  }
+  if (app.tokenPrompt !== prompt) return;
+  tokenStore.set(token);
+  closeTokenPrompt(app, true);
+  if (app.connection.needsToken) app.reconnect();
+}
+
+/**
+ * @param {App} app
+ * @param {boolean} hasNewToken
+ */
+export function closeTokenPrompt(app, hasNewToken) {
+  for (const resolve of app.tokenPrompt?.waiters ?? []) resolve(hasNewToken);
+  app.tokenPrompt = null;
+  app.redraw();
+}
+
+/**
+ * Sends a mutating request and returns its JSON body. If the agent wants another token, it prompts for one and retries.
  * @param {App} app
  * @param {Parameters<App["mutate"]>} args
  */
@@ -47,10 +85,10 @@ export async function withToken(app, operation) {
     try {
       return await operation();
     } catch (error) {
-      if (!(error instanceof ApiError) || (error.status !== 401 && error.kind !== "read-only-token")) throw error;
-      const previousToken = tokenStore.get();
-      await promptForToken(app, error);
-      if (tokenStore.get() === previousToken) throw error;
+      const isReadOnly = error instanceof ApiError && error.kind === "read-only-token";
+      if (!isReadOnly && !isUnauthorised(error)) throw error;
+      if (!(await promptForToken(app, { takesFocus: true, isReadOnly })))
+        throw new Error("Nothing was changed, because that needs an API token that can write", { cause: error });
     }
   }
 }

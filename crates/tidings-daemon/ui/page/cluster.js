@@ -1,6 +1,6 @@
 /** Builds the model that all screens share: nodes, zones and services, each with the severity of its problems. */
 
-import { formatNumber, shortName } from "./format.js";
+import { formatNumber, shortName, truncate } from "./format.js";
 import { versionsBehindByNode } from "./views.js";
 
 /** @import { Instance } from "./endpoints.js" */
@@ -39,6 +39,7 @@ import { versionsBehindByNode } from "./views.js";
 export const CATCH_UP_GRACE_MS = 30_000;
 /** A node has this key while it is in maintenance. The value is the reason, which may be empty. */
 const NODE_MAINTENANCE_KEY = "service/_maintenance";
+const MAX_REASON_CHARS = 300;
 /** Nodes gossip this text as the `reason` of a drained instance, whose health is `maintenance`. */
 const DRAINED_REASON = "it was drained";
 /** The `reason` of every instance on a departed node, whatever its health. */
@@ -136,6 +137,7 @@ function buildNodes(knowledge) {
     const missingWrites = node.state === "live" ? (versionsBehind.get(node.name) ?? 0) : 0;
     const isCatchingUp = missingWrites > 0 && since !== null && knowledge.now - since < CATCH_UP_GRACE_MS;
     const displayState = /** @type {DisplayState} */ (isSuspected ? "suspected" : node.state);
+    const maintenanceKey = state.snapshot.keys.get(node.name)?.get(NODE_MAINTENANCE_KEY);
     /** @type {Severity} */
     let severity = "";
     if (displayState === "unreachable") severity = "alarm";
@@ -147,7 +149,7 @@ function buildNodes(knowledge) {
       since,
       missingWrites: isCatchingUp ? 0 : missingWrites,
       isCatchingUp,
-      maintenanceReason: state.snapshot.keys.get(node.name)?.get(NODE_MAINTENANCE_KEY)?.text,
+      maintenanceReason: maintenanceKey && truncate(maintenanceKey.text, MAX_REASON_CHARS),
       severity,
     };
   });

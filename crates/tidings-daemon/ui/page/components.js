@@ -1,6 +1,5 @@
 /** Provides the small components that several screens share, such as icons, badges, buttons and input fields. */
 
-import { ApiError } from "./api.js";
 import { h } from "./dom.js";
 import { toSentence } from "./format.js";
 import { routeUrl } from "./routes.js";
@@ -168,10 +167,7 @@ export const renderWarning = (text) => h("p", null, statusIcon("warn"), " ", toS
  */
 export function renderError(error) {
   if (!error) return null;
-  const [message, fix] =
-    error instanceof ApiError
-      ? [error.message, error.fix]
-      : ["The agent did not respond", "Check that the agent is running, and try again"];
+  const { message, fix } = /** @type {{message: string, fix?: string}} */ (error);
   return h(
     "p",
     { class: "error-message", role: "alert" },
@@ -181,12 +177,14 @@ export function renderError(error) {
 }
 
 /**
- * Runs a request to the agent, and records in `uiState` whether it is in flight and why it failed.
+ * Runs a request to the agent, and records in `uiState` whether it is in flight and why it failed. Does nothing while the previous
+ * request is in flight, because a button is only disabled by the next frame.
  * @param {App} app
  * @param {{isBusy?: boolean, error?: unknown}} uiState
  * @param {() => Promise<unknown>} request
  */
 export async function runRequest(app, uiState, request) {
+  if (uiState.isBusy) return;
   Object.assign(uiState, { isBusy: true, error: null });
   app.redraw();
   await request().catch((error) => {

@@ -35,8 +35,6 @@ export function describeOwnedData({ keys, services }) {
 /**
  * Renders the button, or its confirmation in the same place. "Cancel" appears where the button was and takes the focus, so
  * neither a double click nor a held Enter key destroys anything. Only one confirmation is open at a time.
- * Renders the button, or its confirmation in the same place. "Cancel" appears where the button was and takes the focus, so
- * neither a double click nor a held Enter key destroys anything. Only one confirmation is open at a time.
  * @param {App} app
  * @param {string} id
  * @param {Confirmation} confirmation
@@ -62,7 +60,7 @@ export function renderDestructiveButton(app, id, confirmation) {
   const request = requestState(app);
   return h(
     "div",
-    { key: id, class: "confirmation", onkeydown: ignoreRepeatedEnter },
+    { key: id, class: "confirmation" },
     hint ? h("div", { class: "confirmation-text" }, h("p", null, hint)) : null,
     h("p", { class: "confirmation-buttons" }, h("button", props, openLabel), saferAlternativeButton(app, id, confirmation)),
     request.id === id ? renderError(request.error) : null,
@@ -79,12 +77,8 @@ function renderOpenPrompt(app, id, confirmation) {
   const { title, consequences, confirmLabel, run } = confirmation;
   const { openedAt, width } = promptState(app);
   const isConfirmDelayed = performance.now() - openedAt < CONFIRM_DELAY_MS;
-  const onKeepClick = (/** @type {MouseEvent} */ { detail }) => {
-    // The second click of a double click was aimed at the opening button.
-    if (detail < 2) closePrompt(app, id);
-  };
+  const onKeepClick = () => closePrompt(app, id);
   const onKeyDown = (/** @type {KeyboardEvent} */ event) => {
-    ignoreRepeatedEnter(event);
     if (event.key === "Escape") closePrompt(app, id);
   };
   const keepButton = h(
@@ -161,12 +155,3 @@ function closeAndRun(app, id, operation) {
   request.id = id;
   runRequest(app, request, operation);
 }
-
-/**
- * Ignores the repeated key events of a held Enter key, so that one long key press cannot also activate a button in the
- * confirmation.
- * @param {KeyboardEvent} event
- */
-const ignoreRepeatedEnter = (event) => {
-  if (event.repeat && event.key === "Enter") event.preventDefault();
-};

@@ -1,6 +1,6 @@
 /** Maintains the connection to the agent's event stream, reconnecting with exponential backoff. */
 
-import { ApiError, apiFetch } from "./api.js";
+import { ApiError, NoResponseError, apiFetch, isUnauthorised } from "./api.js";
 import { readSseStream, reconnectDelay } from "./sse.js";
 
 /**
@@ -8,7 +8,9 @@ import { readSseStream, reconnectDelay } from "./sse.js";
  * @property {boolean} isOpen
  * @property {number} failedAttempts the number of consecutive failed attempts
  * @property {number | null} retryAt the time of the next attempt; `null` if none is scheduled
- * @property {number | null} lastHeardAt the time of the last message from the agent
+ * @property {number | null} lastHeardAt when the agent last sent anything, including a keep-alive or the response to a poll
+ * @property {boolean} [needsToken] whether the page has stopped reading until the user enters a token
+ * @property {{message: string, fix: string} | null} [refusal] the agent's error, if it refused the last attempt
  */
 
 /**
@@ -18,14 +20,19 @@ import { readSseStream, reconnectDelay } from "./sse.js";
 export const initialConnectionState = () => ({ isOpen: false, failedAttempts: 0, retryAt: null, lastHeardAt: null });
 
 /**
+ * Returns whether the page has lost the event stream, so that its data may be out of date.
+ * @param {ConnectionState} connection
+ */
+export const isDisconnected = ({ isOpen, failedAttempts, needsToken = false }) => !isOpen && (failedAttempts > 0 || needsToken);
+
+/**
  * Connects to the event stream, and reconnects whenever the connection is lost.
  * @param {ConnectionState} connection is updated in place
  * @param {object} callbacks
  * @param {() => string} callbacks.lastEventId returns the id of the last event received
  * @param {(messages: import("./sse.js").SseMessage[]) => void} callbacks.onMessages
  * @param {() => void} callbacks.onStateChange
- * @param {(error: ApiError) => Promise<void>} callbacks.onUnauthorised is called after the agent rejects the token; the next
- *   attempt waits for its promise
+ * @param {() => void} callbacks.onUnauthorised is called if the agent wants another token; no further attempt follows
  */
 export function connectToEvents(connection, { lastEventId, onMessages, onStateChange, onUnauthorised }) {
   const abortController = new AbortController();
@@ -35,7 +42,7 @@ export function connectToEvents(connection, { lastEventId, onMessages, onStateCh
     const resumeId = lastEventId();
     const headers = resumeId ? { "Last-Event-ID": resumeId } : undefined;
     const recordContact = () =>
-      Object.assign(connection, { isOpen: true, failedAttempts: 0, retryAt: null, lastHeardAt: Date.now() });
+      Object.assign(connection, { isOpen: true, failedAttempts: 0, retryAt: null, refusal: null, lastHeardAt: Date.now() });
     const openStream = async (/** @type {AbortSignal} */ signal) => {
       const response = await apiFetch("v1/events?partial", { headers, signal });
       // An agent that resumes after `resumeId` may send nothing for ten seconds, so the response alone counts as contact.
@@ -48,7 +55,8 @@ export function connectToEvents(connection, { lastEventId, onMessages, onStateCh
     await readSseStream(openStream, abortController.signal, (messages) => {
       if (abortController.signal.aborted) return;
       recordContact();
-      onMessages(messages);
+      if (messages.length) onMessages(messages);
+      else onStateChange();
     });
   }
 
@@ -60,12 +68,15 @@ export function connectToEvents(connection, { lastEventId, onMessages, onStateCh
         failure = error;
       });
       if (abortController.signal.aborted) return;
+      if (isUnauthorised(failure)) return onUnauthorised();
+      const isSilent = failure instanceof NoResponseError || (failure instanceof DOMException && failure.name === "AbortError");
+      // A running agent also ends streams, for example when a token is removed. Only the next attempt tells whether it is gone.
+      const wasEndedByAgent = connection.isOpen && !isSilent;
       connection.isOpen = false;
-      if (failure instanceof ApiError && failure.status === 401) {
-        await onUnauthorised(failure);
-        continue;
-      }
-      const delayMs = reconnectDelay(connection.failedAttempts++);
+      // An error without a problem type comes from a proxy in front of the agent.
+      connection.refusal = failure instanceof ApiError && failure.kind ? { message: failure.message, fix: failure.fix } : null;
+      const delayMs = reconnectDelay(connection.failedAttempts);
+      if (!wasEndedByAgent) connection.failedAttempts++;
       connection.retryAt = Date.now() + delayMs;
       onStateChange();
       await new Promise((resolve) => {

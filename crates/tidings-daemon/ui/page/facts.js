@@ -26,6 +26,7 @@ import { formatAgo, formatList, pluralise, shortName } from "./format.js";
  * @property {import("./endpoints.js").Instance[] | null} [checks] the instances of the failing service, with their checks
  * @property {import("./endpoints.js").Timeline | null} [timeline]
  * @property {import("./connection.js").ConnectionState} [connection]
+ * @property {() => void} [enterToken]
  * @property {number} [clockOffset]
  * @property {() => void} [reconnect]
  *

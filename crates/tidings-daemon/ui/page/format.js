@@ -127,13 +127,19 @@ export function detectCommonDomain(names) {
 const stripSuffix = (name, suffix) => (suffix && name.endsWith(suffix) ? name.slice(0, -suffix.length) : name);
 
 /**
- * Returns a node's name without the common domain. A name longer than `maxChars` loses its middle, because names mostly differ at
- * their ends.
+ * Returns a node's name without the common domain, in at most `maxChars` characters.
  * @param {string} name
  * @param {number} [maxChars]
  */
-export function shortName(name, maxChars = 32) {
-  const chars = [...stripSuffix(name, commonDomain)];
+export const shortName = (name, maxChars = 32) => truncateMiddle(stripSuffix(name, commonDomain), maxChars);
+
+/**
+ * Removes the middle of a name that is longer than `maxChars`, because names mostly differ at their ends.
+ * @param {string} name
+ * @param {number} maxChars
+ */
+export function truncateMiddle(name, maxChars) {
+  const chars = [...name];
   if (chars.length <= maxChars) return chars.join("");
   const tailLength = Math.ceil((maxChars - 1) / 2);
   return `${chars.slice(0, maxChars - 1 - tailLength).join("")}…${chars.slice(-tailLength).join("")}`;

@@ -34,6 +34,7 @@ import { editLines, joinLines, splitLines } from "./line-endings.js";
  * @property {boolean} [isEphemeral] set only once the user changes it
  * @property {boolean} [isDirty]
  * @property {boolean} [isBusy]
+ * @property {AbortController} [abortController] stops waiting for the write in flight
  * @property {unknown} [error]
  *
  * @typedef {{version?: number, stamp?: number | null, warning?: string, hint?: string}} WriteReply
@@ -55,10 +56,10 @@ const apiPath = (app, kind, key) => (kind === "owned" ? keyPath(app.self, key) :
 export const hasUnsavedDraft = (app) =>
   Boolean(editorState(app, "owned").draft?.isDirty || editorState(app, "shared").draft?.isDirty);
 
-/** @type {(path: string) => Promise<StoredKey | null>} */
-async function readKey(path) {
+/** @type {(path: string, signal?: AbortSignal) => Promise<StoredKey | null>} */
+export async function readKey(path, signal) {
   try {
-    const response = await apiFetch(path);
+    const response = await apiFetch(path, { signal });
     const json = await response.text();
     // The pattern cannot match inside a JSON string, where quotes are escaped.
     return { ...JSON.parse(json), flags: /"flags":\s*(\d+)/.exec(json)?.[1] ?? "0", etag: response.headers.get("etag") ?? "" };
@@ -85,12 +86,42 @@ export async function openEditor(app, kind, key = "") {
   app.redraw();
 }
 
+/**
+ * Returns the service and the ID of the instance that a node's key of this name registers, or `null` for any other name.
+ * @param {string} key
+ */
+export function parseInstanceKey(key) {
+  const [, service, id] = /^service\/([a-z0-9-]{1,63})\/([a-z0-9-]{1,63})$/.exec(key) ?? [];
+  return service ? { service, id } : null;
+}
+
+/**
+ * Deregisters the instance that `key` registers, and returns whether there was one. If only its key were deleted, the agent
+ * would write that again with the next result of its health check.
+ * @type {(app: App, key: string) => Promise<boolean>}
+ */
+async function deregisterInstance(app, key) {
+  const instance = parseInstanceKey(key);
+  if (!instance) return false;
+  try {
+    await app.mutate("DELETE", `v1/services/${instance.service}/${instance.id}`);
+  } catch (error) {
+    // The value need not be a valid registration.
+    if (error instanceof ApiError && [400, 404].includes(error.status)) return false;
+    throw error;
+  }
+  app.refreshFeed("services");
+  return true;
+}
+
 /** @type {(app: App, kind: KeyKind, key: string) => Promise<void>} */
 export async function deleteKey(app, kind, key) {
   editorState(app, kind).outcome = undefined;
+  const name = quoteName(formatKey(key));
+  if (kind === "owned" && (await deregisterInstance(app, key)))
+    return showOutcome(app, kind, `Deleted ${name} and deregistered its instance`, {});
   /** @type {WriteReply} */
   const reply = await app.mutate("DELETE", `${apiPath(app, kind, key)}${kind === "shared" ? "?wait=3s" : ""}`);
-  const name = quoteName(formatKey(key));
   showOutcome(
     app,
     kind,
@@ -109,13 +140,23 @@ function showOutcome(app, kind, text, { warning, hint }) {
 
 /**
  * Returns the query of a write. Whatever the user has not changed comes from `stored`.
- * @type {(draft: Draft, stored: StoredKey | null) => URLSearchParams}
+ * @type {(draft: Pick<Draft, "kind" | "ttl" | "isEphemeral">, stored: StoredKey | null) => URLSearchParams}
  */
-function writeParams(draft, stored) {
+export function writeParams(draft, stored) {
   if (draft.kind === "shared") return new URLSearchParams({ wait: "3s", flags: stored?.flags ?? "0" });
   const ttl = draft.ttl?.trim() ?? (stored?.ttl_ms === undefined ? "" : `${Math.max(1, stored.ttl_ms)}ms`);
   return new URLSearchParams({ ...(ttl && { ttl }), ephemeral: String(draft.isEphemeral ?? stored?.ephemeral ?? false) });
 }
+
+/** @type {(a: StoredKey | null, b: StoredKey | null) => boolean} */
+export const hasSameContent = (a, b) => a?.value === b?.value && a?.value_base64 === b?.value_base64 && a?.flags === b?.flags;
+
+/**
+ * Returns the headers that make a write fail if the key is no longer `current`.
+ * @type {(current: StoredKey | null) => Record<string, string>}
+ */
+export const preconditionFor = (current) =>
+  current ? { "If-Match": current.etag } : /** @type {Record<string, string>} */ ({ "If-None-Match": "*" });
 
 /**
  * Writes the draft if the key still has the content of `expected`, and otherwise records the conflict. Comparing content
@@ -126,23 +167,19 @@ async function writeDraft(app, draft, expected) {
   const { kind, original } = draft;
   const key = original ? draft.key : draft.key.trim();
   const path = apiPath(app, kind, key);
-  const current = await readKey(path);
-  if (
-    current?.value !== expected?.value ||
-    current?.value_base64 !== expected?.value_base64 ||
-    current?.flags !== expected?.flags
-  ) {
+  const { signal } = (draft.abortController = new AbortController());
+  const current = await readKey(path, signal);
+  if (!hasSameContent(current, expected)) {
     draft.conflict = current;
     return;
   }
-  /** @type {HeadersInit} */
-  const precondition = current ? { "If-Match": current.etag } : { "If-None-Match": "*" };
   try {
     const response = await apiFetch(`${path}?${writeParams(draft, current ?? original)}`, {
       method: "PUT",
       body: joinLines(draft.lines, original?.value ?? ""),
       // Shared keys have no conditional writes.
-      headers: kind === "owned" ? precondition : {},
+      headers: kind === "owned" ? preconditionFor(current) : {},
+      signal,
     });
     /** @type {WriteReply} */
     const reply = await response.json();
@@ -186,13 +223,14 @@ function renderForm(app, draft) {
   const write = (/** @type {StoredKey | null} */ expected) => {
     state.outcome = undefined;
     // The read is repeated after a token prompt, during which the key may change and its TTL runs on.
-    if (!draft.isBusy) runRequest(app, draft, () => withToken(app, () => writeDraft(app, draft, expected)));
+    runRequest(app, draft, () => withToken(app, () => writeDraft(app, draft, expected)));
   };
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
     write(original);
   };
   const cancel = () => {
+    if (draft.isBusy) return draft.abortController?.abort();
     Object.assign(state, { draft: undefined, outcome: undefined });
     editorElement(kind)?.focus();
     app.redraw();
@@ -207,19 +245,26 @@ function renderForm(app, draft) {
     h(
       "p",
       { class: "actions" },
-      h("button", { class: "main", disabled }, "Write"),
-      button("Cancel", cancel, { disabled: isBusy }),
+      h("button", { class: "main", disabled }, isBusy ? "Writing…" : "Write"),
+      button(isBusy ? "Stop waiting" : "Cancel", cancel, { disabled: isBusy && Boolean(app.tokenPrompt) }),
     ),
-    conflict !== undefined &&
-      h(
-        "div",
-        // A further change creates a new element, which takes the focus from the button and is announced again.
-        { key: conflict ?? "deleted", role: "alert", tabindex: -1, focus: true },
-        renderWarning(`${reason}, so nothing was written.${conflict ? " Its current value is below." : ""}`),
-        conflict && renderValue(conflict.value ?? "(binary)", "Current value"),
-        button(conflict ? "Overwrite" : "Create again", () => write(conflict), { disabled }),
-      ),
+    conflict !== undefined && renderConflict(reason, conflict, () => write(conflict), disabled),
     renderError(draft.error),
+  );
+}
+
+/**
+ * Renders what a write found instead of what it expected, and a button that writes anyway.
+ * @type {(reason: string, conflict: StoredKey | null, overwrite: () => void, disabled?: boolean) => Content}
+ */
+export function renderConflict(reason, conflict, overwrite, disabled) {
+  return h(
+    "div",
+    // A further change creates a new element, which takes the focus from the button and is announced again.
+    { key: conflict ?? "deleted", role: "alert", tabindex: -1, focus: true },
+    renderWarning(`${reason}, so nothing was written.${conflict ? " Its current value is below." : ""}`),
+    conflict && renderValue(conflict.value ?? "(binary)", "Current value"),
+    button(conflict ? "Overwrite" : "Create again", overwrite, { disabled }),
   );
 }
 

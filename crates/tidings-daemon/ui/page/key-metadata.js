@@ -1,4 +1,4 @@
-/** Fetches the details of keys that the event stream omits: the write time, the time to live, and the untruncated value. */
+/** Fetches the details of keys that the event stream omits: the write time, the time to live, and a binary value. */
 
 import { fetchJson, keyPath } from "./api.js";
 import { formatRoughDuration } from "./format.js";

@@ -3,8 +3,9 @@
  * agent is unreachable.
  */
 
+import { closeTokenPrompt, submitToken } from "./auth.js";
 import { compareByName, groupByService, listNodes, worstSeverity } from "./cluster.js";
-import { button, labelledInput, renderHeadline, severityBadge } from "./components.js";
+import { button, labelledInput, renderError, renderHeadline, runRequest, severityBadge } from "./components.js";
 import { h } from "./dom.js";
 import { collectFacts } from "./facts.js";
 import { formatNumber, shortName } from "./format.js";
@@ -111,7 +112,7 @@ export function renderHeader(app) {
       h(
         "p",
         { class: "seen-by" },
-        connection.isOpen ? "seen by" : connection.failedAttempts && !app.tokenPrompt ? "no response from" : "connecting to",
+        describeConnection(connection),
         h(
           "button",
           { type: "button", class: "plain", popovertarget: "agents" },
@@ -121,7 +122,7 @@ export function renderHeader(app) {
     ),
     h(
       "div",
-      { key: "more", id: "more", popover: "auto" },
+      { key: "more", id: "more", popover: "auto", onclick: () => document.getElementById("more")?.hidePopover() },
       h(
         "ul",
         null,
@@ -132,6 +133,17 @@ export function renderHeader(app) {
     ),
     h("div", { key: "agents", id: "agents", popover: "auto" }, renderAgentLinks(app), renderThemePicker(app)),
   ];
+}
+
+/**
+ * Returns the words that precede the agent's name in the header.
+ * @param {App["connection"]} connection
+ */
+function describeConnection({ isOpen, needsToken, refusal, failedAttempts }) {
+  if (isOpen) return "seen by";
+  if (needsToken) return "token needed for";
+  if (refusal) return "refused by";
+  return failedAttempts ? "no response from" : "connecting to";
 }
 
 /**
@@ -205,7 +217,13 @@ const LOADING_DELAY_MS = 300;
  */
 export function renderLoading(app) {
   const { connection, tokenPrompt, now, openedAt, self } = app;
-  if (tokenPrompt) return [renderHeadline([tokenPromptText(tokenPrompt)]), renderTokenForm(app)];
+  if (tokenPrompt) return [renderHeadline([tokenPrompt.message]), renderTokenForm(app, tokenPrompt)];
+  if (connection.refusal)
+    return [
+      renderHeadline([{ text: "The agent refused this page's request.", severity: "warn" }], "large"),
+      renderError(connection.refusal),
+      h("p", { class: "actions" }, button("Retry now", app.reconnect, { isPrimary: true })),
+    ];
   if (connection.failedAttempts)
     return [
       renderHeadline([{ text: "No response from the agent.", severity: "alarm" }], "large"),
@@ -217,63 +235,54 @@ export function renderLoading(app) {
 }
 
 /**
- * Returns the text of the token prompt, which depends on whether a token has been rejected.
- * @param {{wasRejected: boolean}} tokenPrompt
- */
-const tokenPromptText = ({ wasRejected }) =>
-  wasRejected ? "The agent rejected this API token." : "This agent requires an API token.";
-
-/**
  * Renders the token prompt as a dialog that leaves the rest of the page usable.
  * @param {App} app
  */
 export function renderTokenDialog(app) {
   if (!app.tokenPrompt) return null;
   return h(
-    "aside",
+    "div",
     { key: "token", class: "token", role: "dialog", "aria-label": "API token required" },
-    h("p", null, tokenPromptText(app.tokenPrompt)),
-    renderTokenForm(app),
+    h("p", { role: "alert" }, app.tokenPrompt.message),
+    renderTokenForm(app, app.tokenPrompt),
   );
 }
 
 /**
  * Renders the form in which the user enters the API token.
  * @param {App} app
+ * @param {import("./auth.js").TokenPrompt} prompt
  */
-function renderTokenForm(app) {
-  const { tokenPrompt } = app;
-  if (!tokenPrompt) return null;
-  const uiState = (app.uiState.token ??= { text: "" });
+function renderTokenForm(app, prompt) {
   const onSubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    const { text } = uiState;
-    uiState.text = "";
-    if (text) tokenPrompt.submit(text);
+    if (prompt.text) runRequest(app, prompt, () => submitToken(app, prompt));
   };
   return h(
     "form",
     {
-      key: "token",
+      // Only a new field takes the focus.
+      key: `token ${prompt.takesFocus}`,
       onsubmit: onSubmit,
       onkeydown: (/** @type {KeyboardEvent} */ event) => {
-        if (event.key === "Escape" && app.state.isSynced) tokenPrompt.submit(null);
+        if (event.key === "Escape" && app.state.isSynced) closeTokenPrompt(app, false);
       },
     },
     labelledInput("Token", {
       type: "password",
-      focus: true,
-      value: uiState.text,
+      focus: prompt.takesFocus || !app.state.isSynced,
+      value: prompt.text,
       oninput: (/** @type {Event} */ event) => {
-        uiState.text = /** @type {HTMLInputElement} */ (event.target).value;
+        prompt.text = /** @type {HTMLInputElement} */ (event.target).value;
       },
     }),
     h(
       "p",
       { class: "actions" },
-      h("button", { class: "main" }, "Continue"),
-      app.state.isSynced ? button("Cancel", () => tokenPrompt.submit(null)) : null,
+      h("button", { class: "main" }, prompt.isBusy ? "Checking…" : "Continue"),
+      app.state.isSynced ? button("Cancel", () => closeTokenPrompt(app, false)) : null,
     ),
+    renderError(prompt.error),
     h("p", { class: "muted" }, "The browser stores the token only for this tab, until you close the tab."),
   );
 }
@@ -286,6 +295,15 @@ export function renderStaleBanner(app) {
   const {
     headline: [{ text, severity }],
     details: [staleSince],
+    actions: [action],
   } = computeVerdict(app);
-  return h("p", { key: "outdated", class: "stale-banner", role: "status" }, severityBadge(severity, text), " ", staleSince);
+  return h(
+    "p",
+    { key: "outdated", class: "stale-banner", role: "status" },
+    severityBadge(severity, text),
+    " ",
+    staleSince,
+    " ",
+    app.connection.needsToken && action.onClick && button(action.label, action.onClick, { isSmall: true }),
+  );
 }

@@ -4,8 +4,9 @@
  */
 
 import { createAnnouncer } from "./announcer.js";
+import { isUnauthorised } from "./api.js";
 import { promptForToken, sendMutation } from "./auth.js";
-import { connectToEvents, initialConnectionState } from "./connection.js";
+import { connectToEvents, initialConnectionState, isDisconnected } from "./connection.js";
 import { DEMO_CLUSTER_NAME } from "./demo.js";
 import { h, patchChildren } from "./dom.js";
 import { defineFeeds } from "./endpoints.js";
@@ -59,13 +60,14 @@ import * as traceScreen from "./screens/trace.js";
  * @property {number} height
  * @property {boolean} prefersReducedMotion whether animations should be skipped
  * @property {Record<string, any>} uiState the state that screens and components keep between frames
- * @property {{wasRejected: boolean, submit: (text: string | null) => void} | null} tokenPrompt
+ * @property {import("./auth.js").TokenPrompt | null} tokenPrompt
  * @property {() => void} redraw
  * @property {(params: Record<string, string>) => void} setRouteParams updates parameters in the URL; an empty value removes its
  *   parameter
  * @property {(ms: number) => void} redrawAfter schedules a redraw after a delay
  * @property {(name: string) => void} refreshFeed polls the named API endpoint immediately
  * @property {() => void} reconnect
+ * @property {() => void} enterToken opens the prompt for the API token
  * @property {(method: string, path: string, body?: BodyInit, headers?: Record<string, string>) => Promise<any>} mutate
  *
  * @typedef Screen The exports of a module in `screens/`.
@@ -136,16 +138,18 @@ const app = {
   setRouteParams,
   redrawAfter: (ms) => void setTimeout(redraw, ms),
   refreshFeed: (name) => poller.refresh(name),
-  reconnect: () => tabGroup.retryNow(),
+  reconnect,
+  enterToken: () => void promptForToken(app, { takesFocus: true }),
   mutate: (...args) => sendMutation(app, ...args),
 };
 
 const poller = createPoller(defineFeeds(app), {
   onUpdate: redraw,
   onError: (error) => {
-    if (error.status === 401) promptForToken(app, error);
+    if (isUnauthorised(error)) stopUntilToken();
   },
   onServerDate(date) {
+    app.connection.lastHeardAt = Date.now();
     // The `Date` header has a resolution of one second, and a proxy may have removed it.
     const offsetMs = date + 500 - Date.now();
     app.clockOffset = Math.abs(offsetMs) >= 2_000 ? offsetMs : 0;
@@ -170,7 +174,7 @@ const tabGroup = createTabGroup(`tidings ${import.meta.url}`, {
         redraw();
         tabGroup.broadcast({ events: [], id: app.state.lastEventId, connection: app.connection });
       },
-      onUnauthorised: (error) => promptForToken(app, error),
+      onUnauthorised: stopUntilToken,
     });
     retryConnection = eventStream.retryNow;
     return eventStream.close;
@@ -189,13 +193,32 @@ const tabGroup = createTabGroup(`tidings ${import.meta.url}`, {
 let retryConnection = () => {};
 
 /**
+ * Stops all reading and prompts for a token. Each tab has its own token, so this tab leaves the event stream to the others.
+ */
+function stopUntilToken() {
+  tabGroup.leave();
+  poller.setActiveFeeds([]);
+  Object.assign(app.connection, { isOpen: false, failedAttempts: 0, retryAt: null, refusal: null, needsToken: true });
+  promptForToken(app, { takesFocus: false });
+}
+
+/** Tries to connect now, with the stored token. */
+function reconnect() {
+  if (!app.connection.needsToken) return tabGroup.retryNow();
+  app.connection.needsToken = false;
+  onVisibilityChange();
+}
+
+/**
  * Applies a batch of events and the connection state to `app`. They come either from this tab's own event stream, or from the
  * browser tab that reads the stream for all tabs.
  * @param {{events: import("./store.js").ClusterEvent[], id: string, connection: import("./connection.js").ConnectionState}} update
  */
 function onStreamUpdate({ events, id, connection }) {
   const wasStreamConnected = app.uiState.wasStreamConnected;
-  Object.assign(app.connection, connection);
+  // This tab's own polls may be more recent than the stream.
+  const lastHeardAt = Math.max(app.connection.lastHeardAt ?? 0, connection.lastHeardAt ?? 0) || null;
+  Object.assign(app.connection, connection, { lastHeardAt });
   app.uiState.wasStreamConnected = connection.isOpen;
   // After a restart, the agent may be running another release.
   if (connection.isOpen && !wasStreamConnected) poller.resetUnsupported();
@@ -233,7 +256,8 @@ function scheduleViewsPoll() {
 /** Selects the screen that the URL names, and resets the per-screen state if the screen has changed. */
 function applyRoute() {
   const { screen, name, params } = parseRoute(location.hash);
-  const screenName = name && screen in DETAIL_SCREENS ? DETAIL_SCREENS[screen] : screen in SCREENS ? screen : "missing";
+  const knownScreen = Object.hasOwn(SCREENS, screen) ? screen : "missing";
+  const screenName = (name && DETAIL_SCREENS[knownScreen]) || knownScreen;
   const isSameScreen = app.route.screen === screenName && app.route.name === name;
   app.route = { screen: screenName, name, params };
   if (isSameScreen) return;
@@ -280,7 +304,7 @@ function renderPage() {
   const screen = SCREENS[app.route.screen];
   const isSynced = app.state.isSynced;
   const className = isSynced ? app.route.screen || "overview" : "waiting";
-  const isStale = !app.connection.isOpen && app.connection.failedAttempts > 0;
+  const isStale = isDisconnected(app.connection);
   const mainElement = h(
     "main",
     { key: "main", class: isStale ? `${className} stale` : className },
@@ -316,11 +340,28 @@ function onVisibilityChange() {
     poller.setActiveFeeds([]);
     SCREENS[app.route.screen].onLeave?.(app);
   } else {
-    tabGroup.join();
+    if (!app.connection.needsToken) tabGroup.join();
     redraw();
   }
 }
 
+/**
+ * Ignores the second click of a double click, and the repeats of a held Enter key. A quick response would otherwise let them
+ * send a request again, or activate the button that has taken the place of the first, such as "End maintenance".
+ * @param {MouseEvent | KeyboardEvent} event
+ */
+function ignoreRepeatedActivation(event) {
+  const isRepeat = event instanceof KeyboardEvent ? event.repeat && event.key === "Enter" : event.detail > 1;
+  const control = /** @type {Element} */ (event.target).closest(
+    "button:not(.sort-button, .expand-toggle), form input:not([type=checkbox])",
+  );
+  if (!isRepeat || !control) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
+addEventListener("click", ignoreRepeatedActivation, { capture: true });
+addEventListener("keydown", ignoreRepeatedActivation, { capture: true });
 addEventListener("hashchange", () => {
   applyRoute();
   redraw();

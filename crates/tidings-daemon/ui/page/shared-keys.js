@@ -3,7 +3,7 @@
 import { button, nodeUrl, renderError, renderValue, renderWarning } from "./components.js";
 import { renderDestructiveButton } from "./confirmation.js";
 import { h } from "./dom.js";
-import { formatKey, formatList, formatNumber, pluralise, quoteName, shortName, truncate } from "./format.js";
+import { formatKey, formatList, formatNumber, pluralise, quoteName, shortName, truncate, truncateMiddle } from "./format.js";
 import { deleteKey, openEditor, renderEditor } from "./key-editor.js";
 import { sharedKeyColumns } from "./tables/key-columns.js";
 import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "./tables/table.js";
@@ -92,7 +92,11 @@ function tableRows(app, row, columns) {
   const cells = () => {
     const [key, value, writer, written] = columns.map(({ text }) => text(row));
     const onclick = () => updateSection(app, { expandedKey: isOpen ? undefined : row.key });
-    const toggle = h("button", { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick }, key);
+    const toggle = h(
+      "button",
+      { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick },
+      isOpen ? key : truncateMiddle(key, 60),
+    );
     const secondLine = (/** @type {string} */ text) => h("span", { class: "secondary-line" }, text);
     return isNarrowScreen(app)
       ? [h("td", null, toggle, secondLine(value)), h("td", null, written, secondLine(shortName(writer)))]

@@ -48,7 +48,7 @@ export function createSseParser() {
 const IDLE_TIMEOUT_MS = 25_000;
 
 /**
- * Reads one response to its end, calling `onMessages` with the messages of each chunk.
+ * Reads one response to its end, calling `onMessages` with the messages of each chunk. A keep-alive has none.
  * @param {(signal: AbortSignal) => Promise<Response>} openStream
  * @param {AbortSignal} signal
  * @param {(messages: SseMessage[]) => void} onMessages
@@ -68,8 +68,7 @@ export async function readSseStream(openStream, signal, onMessages) {
       if (done) break;
       clearTimeout(idleTimer);
       idleTimer = setTimeout(abort, IDLE_TIMEOUT_MS);
-      const messages = parse(decoder.decode(value, { stream: true }));
-      if (messages.length) onMessages(messages);
+      onMessages(parse(decoder.decode(value, { stream: true })));
     }
   } finally {
     clearTimeout(idleTimer);

@@ -11,7 +11,7 @@
  * @property {number} generation
  * @property {number | null} since when the node entered its state; `null` if that was before the page connected
  *
- * @typedef KeyEntry A key with its value. Long values are truncated, and can be fetched in full from the agent.
+ * @typedef KeyEntry A key with its value. The `text` of a binary value is empty.
  * @property {string} owner
  * @property {string} key
  * @property {string} text
@@ -64,8 +64,6 @@
 const MAX_WRITE_BATCHES = 40;
 /** The store keeps at most this many node changes. */
 const MAX_CHANGES = 500;
-/** Values are truncated to this many characters. */
-const MAX_VALUE_CHARS = 300;
 /** Writes within this time of each other form one batch, which the page draws as a single ring. */
 const WRITE_BATCH_MS = 500;
 /** The store remembers the time of each write for this long. */
@@ -222,7 +220,7 @@ function entryFromEvent(event) {
   return {
     owner: event.node,
     key: event.key ?? "",
-    text: value.slice(0, MAX_VALUE_CHARS),
+    text: value,
     sizeBytes: (event.key ?? "").length + length,
     isBinary,
     version: event.version ?? 0,

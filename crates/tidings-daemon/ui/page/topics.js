@@ -1,6 +1,6 @@
 /** Subscribes to a topic and collects its messages for the Messages screen. */
 
-import { apiFetch } from "./api.js";
+import { ApiError, apiFetch, isUnauthorised } from "./api.js";
 import { pluralise } from "./format.js";
 import { readSseStream } from "./sse.js";
 
@@ -19,6 +19,7 @@ import { readSseStream } from "./sse.js";
 
 /** A subscription keeps at most this many messages. */
 const MAX_MESSAGES = 100;
+const RESUBSCRIBE_DELAY_MS = 1_000;
 
 /**
  * Returns the page's subscription, creating an idle one on first use.
@@ -73,12 +74,15 @@ function subscribe(app, subscription) {
   };
   readSseStream((signal) => apiFetch(path, { headers, signal }), abortController.signal, onMessages)
     .catch((error) => {
-      if (!abortController.signal.aborted && error.kind) subscription.error = error;
+      // Reading resumes after a lost connection, a new token, or a passing fault of the agent.
+      const isPermanent = error instanceof ApiError && error.status < 500 && !isUnauthorised(error);
+      if (!abortController.signal.aborted && isPermanent) subscription.error = error;
     })
+    .then(() => new Promise((resolve) => setTimeout(resolve, subscription.error ? 0 : RESUBSCRIBE_DELAY_MS)))
     .then(() => {
       if (subscription.abortController !== abortController) return;
       subscription.abortController = null;
-      app.redrawAfter(1_000);
+      app.redraw();
     });
 }
 

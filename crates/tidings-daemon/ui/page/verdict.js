@@ -4,6 +4,7 @@
  */
 
 import { CATCH_UP_GRACE_MS, describeNodesInMaintenance, groupBy, isDraining } from "./cluster.js";
+import { isDisconnected } from "./connection.js";
 import { inSyncOrLivePhrase, collectFacts, describeContactAndFailedProbes } from "./facts.js";
 import { findFailingInstances, findServicesDown } from "./failing-services.js";
 import {
@@ -84,7 +85,7 @@ export function computeVerdict(knowledge) {
   else if (primary.secondHeadline) headline.push({ text: primary.secondHeadline, severity: "" });
   // While the page is disconnected, all other findings may be stale.
   const otherDetails =
-    primary.tabTitle === "no response"
+    knowledge.connection && isDisconnected(knowledge.connection)
       ? []
       : [
           ...otherFindings.flatMap((finding) => (finding === secondAlarm ? (finding.details ?? []) : [finding.text])),
@@ -103,27 +104,46 @@ export function computeVerdict(knowledge) {
 }
 
 /**
- * Returns an alarm if the page has lost its connection to the agent.
+ * Reports that the page has lost its connection to the agent. That is an alarm only if the agent does not respond.
  * @param {ClusterFacts} facts
  * @returns {Finding | null}
  */
-function findLostConnection({ knowledge: { connection, self, now, clockOffset = 0, reconnect } }) {
-  if (!connection || connection.isOpen || !connection.failedAttempts) return null;
+function findLostConnection({ knowledge: { connection, self, now, clockOffset = 0, reconnect, enterToken } }) {
+  if (!connection || !isDisconnected(connection)) return null;
   const retrySeconds = connection.retryAt === null ? 0 : Math.ceil((connection.retryAt + clockOffset - now) / 1000);
   const lastHeardAt = connection.lastHeardAt === null ? null : connection.lastHeardAt + clockOffset;
+  const agent = shortName(self) || "the agent";
+  const age =
+    lastHeardAt === null
+      ? "This page has no data from the agent."
+      : `This page was last updated at ${formatTime(lastHeardAt, now)}, ${formatDuration(now - lastHeardAt)} ago, and may be out of date.`;
+  if (connection.needsToken)
+    return {
+      text: `This page needs an API token for ${agent}.`,
+      tabTitle: "token needed",
+      severity: "warn",
+      details: [age],
+      actions: [{ label: "Enter a token", onClick: enterToken }],
+    };
+  const retry = retrySeconds > 0 ? `Retrying in ${retrySeconds} s.` : "Retrying.";
+  const actions = [{ label: "Retry now", onClick: reconnect }];
+  if (connection.refusal) {
+    const reason = [connection.refusal.message, connection.refusal.fix].filter(Boolean).map(toSentence).join(" ");
+    return {
+      text: `This page was refused by ${agent}.`,
+      tabTitle: "refused",
+      severity: "warn",
+      details: [`${reason} ${age}`, retry],
+      actions,
+    };
+  }
   return {
-    text: `No response from ${shortName(self) || "the agent"}.`,
+    text: `No response from ${agent}.`,
     tabTitle: "no response",
     severity: "alarm",
     keepsSecondHeadline: true,
-    details: [
-      lastHeardAt === null
-        ? "This page cannot reach the agent."
-        : `This page was last updated at ${formatTime(lastHeardAt, now)}, ${formatDuration(now - lastHeardAt)} ago, and may be out of date.`,
-      retrySeconds > 0 ? `Retrying in ${retrySeconds} s.` : "Retrying.",
-      "If the agent has stopped, start it again. The page will reconnect automatically.",
-    ],
-    actions: [{ label: "Retry now", onClick: reconnect }],
+    details: [age, retry, "If the agent has stopped, start it again. The page will reconnect automatically."],
+    actions,
   };
 }
 

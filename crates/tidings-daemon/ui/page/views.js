@@ -114,7 +114,7 @@ export function recordConfirmedWrites(confirmedWrites, views, state) {
       // An answer says nothing about writes made after it.
       if ((batch.writtenAt ?? 0) > (view.lastHeardAt ?? 0)) continue;
       const hasVersion = (/** @type {[string, number]} */ [owner, version]) => {
-        const versionsBehind = view.behind?.[owner] ?? 0;
+        const versionsBehind = view.behind && Object.hasOwn(view.behind, owner) ? view.behind[owner] : 0;
         return versionsBehind === 0 || version <= (maxVersionByOwner.get(owner) ?? 0) - versionsBehind;
       };
       if ([...batch.versionByOwner].every(hasVersion)) confirmedNodes.add(incarnationOf(state, view.name));

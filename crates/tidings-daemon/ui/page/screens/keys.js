@@ -3,8 +3,8 @@
 import { button, nodeUrl, renderHeadline, renderValue } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
-import { formatBytes, formatKey, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
-import { deleteKey, openEditor, renderEditor } from "../key-editor.js";
+import { formatBytes, formatKey, formatNumber, pluralise, quoteName, shortName, truncate, truncateMiddle } from "../format.js";
+import { deleteKey, openEditor, parseInstanceKey, renderEditor } from "../key-editor.js";
 import { entryId, formatExpiry, metadataLookup, refreshMetadata } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { focusSharedKeys, renderSharedKeys } from "../shared-keys.js";
@@ -106,7 +106,7 @@ function renderKeyTable(app, rows, columns, sort, uiState) {
       h(
         "button",
         { type: "button", class: "expand-toggle", "aria-expanded": String(isOpen), onclick: toggle },
-        isOpen ? formatKey(row.key) : truncate(formatKey(row.key), 60),
+        isOpen ? formatKey(row.key) : truncateMiddle(formatKey(row.key), 60),
       );
     /** @type {Record<string, () => Content>} */
     const cellRenderers = {
@@ -165,7 +165,7 @@ function renderKeyTable(app, rows, columns, sort, uiState) {
  * @param {KeyRow} row
  */
 function renderKeyDetails(app, { owner, key, text, isBinary, metadata, sizeBytes }) {
-  const value = metadata?.value ?? text;
+  const value = isBinary ? (metadata?.value ?? "") : text;
   const valueView = h(
     "div",
     null,
@@ -187,13 +187,14 @@ function renderKeyDetails(app, { owner, key, text, isBinary, metadata, sizeBytes
         ".",
       ),
     );
+  const instance = parseInstanceKey(key);
   const deleteButton = renderDestructiveButton(app, `delete ${owner} ${key}`, {
     openLabel: "Delete…",
     title: `Delete ${quoteName(truncate(formatKey(key), 60))}?`,
     consequences: [
       `The key and its value (${formatBytes(sizeBytes - key.length)}) will be deleted on all nodes.`,
-      "This cannot be undone.",
-      isBinary ? "" : "To change the value, use Edit.",
+      instance ? `This deregisters an instance of ${quoteName(instance.service)}.` : "This cannot be undone.",
+      isBinary || instance ? "" : "To change the value, use Edit.",
     ].filter(Boolean),
     confirmLabel: "Delete",
     run: () => deleteKey(app, "owned", key),

@@ -30,6 +30,11 @@ export function render(app) {
     renderHeadline([topic ? `Messages on ${quoteName(topic)}` : "Subscribe or publish to a topic."]),
     topic ? null : h("p", null, "A message is delivered to every subscriber of its topic, on any node."),
     renderTopicForms(app, uiState),
+    h(
+      "p",
+      { class: "muted publish-status", role: "status" },
+      uiState.publishedOn === topic ? `Published on ${quoteName(topic)}.` : "",
+    ),
     renderError(uiState.error ?? error),
     topic ? renderMessageTable(app, messages) : null,
     renderTopicTable(app, topic),
@@ -89,29 +94,40 @@ function renderTopicTable(app, currentTopic) {
 /**
  * Renders the forms for subscribing to a topic and for publishing on it.
  * @param {App} app
- * @param {{topic: string, text: string, isBusy?: boolean, error?: unknown}} uiState
+ * @param {{topic: string, text: string, publishedOn?: string, isBusy?: boolean, error?: unknown}} uiState
  */
 function renderTopicForms(app, uiState) {
   const bindInput = (/** @type {"topic" | "text"} */ name) => ({
     value: uiState[name],
     oninput(/** @type {Event} */ event) {
       uiState[name] = /** @type {HTMLInputElement} */ (event.target).value;
+      uiState.publishedOn = undefined;
       app.redraw();
     },
   });
+  // A topic that was opened by a link keeps any spaces around its name.
+  const enteredTopic = () => (uiState.topic === app.route.name ? uiState.topic : uiState.topic.trim());
+  const openTopic = () => {
+    uiState.topic = enteredTopic();
+    location.hash = routeUrl("messages", uiState.topic);
+  };
   const onSubscribe = (/** @type {Event} */ event) => {
     event.preventDefault();
-    location.hash = routeUrl("messages", uiState.topic);
+    openTopic();
   };
   const onPublish = (/** @type {Event} */ event) => {
     event.preventDefault();
-    const { text, topic } = uiState;
+    // The field is empty because its message has just been sent, not because the user wants an empty one.
+    if (uiState.publishedOn && !uiState.text) return;
     runRequest(app, uiState, async () => {
+      openTopic();
+      const { text, topic } = uiState;
       await app.mutate("POST", `v1/topics/${encodeURIComponent(topic)}`, text);
-      uiState.text = "";
+      uiState.publishedOn = topic;
+      if (uiState.text === text) uiState.text = "";
     });
   };
-  const isDisabled = !app.connection.isOpen || !uiState.topic;
+  const isDisabled = !app.connection.isOpen || !enteredTopic();
   return h(
     "div",
     { class: "pair" },
@@ -125,7 +141,7 @@ function renderTopicForms(app, uiState) {
       "form",
       { key: "publish", class: "line", onsubmit: onPublish },
       labelledInput("Message", bindInput("text")),
-      h("button", { disabled: isDisabled || uiState.isBusy }, "Publish"),
+      h("button", { disabled: isDisabled || uiState.isBusy }, uiState.isBusy ? "Publishing…" : "Publish"),
     ),
   );
 }

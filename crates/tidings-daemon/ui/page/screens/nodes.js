@@ -155,7 +155,7 @@ const withNameColumnTitle = (columns, title) => columns.map((column) => (column.
  * @param {NodeListing} renderListing
  */
 function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
-  const uiState = (app.uiState.nodes ??= { expandedZones: {}, expandedMergedRows: {} });
+  const uiState = (app.uiState.nodes ??= { expandedZones: new Map(), expandedMergedRows: new Set() });
   const tableWidthPx = tableWidth(app);
   const visibleColumns = isNarrowScreen(app) ? phoneColumns(columns, sort) : columns;
   const zones = groupRowsByName(rows, (row) => row.zone).map((zone) => {
@@ -163,7 +163,7 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
     return {
       ...zone,
       isOpen: isGroupExpanded({
-        userChoice: uiState.expandedZones[zone.name],
+        userChoice: uiState.expandedZones.get(zone.name),
         hasProblem,
         rowCount: isFiltered ? rows.length : allRows.length,
       }),
@@ -177,7 +177,7 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
       isOpen: zone.isOpen,
       stripWidth,
       toggle: () => {
-        uiState.expandedZones[zone.name] = !zone.isOpen;
+        uiState.expandedZones.set(zone.name, !zone.isOpen);
         app.redraw();
       },
     });
@@ -225,7 +225,7 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
  * Renders the table of nodes that are not live, in which nodes that failed together share a row.
  * @param {App} app
  * @param {NodeRow[]} failingNodeRows
- * @param {{allRows: NodeRow[], columns: NodeColumn[], visibleColumns: NodeColumn[], expandedMergedRows: Record<string, boolean>}} options
+ * @param {{allRows: NodeRow[], columns: NodeColumn[], visibleColumns: NodeColumn[], expandedMergedRows: Set<string>}} options
  */
 function renderNotLiveTable(app, failingNodeRows, { allRows, columns, visibleColumns, expandedMergedRows }) {
   const headers = visibleColumns.map(({ id, title }) => h("th", { key: id, scope: "col" }, id === "name" ? "Not live" : title));

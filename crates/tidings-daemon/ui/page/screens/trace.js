@@ -1,8 +1,11 @@
 /** Implements the Trace screen, which writes a key and shows when each node received it. */
 
+import { apiFetch, keyPath } from "../api.js";
+import { withToken } from "../auth.js";
 import { labelledInput, renderError, renderHeadline, runRequest } from "../components.js";
 import { h } from "../dom.js";
 import { formatBytes, formatList, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { hasSameContent, preconditionFor, readKey, renderConflict, writeParams } from "../key-editor.js";
 import {
   formatLatency,
   reachedNodes,
@@ -12,6 +15,7 @@ import {
   timeAxisEnd,
 } from "../trace-plots.js";
 
+/** @import { StoredKey } from "../key-editor.js" */
 /** @import { App } from "../main.js" */
 
 /**
@@ -36,6 +40,7 @@ import {
  * @property {string} value
  * @property {Trace | null} trace
  * @property {number} animationStart when the animation of the trace began
+ * @property {StoredKey | null} [conflict] the existing key that the last attempt would have overwritten
  * @property {boolean} [isBusy]
  * @property {unknown} [error]
  */
@@ -152,6 +157,26 @@ function describeDeliveryMethods(reached, lateNodes) {
 }
 
 /**
+ * Writes and traces the form's key, which keeps its lifetime. If that would replace a value other than `approved`, records the
+ * conflict instead.
+ * @param {App} app
+ * @param {TraceScreenState} uiState
+ * @param {StoredKey | null} approved
+ */
+async function traceWrite(app, uiState, approved) {
+  const key = uiState.key.trim() || "trace";
+  const { value } = uiState;
+  const current = value ? await readKey(keyPath(app.self, key)) : null;
+  uiState.conflict = current && current.value !== value && !hasSameContent(current, approved) ? current : null;
+  if (uiState.conflict) return;
+  const query = value ? writeParams({ kind: "owned" }, current) : "again=true";
+  const request = value ? { body: value, headers: preconditionFor(current) } : {};
+  const response = await apiFetch(`v1/trace/${encodeURIComponent(key)}?${query}`, { method: "POST", ...request });
+  uiState.trace = await response.json();
+  uiState.animationStart = performance.now();
+}
+
+/**
  * Renders the form that writes a key and traces the write.
  * @param {App} app
  * @param {TraceScreenState} uiState
@@ -161,15 +186,17 @@ function renderTraceForm(app, uiState) {
     value: uiState[name],
     oninput: (/** @type {Event} */ event) => {
       uiState[name] = /** @type {HTMLInputElement} */ (event.target).value;
+      uiState.conflict = null;
+      app.redraw();
     },
   });
+  const { conflict } = uiState;
+  const disabled = !app.connection.isOpen || uiState.isBusy;
+  const write = (/** @type {StoredKey | null} */ approved) =>
+    runRequest(app, uiState, () => withToken(app, () => traceWrite(app, uiState, approved)));
   const onSubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    runRequest(app, uiState, async () => {
-      const path = `v1/trace/${encodeURIComponent(uiState.key.trim() || "trace")}`;
-      uiState.trace = await (uiState.value ? app.mutate("POST", path, uiState.value) : app.mutate("POST", `${path}?again=true`));
-      uiState.animationStart = performance.now();
-    });
+    write(null);
   };
   return h(
     "form",
@@ -179,12 +206,9 @@ function renderTraceForm(app, uiState) {
     h(
       "p",
       { class: "actions" },
-      h(
-        "button",
-        { class: "main", disabled: !app.connection.isOpen || uiState.isBusy },
-        uiState.isBusy ? "Querying all nodes…" : uiState.trace ? "Write again" : "Write",
-      ),
+      h("button", { class: "main", disabled }, uiState.isBusy ? "Querying all nodes…" : uiState.trace ? "Write again" : "Write"),
     ),
+    conflict && renderConflict("This key already exists", conflict, () => write(conflict), disabled),
     renderError(uiState.error),
   );
 }

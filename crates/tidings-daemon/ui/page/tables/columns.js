@@ -66,19 +66,14 @@ export const nextSortKey = (currentSortKey, id) => (currentSortKey === id ? `-${
  * @param {string} query
  */
 export function searchRows(rows, columns, query) {
-  const words = query.toLowerCase().split(/\s+/).filter(Boolean);
+  const words = query.split(/\s+/).filter(Boolean);
   if (!words.length) return rows;
-  const searchTextByRow = new Map(
-    rows.map((row) => [
-      row,
-      columns
-        .map(({ text, searchText = text }) => searchText(row))
-        .join("\n")
-        .toLowerCase(),
-    ]),
-  );
-  const rowsContaining = (/** @type {string[]} */ terms) =>
-    rows.filter((row) => terms.every((term) => searchTextByRow.get(row)?.includes(term)));
+  const textsByRow = rows.map((row) => columns.map(({ text, searchText = text }) => searchText(row)));
+  const rowsContaining = (/** @type {string[]} */ terms) => {
+    // Patterns ignore case without copying the texts, which may be megabytes in all.
+    const patterns = terms.map((term) => new RegExp(term.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "iu"));
+    return rows.filter((_, i) => patterns.every((pattern) => textsByRow[i].some((text) => pattern.test(text))));
+  };
   const phraseMatches = rowsContaining([words.join(" ")]);
   return phraseMatches.length ? phraseMatches : rowsContaining(words);
 }

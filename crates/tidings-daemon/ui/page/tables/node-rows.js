@@ -80,7 +80,7 @@ export function nodeTableRow(app, columns, row) {
  * @param {App} app
  * @param {NodeColumn[]} columns
  * @param {NodeRow[]} rows
- * @param {Record<string, boolean>} expandedMergedRows the merged rows that the user has expanded, by first node name
+ * @param {Set<string>} expandedMergedRows the merged rows that the user has expanded, by first node name
  */
 export function mergeRowsOfSimultaneousFailures(app, columns, rows, expandedMergedRows) {
   const failedTogether = (/** @type {NodeRow} */ a, /** @type {NodeRow} */ b) =>
@@ -91,10 +91,11 @@ export function mergeRowsOfSimultaneousFailures(app, columns, rows, expandedMerg
     Math.abs((a.since ?? 0) - (b.since ?? 0)) < FAILED_TOGETHER_WINDOW_MS;
   return splitIntoSequences(rows, failedTogether).flatMap((adjacentRows) => {
     const { name } = adjacentRows[0];
-    if (adjacentRows.length === 1 || expandedMergedRows[name]) return adjacentRows.map((row) => nodeTableRow(app, columns, row));
+    if (adjacentRows.length === 1 || expandedMergedRows.has(name))
+      return adjacentRows.map((row) => nodeTableRow(app, columns, row));
     return [
       rowForNodesFailedTogether(app, columns, adjacentRows, () => {
-        expandedMergedRows[name] = true;
+        expandedMergedRows.add(name);
         app.redraw();
       }),
     ];

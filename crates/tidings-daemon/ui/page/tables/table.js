@@ -20,12 +20,21 @@ import { visibleRowRange } from "./virtual-scroll.js";
  * @property {Content[]} headers
  * @property {number[]} [widths] the column widths, in percent
  * @property {TableRow[]} rows
+ *
+ * @typedef TableState What a table keeps between frames.
+ * @property {boolean} isHovered
+ * @property {string} sortKey
+ * @property {string[]} rowIds
+ * @property {string[]} shownKeys the keys of the rows in the document
+ * @property {Map<string, number>} rowHeights
+ * @property {{width: number, height: number}} [estimate] the typical height of a row, at this width of the window
  */
 
 /** A row has this height on a wide screen. */
 const ROW_HEIGHT_PX = 33;
 /** A row is taller on a phone, so that a finger can hit it. */
 const TOUCH_ROW_HEIGHT_PX = 44;
+const MIN_ROWS_FOR_ESTIMATE = 5;
 
 /**
  * Returns whether the window is narrow enough for the phone layout.
@@ -108,9 +117,10 @@ export function sortAgainButton(app, tableId, movedCount) {
  * Returns a table's UI state, creating it on first use.
  * @param {App} app
  * @param {string} tableId
- * @returns {{isHovered: boolean, sortKey: string, rowIds: string[]}}
+ * @returns {TableState}
  */
-const uiStateFor = (app, tableId) => (app.uiState[`table ${tableId}`] ??= { isHovered: false, sortKey: "", rowIds: [] });
+const uiStateFor = (app, tableId) =>
+  (app.uiState[`table ${tableId}`] ??= { isHovered: false, sortKey: "", rowIds: [], rowHeights: new Map(), shownKeys: [] });
 
 /**
  * Renders a table. Spacer rows stand in for the rows that are far outside the viewport.
@@ -119,12 +129,10 @@ const uiStateFor = (app, tableId) => (app.uiState[`table ${tableId}`] ??= { isHo
  */
 export function renderTable(app, { id, label, headers, widths, rows }) {
   const uiState = uiStateFor(app, id);
-  const height = isNarrowScreen(app) ? TOUCH_ROW_HEIGHT_PX : ROW_HEIGHT_PX;
-  const { from, to, spaceBefore, spaceAfter } = visibleRowRange(
-    rows.map(() => height),
-    tableBodyTop(id),
-    app.height,
-  );
+  const { from, to, spaceBefore, spaceAfter } = visibleRowRange(measureRows(app, id, rows), tableBodyTop(id), app.height);
+  // The next frame measures these rows.
+  if (!uiState.shownKeys.length && to > from) app.redraw();
+  uiState.shownKeys = rows.slice(from, to).map((row) => row.key);
   if (to - from < rows.length) redrawOnScroll(app);
   const spacerRow = (/** @type {string} */ key, /** @type {number} */ pixels) =>
     pixels
@@ -171,6 +179,28 @@ export function renderTable(app, { id, label, headers, widths, rows }) {
       spacerRow("after", spaceAfter),
     ),
   );
+}
+
+/**
+ * Returns the height of each row when it was last in the document. Other rows get the median height of the first rows shown.
+ * @param {App} app
+ * @param {string} tableId
+ * @param {TableRow[]} rows
+ */
+function measureRows(app, tableId, rows) {
+  const uiState = uiStateFor(app, tableId);
+  const elements = document.getElementById(tableId)?.querySelectorAll("tbody > [aria-rowindex]") ?? [];
+  const shownHeights = [...elements].map((element) => element.getBoundingClientRect().height);
+  // Every change of the estimate moves all rows, so it is made only once for each width.
+  if (uiState.estimate?.width !== app.width && shownHeights.length >= MIN_ROWS_FOR_ESTIMATE) {
+    uiState.estimate = { width: app.width, height: [...shownHeights].sort((a, b) => a - b)[shownHeights.length >> 1] };
+    uiState.rowHeights.clear();
+  }
+  shownHeights.forEach((height, i) => uiState.rowHeights.set(uiState.shownKeys[i], height));
+  const keys = new Set(rows.map(({ key }) => key));
+  for (const key of uiState.rowHeights.keys()) if (!keys.has(key)) uiState.rowHeights.delete(key);
+  const defaultHeight = uiState.estimate?.height ?? (isNarrowScreen(app) ? TOUCH_ROW_HEIGHT_PX : ROW_HEIGHT_PX);
+  return rows.map(({ key }) => uiState.rowHeights.get(key) ?? defaultHeight);
 }
 
 /**

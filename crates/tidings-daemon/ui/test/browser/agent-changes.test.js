@@ -129,7 +129,7 @@ test("the page prompts for the token and remembers it across a reload", async ()
   const args = ["--api-token-file", await createTokenFile(token)];
   const page = await openAgentScreen(await startAgent("guarded", { args }));
   await waitForText(page, "This agent requires an API token.");
-  await page.getByLabel("Token", { exact: true }).fill("not this one, surely");
+  await page.getByLabel("Token", { exact: true }).fill("not-this-one-surely");
   await page.getByRole("button", { name: "Continue" }).click();
   await waitForText(page, "The agent rejected this API token.");
   await page.getByLabel("Token", { exact: true }).fill(token);

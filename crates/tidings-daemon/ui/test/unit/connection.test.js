@@ -26,11 +26,26 @@ test("a resumed stream counts as open before its first message arrives", { timeo
       lastEventId: () => "run-7",
       onMessages: () => assert.fail("it said nothing"),
       onStateChange: () => resolve(connection.close),
-      onUnauthorised: async () => {},
+      onUnauthorised: () => {},
     });
   }).then((close) => {
     assert.equal(state.isOpen, true);
     close();
   });
   assert.deepEqual(requestedIds, ["run-7"]);
+});
+
+test("a keep-alive counts as contact", { timeout: 20_000 }, async (context) => {
+  Object.defineProperty(globalThis, "sessionStorage", { value: { getItem: () => null }, configurable: true });
+  context.mock.method(globalThis, "fetch", async () => new Response(":\n\n"));
+  const state = initialConnectionState();
+  await new Promise((resolve) => {
+    const connection = connectToEvents(state, {
+      lastEventId: () => "",
+      onMessages: () => assert.fail("a keep-alive is no message"),
+      onStateChange: () => resolve(connection.close()),
+      onUnauthorised: () => {},
+    });
+  });
+  assert.notEqual(state.lastHeardAt, null);
 });

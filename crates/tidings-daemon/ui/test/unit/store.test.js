@@ -96,10 +96,10 @@ test("the store tracks a node that becomes unreachable, recovers and is forgotte
   );
 });
 
-test("long values are truncated, but their full size is recorded", () => {
+test("long values are kept whole, so that a search finds their end", () => {
   const state = storeAfter([buildEvent("set", { key: "k", version: 1, value: "v".repeat(5_000) }), buildEvent("synced")]);
   const [entry] = allEntries(state.snapshot);
-  assert.deepEqual([entry.text.length, entry.sizeBytes], [300, 5_001]);
+  assert.deepEqual([entry.text.length, entry.sizeBytes], [5_000, 5_001]);
 });
 
 test("the state of an agent that has not joined is shown, and a later synced keeps it", () => {

@@ -25,6 +25,7 @@ pub mod handlers;
 mod memory_budget;
 mod middleware;
 pub mod problem_details;
+pub mod request_body;
 mod routes;
 pub(super) mod server;
 pub mod state;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::body::Bytes;
+use axum::body::Body;
 use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::future::join_all;
@@ -16,6 +16,7 @@ use tidings::Node;
 use tidings_api::timestamps::saturating_millis;
 use tidings_daemon::http::handlers::gossip_exchanges::ExchangeBody;
 use tidings_daemon::http::problem_details::{Problem, ProblemKind};
+use tidings_daemon::http::request_body::read_body;
 use tidings_daemon::http::state::AppState;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -120,9 +121,9 @@ impl DemoPageState {
         let state = Arc::clone(&self);
         let get_snapshot = move || std::future::ready(Json(lock(&state.snapshot).clone()));
         let state = Arc::clone(&self);
-        let post_action = move |body: Bytes| {
+        let post_action = move |body: Body| {
             let state = Arc::clone(&state);
-            async move { state.handle_action_request(&body).await }
+            async move { state.handle_action_request(&read_body(body).await?).await }
         };
         let get_exchanges = move || {
             let state = Arc::clone(&self);

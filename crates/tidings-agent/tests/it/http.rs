@@ -2,6 +2,7 @@
 
 mod access_control;
 mod basic_routes;
+mod body_limits;
 mod change_timeline;
 mod departed_publishers;
 pub(crate) mod event_stream;

@@ -11,7 +11,6 @@ mod kv_path;
 use std::sync::{Arc, PoisonError};
 
 use axum::Router;
-use axum::body::to_bytes;
 use axum::extract::{Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -25,6 +24,7 @@ use tidings_consul::{
 };
 
 use crate::consul::ConsulApi;
+use crate::http::request_body::read_body_within;
 use crate::http::server::consul::plain_text_error_response;
 use crate::services::NotReadyError;
 
@@ -51,6 +51,12 @@ fn request_error_response(RequestError { status, text }: RequestError) -> Respon
 impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
         let (parts, body) = request.into_parts();
+        let body = read_body_within(body, MAX_BODY_BYTES).await.ok_or_else(|| {
+            request_error_response(RequestError::new(
+                413,
+                format!("the request body is larger than {MAX_BODY_BYTES} bytes"),
+            ))
+        })?;
         let bad_request = |message: &str| request_error_response(RequestError::bad_request(message));
         let path = remove_repeated_slashes(parts.uri.path());
         if path == "/" {
@@ -72,13 +78,6 @@ impl ConsulApi {
             .map_err(|error| bad_request(&error.body_text()))?
             .0;
         append_header_params(&parts.headers, &mut query);
-        let body = to_bytes(body, MAX_BODY_BYTES).await;
-        let body = body.map_err(|_| {
-            request_error_response(RequestError::new(
-                413,
-                format!("the request body is larger than {MAX_BODY_BYTES} bytes"),
-            ))
-        })?;
         // HEAD is handled like GET, because the server strips the response body.
         let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
         let kv_request = path

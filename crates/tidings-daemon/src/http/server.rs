@@ -272,10 +272,7 @@ impl HttpServer {
                     } else {
                         request_limits::respond_within_limits(&routes, request.map(Body::new), &limits).await
                     };
-                Ok::<_, Infallible>(
-                    close_if_unavailable_or_timed_out(response)
-                        .map(|body| request_guard.attach_to_body(body)),
-                )
+                Ok::<_, Infallible>(close_if_refused(response).map(|body| request_guard.attach_to_body(body)))
             }
         });
         Ok(watcher.watch(http1_builder.serve_connection(stream, service)).await?)
@@ -299,9 +296,13 @@ fn connection_limit_response() -> Response {
         .into_response()
 }
 
-/// Adds `Connection: close` to a 503 or 408 response, because another client may need the connection's slot.
-fn close_if_unavailable_or_timed_out(mut response: Response) -> Response {
-    if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT) {
+/// Adds `Connection: close` to a 503 or 408 response, because another client may need the connection's slot, and
+/// to a 413 response, because the rest of the request may never be read.
+fn close_if_refused(mut response: Response) -> Response {
+    if matches!(
+        response.status(),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT | StatusCode::PAYLOAD_TOO_LARGE
+    ) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response

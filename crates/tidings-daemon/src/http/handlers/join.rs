@@ -12,8 +12,8 @@ use tidings_api::bodies::agent_control::{JoinAttemptBody, JoinBody, JoinRequestB
 use tidings_api::likely_mistakes::describe_lookalike;
 use tidings_api::user_input::{parse_list, trim_and_unquote};
 
-use crate::http::handlers::kv::write::read_body;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::read_body;
 use crate::http::state::AppState;
 
 pub(crate) async fn join_cluster(

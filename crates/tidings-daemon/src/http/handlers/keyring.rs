@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
@@ -15,6 +15,7 @@ use tidings_api::bodies::{self, KeyringBody};
 use crate::http::access_control::ConnectionKind;
 use crate::http::extractors::{PathParams, parse_query};
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
 
 /// The maximum size of an encryption key file in a request body.
@@ -53,7 +54,7 @@ pub(crate) async fn install_encryption_keys(
     body: Body,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
     state.authorize_keyring_change(connection_kind)?;
-    let bytes = to_bytes(body, MAX_KEY_FILE_BYTES).await.map_err(|_| {
+    let bytes = read_body_within(body, MAX_KEY_FILE_BYTES).await.ok_or_else(|| {
         let detail = format!("the request body is incomplete or larger than {MAX_KEY_FILE_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send the contents of a key file as the request body")
     })?;

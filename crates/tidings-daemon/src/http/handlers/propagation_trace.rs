@@ -22,8 +22,9 @@ use tidings_services::spread_model::SpreadModel;
 
 use crate::http::extractors::etag_preconditions::Preconditions;
 use crate::http::extractors::{decode_path_suffix, parse_query};
-use crate::http::handlers::kv::write::{optional_duration_serde, read_body};
+use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::read_body;
 use crate::http::state::AppState;
 use crate::http::state::propagation_settings::GossipTiming;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
@@ -32,6 +32,7 @@ use crate::http::extractors::etag_preconditions::matches_if_none_match;
 use crate::http::extractors::{PathParams, SELF_ALIAS, parse_query};
 use crate::http::handlers::not_found_errors::{ambiguous_service_problem, no_live_instance_problem};
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
 use crate::services::{
     CheckSchedule, HealthCheck, InstanceFilter, LocalInstanceStatus, NotReadyError, RegistrationSource,
@@ -567,8 +568,7 @@ fn echoes_node_maintenance(json: &str) -> bool {
 }
 
 async fn read_text_body(body: Body) -> Result<String, Problem> {
-    let bytes = to_bytes(body, MAX_BODY_BYTES).await;
-    let bytes = bytes.map_err(|_| {
+    let bytes = read_body_within(body, MAX_BODY_BYTES).await.ok_or_else(|| {
         let detail = format!("the request body is incomplete or larger than {MAX_BODY_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send a complete body that is within this limit")
     })?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
@@ -21,9 +21,10 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::user_input::decode_text_file;
 
 use crate::http::extractors::{decode_path_suffix, parse_query};
-use crate::http::handlers::kv::write::{optional_duration_serde, read_body};
+use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::middleware::completeness::WARNING_HEADER;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::{read_body, read_body_within};
 use crate::http::state::AppState;
 use crate::http::state::shared_access::{
     Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
@@ -194,7 +195,7 @@ pub(crate) async fn import_shared_keys(
 }
 
 async fn read_import(body: Body, max_bytes: usize) -> Result<Vec<(String, Value, u64)>, Problem> {
-    let bytes = to_bytes(body, max_bytes).await.map_err(|_| {
+    let bytes = read_body_within(body, max_bytes).await.ok_or_else(|| {
         let detail = format!("the import is incomplete or larger than {max_bytes} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "import fewer keys, or raise `max_bytes` on all nodes")
     })?;

@@ -25,8 +25,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::extractors::{PathParams, TopicPath, parse_query};
 use crate::http::handlers::agent::OkBody;
-use crate::http::handlers::kv::write::{optional_duration_serde, read_body};
+use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::read_body;
 use crate::http::state::AppState;
 
 /// The query parameters for listing topics.

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem_details::ProblemKind;
+use crate::http::request_body::limit_ignored_body;
 use crate::http::state::AppState;
 
 /// A function that generates the JSON schema of a type.
@@ -238,7 +239,10 @@ impl Route {
 
     /// Mounts the route's handler, if it has one, on `router`.
     pub(super) fn add_to_router(router: Router<Arc<AppState>>, route: Self) -> Router<Arc<AppState>> {
-        let Some(handler) = route.handler else { return router };
+        let Some(mut handler) = route.handler else { return router };
+        if route.request_body.is_none() {
+            handler = handler.route_layer(middleware::map_request(limit_ignored_body));
+        }
         route.axum_mount_paths.into_iter().fold(router, |router, path| router.route(path, handler.clone()))
     }
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::middleware::map_request;
 use tidings_api::bodies::agent_control::{JoinBody, JoinRequestBody, ReloadBody, RestartBody};
 use tidings_api::bodies::cluster_views::ClusterViewsBody;
 use tidings_api::bodies::event::EventBody;
@@ -39,6 +40,7 @@ use crate::http::problem_details::ProblemKind::{
     QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict, SharedKeysUnknown,
     WouldLockOutNodes, WriteRefused,
 };
+use crate::http::request_body::limit_ignored_body;
 use crate::http::routes::builder::{Route, Scope, delete, documentation_only_route, get, post, put};
 use crate::http::routes::openapi;
 use crate::http::state::AppState;
@@ -515,6 +517,7 @@ fn keyring_routes() -> Vec<Route> {
 /// Builds the router from the route table, plus the web UI if it is enabled.
 pub(crate) fn router(is_ui_enabled: bool) -> Router<Arc<AppState>> {
     let ui_router = if is_ui_enabled { ui::routes() } else { Router::new() };
+    let ui_router = ui_router.layer(map_request(limit_ignored_body));
     all_routes().into_iter().fold(ui_router, Route::add_to_router)
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::Body;
 use axum::extract::{FromRequestParts, RawQuery, State};
 use axum::http::header::{self, HeaderName};
 use axum::http::request::Parts;
@@ -24,6 +24,7 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use crate::http::extractors::etag_preconditions::Preconditions;
 use crate::http::extractors::{KeyPath, parse_query};
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::read_body;
 use crate::http::state::AppState;
 
 /// The preconditions and options of a write, extracted from the request's headers and query.
@@ -86,17 +87,6 @@ pub(crate) async fn put_key(
         state.event_log.wait_for_pending_events().await;
     }
     Ok((headers, Json(WriteReceiptBody { warning, ..receipt })))
-}
-
-/// Reads the whole request body. Fails if it is incomplete or exceeds [`MAX_BODY_BYTES`].
-pub(crate) async fn read_body(body: Body) -> Result<Bytes, Problem> {
-    to_bytes(body, MAX_BODY_BYTES).await.map_err(|_| {
-        Problem::new(
-            ProblemKind::TooLarge,
-            format!("the request body is incomplete or larger than {MAX_BODY_BYTES} bytes"),
-            format!("send a complete body of at most {} bytes", Value::MAX_LEN),
-        )
-    })
 }
 
 /// Handles `DELETE /v1/kv/{owner}/{key}`.
@@ -262,10 +252,6 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         Ok(Self { preconditions, owner_reply_timeout: wait.unwrap_or(DEFAULT_OWNER_REPLY_TIMEOUT), lifetime })
     }
 }
-
-/// The maximum size of a request body. It is above the limit for values, so that a slightly oversized value
-/// gets an error response instead of a broken connection.
-const MAX_BODY_BYTES: usize = 4 * Value::MAX_LEN;
 
 /// Deserialises an optional duration from text such as `10s`.
 pub(crate) mod optional_duration_serde {

@@ -10,6 +10,7 @@
 pub(crate) mod consul;
 mod grpc;
 mod http;
+pub(super) mod own_network;
 mod shell_command;
 mod tcp;
 mod tls;
@@ -68,6 +69,9 @@ pub(crate) struct CheckError {
     /// The beginning of the HTTP response body, or the end of the command's output.
     output: String,
     pub(crate) kind: CheckErrorKind,
+    /// Whether the instance's network could not be reached. That is inconclusive until the agent has found that
+    /// its own network works.
+    pub(super) is_network_unreachable: bool,
 }
 
 /// What a [`CheckError`] says about the instance.
@@ -351,6 +355,7 @@ impl CheckError {
             local_detail: detail.to_string(),
             output: String::new(),
             kind: CheckErrorKind::Unhealthy,
+            is_network_unreachable: false,
         }
     }
 
@@ -400,7 +405,9 @@ impl CheckError {
         error: &io::Error,
     ) -> Self {
         let detail = format!("{subject}: {error}");
-        if is_local_resource_error(error) {
+        if is_network_unreachable(error) {
+            Self { is_network_unreachable: true, ..Self::inconclusive("its network is unreachable", detail) }
+        } else if is_local_resource_error(error) {
             Self::inconclusive("the check did not start", detail)
         } else {
             Self { kind, ..Self::new(reason, detail) }
@@ -423,24 +430,22 @@ fn explain_lookup_error(error: io::Error) -> io::Error {
     UnixDatagram::unbound().err().filter(is_local_resource_error).unwrap_or(error)
 }
 
+/// Returns whether `error` means that this machine or a router has no route to the destination.
+fn is_network_unreachable(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::NETUNREACH | Errno::NETDOWN))
+}
+
 /// Returns whether `error` means that this process or machine lacks a resource, such as file descriptors,
 /// memory, a route or a DNS server.
 fn is_local_resource_error(error: &io::Error) -> bool {
-    const LOCAL_RESOURCE_ERRNOS: [Errno; 8] = [
-        Errno::MFILE,
-        Errno::NFILE,
-        Errno::NOMEM,
-        Errno::NOBUFS,
-        Errno::AGAIN,
-        Errno::ADDRNOTAVAIL,
-        Errno::NETDOWN,
-        Errno::NETUNREACH,
-    ];
+    const LOCAL_RESOURCE_ERRNOS: [Errno; 6] =
+        [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::AGAIN, Errno::ADDRNOTAVAIL];
     // `getaddrinfo` has its own error codes, which the standard library exposes only as text.
     let text = error.to_string();
     let is_resolver_unavailable =
         ["emporary failure in name resolution", "Try again"].iter().any(|message| text.contains(message));
     Errno::from_io_error(error).is_some_and(|error| LOCAL_RESOURCE_ERRNOS.contains(&error))
+        || is_network_unreachable(error)
         || is_resolver_unavailable
 }
 

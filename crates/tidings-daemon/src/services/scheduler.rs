@@ -11,7 +11,9 @@ use tidings_api::timestamps::unix_time_ms;
 use tidings_consul::Status;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::services::health_check::{CheckError, consul, sleep_for_unpaused_duration};
+use crate::services::health_check::{
+    CheckError, CheckErrorKind, consul, own_network, sleep_for_unpaused_duration,
+};
 use crate::services::instance::{Now, Probe, ProbeOutcome, Target, Task, TaskOutput, Work};
 
 /// How often the agent checks whether a drained instance has restarted.
@@ -32,7 +34,10 @@ pub(super) fn now() -> Now {
 
 impl Scheduler {
     pub(super) fn new(node: Node) -> Self {
-        Self { node, last_local_node_ip: Arc::default() }
+        let scheduler = Self { node, last_local_node_ip: Arc::default() };
+        // The address may be gone by the first time that it matters.
+        scheduler.has_been_local(scheduler.node.address());
+        scheduler
     }
 
     /// Waits until `task` is due, and does its work.
@@ -64,7 +69,7 @@ impl Scheduler {
     async fn probe(&self, probe: &Probe, target: &Target) -> ProbeOutcome {
         let started_at = Instant::now();
         let pinned = target.pinned.as_ref();
-        let result = match probe {
+        let mut result = match probe {
             Probe::Consul(check, options) => consul::run_check(check, options, pinned).await,
             Probe::Native(schedule) => {
                 let address = self.socket_address(target);
@@ -84,7 +89,17 @@ impl Scheduler {
                 }
             }
         };
-        ProbeOutcome { result, duration: started_at.elapsed() }
+        let duration = started_at.elapsed();
+        if let Err(error) = &mut result
+            && error.is_network_unreachable
+        {
+            let address = self.node.address();
+            let node_ip = Some(address.ip()).filter(|ip| !ip.is_loopback() && self.has_been_local(address));
+            if own_network::is_up(&self.node, node_ip).await.unwrap_or(false) {
+                error.kind = CheckErrorKind::Unhealthy;
+            }
+        }
+        ProbeOutcome { result, duration }
     }
 
     /// Returns whether `node_address` belongs to this machine, or did at an earlier probe. It never does if

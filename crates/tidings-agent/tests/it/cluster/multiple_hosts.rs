@@ -20,6 +20,8 @@ mod seed_aliases;
 mod socket_bind_sysctls;
 #[cfg(feature = "consul")]
 mod traefik;
+#[cfg(feature = "consul")]
+mod vanished_networks;
 
 /// The network namespaces of one test. Dropping this value kills their processes and deletes the namespaces.
 pub(crate) struct NamespacedHosts {

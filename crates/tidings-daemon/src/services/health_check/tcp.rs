@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::{
     CheckDeadline, CheckError, CheckErrorKind, PinnedHost, explain_lookup_error, is_local_resource_error,
+    is_network_unreachable,
 };
 
 /// How long a connection attempt runs alone before the next address is tried too (RFC 8305, section 5).
@@ -69,11 +70,13 @@ fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 ///
 /// If all attempts fail, returns an error caused by the instance in preference to an error caused by this
 /// machine. For example, connecting to `::1` is a local error on a machine without IPv6. Returning that error
-/// would make the check inconclusive, so a dead instance at `localhost` would never fail its check.
+/// would make the check inconclusive, so a dead instance at `localhost` would never fail its check. An
+/// unreachable network comes last, because an address that could not be tried may have worked.
 async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
     mut addresses: impl ExactSizeIterator<Item = SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
+    let rank = |error: &io::Error| (is_local_resource_error(error), is_network_unreachable(error));
     let mut best_error = None;
     let mut attempts = FuturesUnordered::new();
     loop {
@@ -85,7 +88,9 @@ async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
         let Some(result) = result else { break };
         match result {
             Ok(stream) => return Ok(stream),
-            Err(error) if best_error.as_ref().is_none_or(is_local_resource_error) => best_error = Some(error),
+            Err(error) if best_error.as_ref().is_none_or(|best| rank(&error) < rank(best)) => {
+                best_error = Some(error)
+            }
             Err(_) => {}
         }
     }
@@ -137,9 +142,13 @@ mod tests {
     async fn reports_connection_refused_rather_than_a_local_error() {
         let refused = Errno::CONNREFUSED;
         let unusable = Errno::ADDRNOTAVAIL;
-        for (errors, expected) in
-            [([refused, unusable], refused), ([unusable, refused], refused), ([unusable, unusable], unusable)]
-        {
+        for (errors, expected) in [
+            ([refused, unusable], refused),
+            ([unusable, refused], refused),
+            ([unusable, unusable], unusable),
+            ([Errno::MFILE, Errno::NETUNREACH], Errno::MFILE),
+            ([Errno::NETUNREACH, refused], refused),
+        ] {
             let addresses = (0..2).map(|index| SocketAddr::from(([127, 0, 0, 1], index)));
             let failing_connect =
                 |address: SocketAddr| ready(Err::<(), _>(errors[usize::from(address.port())].into()));

@@ -144,8 +144,12 @@ impl Directory {
     pub(super) fn local_checks_json(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Value {
         let mut checks = serde_json::Map::new();
         let mut add = |check: CheckItem<'_>| {
-            if request.matches_filter(&check) {
-                checks.insert(check.check_id.to_owned(), json!(check));
+            if request.matches_filter(&check)
+                && let Some(namesake) = checks.insert(check.check_id.to_owned(), json!(check))
+            {
+                // Several instances share the ID, and a failing check must not be hidden.
+                let service_id = namesake["ServiceID"].as_str().unwrap_or_default();
+                checks.entry(format!("{}:{service_id}", check.check_id)).or_insert(namesake);
             }
         };
         for listed in self.local_instances() {

@@ -85,8 +85,7 @@ impl Definitions {
     /// other as JSON. If several definitions have the same ID, the last one wins.
     ///
     /// # Errors
-    /// Fails if a file has invalid syntax, or an invalid or unsupported definition. If an HCL file conflicts
-    /// with a JSON file, the error names the HCL file.
+    /// Fails if a file has invalid syntax, or an invalid or unsupported definition.
     pub fn parse(
         files: &BTreeMap<String, String>,
         options: &DefinitionOptions,
@@ -106,11 +105,9 @@ pub fn parse_definition_files(files: &BTreeMap<String, String>) -> Result<Vec<In
 
 /// The definitions that have been parsed so far.
 #[derive(Default)]
-struct Collected<'a> {
+struct Collected {
     /// The instances by ID.
     instances: BTreeMap<String, Instance>,
-    /// For each check ID, the ID of the instance that it was last given to, and the file that did so.
-    check_owners: BTreeMap<String, (String, FileParser<'a>)>,
     warnings: Vec<String>,
     /// A warning for each entry that is not in effect.
     problems: Vec<String>,
@@ -129,9 +126,9 @@ enum Tolerance {
     MissingFiles,
 }
 
-impl<'a> Collected<'a> {
+impl Collected {
     fn parse(
-        files: &'a BTreeMap<String, String>,
+        files: &BTreeMap<String, String>,
         options: &DefinitionOptions,
         tolerance: Tolerance,
     ) -> Result<Self, DefinitionError> {
@@ -170,7 +167,7 @@ struct FileParser<'a> {
     tolerance: Tolerance,
 }
 
-impl<'a> FileParser<'a> {
+impl FileParser<'_> {
     fn is_hcl(self) -> bool {
         self.file.ends_with(".hcl")
     }
@@ -271,7 +268,7 @@ impl<'a> FileParser<'a> {
     fn add_service(
         self,
         mut definition: JsonObject,
-        collected: &mut Collected<'a>,
+        collected: &mut Collected,
     ) -> Result<(), DefinitionError> {
         let subject = describe("service", &definition);
         let mut checks = self.take_definitions(&mut definition, "check", CHECK_KEYS)?;
@@ -307,7 +304,6 @@ impl<'a> FileParser<'a> {
             .check()
             .map_err(|error| self.refusal(&subject, &RequestError::bad_request(error.to_string())))?;
         for check in &instance.checks {
-            self.claim_check_id(&check.id, instance.id(), collected)?;
             instance.sources.checks.insert(check.id.clone(), base_name(self.file));
         }
         collected.instances.insert(instance.id().to_owned(), instance);
@@ -318,7 +314,7 @@ impl<'a> FileParser<'a> {
     fn add_standalone_check(
         self,
         definition: &JsonObject,
-        collected: &mut Collected<'a>,
+        collected: &mut Collected,
     ) -> Result<(), DefinitionError> {
         let subject = describe("check", definition);
         let fix =
@@ -354,36 +350,10 @@ impl<'a> FileParser<'a> {
             return Err(self.error("a check has neither an id nor a name", "give the check an id"));
         }
         self.add_warnings(&subject, warnings, collected);
-        self.claim_check_id(&check_id, service_id, collected)
+        Ok(())
     }
 
-    /// Fails if another instance has the check `check_id`. Registering both would move the check, and leave
-    /// one of them passing without it.
-    fn claim_check_id(
-        self,
-        check_id: &str,
-        service_id: &str,
-        collected: &mut Collected<'a>,
-    ) -> Result<(), DefinitionError> {
-        let owner = (service_id.to_owned(), self);
-        let Some((other_id, other_file)) = collected.check_owners.insert(check_id.to_owned(), owner) else {
-            return Ok(());
-        };
-        // A later definition of the other instance may have replaced the one with the check.
-        let other_check = collected.instances.get(&other_id).and_then(|other| other.find_check(check_id));
-        if other_id == service_id || other_check.is_none() {
-            return Ok(());
-        }
-        let (file, owner_id) = if other_file.is_hcl() && !self.is_hcl() {
-            (other_file, service_id)
-        } else {
-            (self, other_id.as_str())
-        };
-        let message = format!("check {check_id:?} already belongs to service {owner_id:?}");
-        Err(file.error(message, "give each check an id of its own"))
-    }
-
-    fn add_warnings(self, subject: &str, warnings: Warnings, collected: &mut Collected<'a>) {
+    fn add_warnings(self, subject: &str, warnings: Warnings, collected: &mut Collected) {
         let with_context = |warning| format!("{}: {subject}: {warning}", self.file);
         collected.warnings.extend(warnings.into_vec().into_iter().map(with_context));
     }
@@ -486,7 +456,9 @@ impl Instance {
         self.file_check_ids.is_some()
     }
 
-    pub(super) fn is_file_check(&self, check_id: &str) -> bool {
+    /// Returns whether a definition file gives this instance the check `check_id`.
+    #[must_use]
+    pub fn is_file_check(&self, check_id: &str) -> bool {
         self.file_check_ids.iter().flatten().any(|id| id == check_id)
     }
 

@@ -1,10 +1,13 @@
 //! Edits of definition files that break them, use unsupported features, or renumber checks.
 
+use std::net::{SocketAddr, TcpListener};
+
 use serde_json::{Value, json};
 
 use super::definition_files::ConfigDir;
 use super::{consul_get, consul_put};
-use crate::harness::{Agent, run_tidings};
+use crate::harness::wait::wait_until;
+use crate::harness::{Agent, reserve_address, run_tidings};
 
 fn health(agent: &Agent) -> Value {
     let instances = agent.get_json("/v1/services?node=@self");
@@ -96,7 +99,7 @@ fn unsupported_entries_affect_only_their_own_services() {
 
 #[test]
 fn results_follow_their_checks_when_default_ids_shift() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let probe = |name: &str| json!({"name": name, "tcp": listener.local_addr().unwrap(), "interval": "1h", "status": "passing"});
     let ttl = json!({"ttl": "1h", "status": "passing"});
     let file = |checks: Value| json!({"service": {"name": "web", "port": 80, "checks": checks}}).to_string();
@@ -142,4 +145,66 @@ fn deleted_and_skipped_services_do_not_keep_their_old_definitions() {
     dir.write("agent.hcl", "ports { http = 8500");
     agent.run_cli(&["reload"]).assert_failed(1, "agent.hcl");
     assert_eq!(health(&agent), json!({}));
+}
+
+/// Returns each local check as `SERVICE/CHECK=STATUS`, in order.
+fn checks(agent: &Agent) -> Vec<String> {
+    let describe = |check: &Value| {
+        format!("{}/{}={}", check["ServiceID"], check["CheckID"], check["Status"]).replace('"', "")
+    };
+    let mut checks: Vec<_> =
+        consul_get(agent, "agent/checks").as_object().unwrap().values().map(describe).collect();
+    checks.sort();
+    checks
+}
+
+#[test]
+fn instances_that_share_a_check_id_each_run_their_own_probe() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let open = listener.local_addr().unwrap();
+    let closed = reserve_address();
+    let hcl = |id: &str, target: SocketAddr| {
+        let check = format!(r#"{{ id = "ping" tcp = "{target}" interval = "1s" }}"#);
+        format!(r#"services {{ name = "web" id = "{id}" port = 80 checks = [{check}] }}"#) + "\n"
+    };
+    let definition = |id: &str, target: SocketAddr| json!({"name": "web", "id": id, "port": 80, "check": {"id": "ping", "tcp": target, "interval": "1s"}});
+    let dir = ConfigDir::new(&[("one.hcl", &(hcl("a", closed) + &hcl("b", open)))]);
+    let agent = dir.start_agent();
+    wait_until("b passes", || checks(&agent) == ["a/ping=critical", "b/ping=passing"]);
+
+    dir.write("two.json", &json!({"services": [definition("c", open), definition("d", closed)]}).to_string());
+    agent.run_cli_ok(&["reload"]);
+    let expected = json!({"a": "failing", "b": "passing", "c": "passing", "d": "failing"});
+    assert_eq!(health(&agent), expected);
+    drop(agent);
+    let agent = dir.start_agent();
+    wait_until("the checks have run", || health(&agent) == expected);
+
+    dir.remove("two.json");
+    agent.run_cli_ok(&["reload"]);
+    assert_eq!(checks(&agent), ["a/ping=critical", "b/ping=passing"]);
+}
+
+#[test]
+fn heartbeat_reaches_every_instance_that_shares_its_check_id() {
+    let dir = ConfigDir::new(&[
+        ("a.json", r#"{"service": {"name": "a", "port": 80, "check": {"id": "beat", "ttl": "1h"}}}"#),
+        ("b.json", &service("b")),
+        ("check.hcl", r#"check { id = "beat" service_id = "b" ttl = "1h" }"#),
+    ]);
+    let agent = dir.start_agent();
+    assert_eq!(checks(&agent), ["a/beat=critical", "b/beat=critical"]);
+    consul_put(&agent, "agent/check/pass/beat", &Value::Null);
+    agent.run_cli_ok(&["reload"]);
+    assert_eq!(checks(&agent), ["a/beat=passing", "b/beat=passing"]);
+
+    // The check moves between registrations, as in Consul, but neither from nor to a file's instance.
+    for name in ["c", "d"] {
+        let body = json!({"Name": name, "Port": 80, "Check": {"CheckID": "beat", "TTL": "1h"}});
+        consul_put(&agent, "agent/service/register", &body);
+    }
+    dir.write("check.hcl", r#"check { id = "beat" service_id = "b" ttl = "2h" }"#);
+    agent.run_cli_ok(&["reload"]);
+    consul_put(&agent, "agent/check/fail/beat", &Value::Null);
+    assert_eq!(checks(&agent), ["a/beat=critical", "b/beat=critical", "d/beat=critical"]);
 }

@@ -198,11 +198,6 @@ fn invalid_file_is_named_and_changes_nothing() {
         (&WEB.replace("80", "80000"), r#"service "web": port"#),
         (r#"{"check": {"name": "c", "ttl": "1h"}}"#, r#"check "c" has no service_id"#),
         (r#"{"check": {"name": "c", "service_id": "x"}}"#, r#"check "c" belongs to the unknown service"#),
-        (
-            r#"{"service": {"name": "web", "check": {"id": "c", "ttl": "1h"}},
-                "check": {"id": "c", "service_id": "db", "ttl": "1h"}}"#,
-            r#"check "c" already belongs to service "web""#,
-        ),
     ] {
         dir.write("web.json", text);
         let message = format!("web.json: {reason}");

@@ -14,7 +14,7 @@ use crate::service_instance::Instance;
 
 const NOTES_PREFIX: &str = "the agent cannot run this check: ";
 
-impl Collected<'_> {
+impl Collected {
     pub(super) fn skip(&mut self, error: &DefinitionError) {
         self.problems.push(format!("skipping an entry of {error} ({})", error.fix));
     }
@@ -25,7 +25,7 @@ impl FileParser<'_> {
         self,
         check: &mut JsonObject,
         service: &str,
-        collected: &mut Collected<'_>,
+        collected: &mut Collected,
     ) {
         if self.skips_unsupported()
             && let Ok(fields) = JsonFields::from_body(Value::from(check.clone()).to_string().as_bytes())

@@ -1,7 +1,8 @@
 //! Applies the writes of Consul clients, which name instances and checks by their Consul IDs.
 //!
-//! Both kinds of ID are unique on a node, so one write can change several instances. Each write holds the
-//! registry for all of them, and returns the keys that it has published or deleted.
+//! A check moves to the instance that last registered its ID, unless a definition file gives either of them the
+//! check. One write can therefore change several instances. Each write holds the registry for all of them, and
+//! returns the keys that it has published or deleted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -154,10 +155,11 @@ impl Change<'_> {
         let key = local.key();
         let CheckDefinitions::Consul(instance) = &mut local.checks else { return Ok(Vec::new()) };
         let previous_key = self.find_key(instance.id(), published_key);
-        let check_ids: Vec<_> = instance.checks().iter().map(|check| check.id.clone()).collect();
+        let mut check_ids: Vec<_> = instance.checks().iter().map(|check| check.id.clone()).collect();
         for check_id in &check_ids {
             self.inherit_moved_check_result(instance, check_id);
         }
+        check_ids.retain(|check_id| !instance.is_file_check(check_id));
         if let Some(previous) = previous_key.as_ref().and_then(|previous_key| self.entries.get(previous_key))
         {
             previous.hand_over_consul_results(&mut local, replaces_checks, now().unix_ms);
@@ -200,27 +202,40 @@ impl Change<'_> {
         if instance.checks().len() > previous_check_count {
             self.inherit_moved_check_result(instance, &check_id);
         }
+        let is_from_file = instance.is_file_check(&check_id);
         self.commit_consul_instance(local, None).await?;
-        let mut changed_keys = self.remove_check(&check_id, Some(&key)).await?;
+        let mut changed_keys =
+            if is_from_file { Vec::new() } else { self.remove_check(&check_id, Some(&key)).await? };
         changed_keys.push(key);
         Ok(changed_keys)
     }
 
-    /// Gives `instance` the latest result of `check_id`, if another instance has had that check so far.
+    /// Gives `instance` the latest result of `check_id`, if another instance has had that check so far. If
+    /// that instance keeps the check, its result counts only if both checks test the same thing.
     fn inherit_moved_check_result(&self, instance: &mut Instance, check_id: &str) {
         for key in self.entries.holders_of_check(check_id) {
             let holder = self.entries.get(&key).and_then(InstanceState::consul_instance);
-            let other_holder = holder.filter(|holder| holder.id() != instance.id());
-            if let Some(check) = other_holder.and_then(|holder| holder.find_check(check_id)) {
+            let Some(holder) = holder.filter(|holder| holder.id() != instance.id()) else { continue };
+            let Some(check) = holder.find_check(check_id) else { continue };
+            let is_moving = !holder.is_file_check(check_id) && !instance.is_file_check(check_id);
+            let is_same_test = instance.find_check(check_id).is_some_and(|new| new.kind == check.kind)
+                && instance.check_options(check_id) == holder.check_options(check_id);
+            if is_moving || is_same_test {
                 instance.inherit_check_result(check);
             }
         }
     }
 
-    /// Removes a check from every instance other than `new_holder`, and returns the instances that had it.
+    /// Removes a check, and returns the instances that have lost it. If the check moves to `new_holder`, it stays
+    /// there, and wherever a file defines it.
     async fn remove_check(&mut self, check_id: &str, new_holder: Option<&InstanceKey>) -> WriteResult {
         let mut holders = self.entries.holders_of_check(check_id);
-        holders.retain(|key| Some(key) != new_holder);
+        if let Some(new_holder) = new_holder {
+            holders.retain(|key| {
+                let holder = self.entries.get(key).and_then(InstanceState::consul_instance);
+                key != new_holder && !holder.is_some_and(|holder| holder.is_file_check(check_id))
+            });
+        }
         for key in &holders {
             self.update(key, IfRefused::Retry, |state| state.remove_consul_check(check_id, now())).await?;
         }

@@ -16,7 +16,7 @@ pub(super) struct RegistryEntries {
     /// The instances by the ID that Consul clients know them by.
     by_consul_id: KeyIndex,
     /// The instances by the IDs of their Consul checks. A check ID normally belongs to one instance, but
-    /// instances that an earlier release saved may share one.
+    /// instances from definition files, or that an earlier release saved, may share one.
     by_check_id: KeyIndex,
     /// The status warnings of those instances that have any.
     warnings: BTreeMap<InstanceKey, Vec<String>>,

@@ -251,7 +251,7 @@ impl Gossiper {
             self.local.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
         let first_deltas = preceding_batches.first().map_or(&ack.deltas, |batch| &batch.deltas);
-        self.paths.record_deltas_sent(now, sender, first_deltas);
+        self.paths.record_deltas_sent(now, sender, first_deltas, &mut self.outbox);
         self.rounds.budget.extra_datagrams -= preceding_batches.len();
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
@@ -368,6 +368,7 @@ impl Gossiper {
         // from another one.
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
         self.paths.address_book.record_neighbour_id(exchange.peer_address, sender.id);
+        self.paths.path_mtus.on_syn_answered(sender.id, exchange.sent_at);
         self.local.owner.on_generation_accepted(exchange.own_generation);
         self.on_exchange_answered(now, sender, &exchange);
         self.on_direct_contact(now, sender);
@@ -560,7 +561,7 @@ impl Gossiper {
         let (batches, is_peer_lagging) =
             digest::build_ack2s(&self.cluster, digest_entries, now.moment, max_bytes, 1 + extra_datagrams);
         if let Some(first_batch) = batches.first() {
-            self.paths.record_deltas_sent(now, received.sender, &first_batch.deltas);
+            self.paths.record_deltas_sent(now, received.sender, &first_batch.deltas, &mut self.outbox);
         }
         self.local.flow_control.record_delivery(peer_id, is_peer_lagging);
         self.rounds.budget.extra_datagrams =

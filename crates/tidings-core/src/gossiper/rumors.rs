@@ -140,7 +140,7 @@ impl Gossiper {
             self.count_drop("rumor_budget");
             return;
         }
-        self.paths.record_deltas_sent(now, sender, &batch.deltas);
+        self.paths.record_deltas_sent(now, sender, &batch.deltas, &mut self.outbox);
         for delta in &batch.deltas {
             self.rumors.record_informed_peer(delta.owner, sender.id);
         }

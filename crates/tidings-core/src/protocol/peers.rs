@@ -18,6 +18,7 @@ use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::route_table::RouteTable;
 use crate::protocol::peers::rtt::RttEstimator;
 use crate::state::cluster::Cluster;
+use crate::state::outbox::Outbox;
 use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::config::Config;
 use crate::types::delta::Delta;
@@ -63,9 +64,17 @@ impl Paths {
 
     /// Records for path MTU discovery that `deltas` are being sent to `peer`. If the peer lacks the same
     /// updates at the next exchange, the datagram was lost. Of several datagrams, pass the first: only that one
-    /// starts at the same version each time.
-    pub(crate) fn record_deltas_sent(&mut self, now: Time, peer: Sender, deltas: &[Delta]) {
+    /// starts at the same version each time. Schedules an exchange in `outbox` if that has to rule out an outage.
+    pub(crate) fn record_deltas_sent(
+        &mut self,
+        now: Time,
+        peer: Sender,
+        deltas: &[Delta],
+        outbox: &mut Outbox,
+    ) {
         let min_spacing = self.rtt_estimator.smoothed_rtt().unwrap_or_default() * 2;
-        self.path_mtus.on_deltas_sent(peer, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
+        if self.path_mtus.on_deltas_sent(peer, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5)) {
+            outbox.nodes_awaiting_writes.insert(peer.id);
+        }
     }
 }

@@ -217,7 +217,9 @@ impl FetchServer<'_> {
             .routes(self.now, self.config, self.cluster)
             .max_datagram_bytes(Some(sender.id))
             .min(1_200);
-        self.paths.path_mtus.on_piece_request(sender, fetch, datagram_size, now.moment);
+        if self.paths.path_mtus.on_piece_request(sender, fetch, datagram_size, now.moment) {
+            self.outbox.nodes_awaiting_writes.insert(sender.id);
+        }
         let max_piece_bytes = datagram_size
             .min(self.paths.path_mtus.max_datagram_size(sender.id, now.moment))
             - size::MESSAGE_OVERHEAD

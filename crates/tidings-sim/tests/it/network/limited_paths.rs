@@ -30,6 +30,52 @@ fn node_shrinks_datagrams_on_a_low_mtu_path() {
     }
 }
 
+/// During an outage in one direction, a peer keeps asking for the same update, as if it were too large.
+#[test]
+fn healed_outage_is_not_blamed_on_the_datagram_size() {
+    for seed in 0..24 {
+        let mut sim = Simulation::new(seed);
+        let nodes = start_cluster(&mut sim, [2, 3, 12][seed as usize % 3], &config());
+        sim.network.streams = StreamFault::Stalled;
+        for outage in 0..4 {
+            let victim = [nodes[1]].into();
+            let links = if outage % 2 == 0 { Links::ToAny(victim) } else { Links::FromAny(victim) };
+            let value_len = if seed % 4 == 3 { 20_000 } else { 800 };
+            let rule = sim.network.add_rule(Rule { links, trouble: LinkFault::Cut });
+            for &node in &nodes[..2] {
+                sim.set(node, &format!("key-{outage}"), &ballast(0, value_len));
+            }
+            sim.run(10 * SECOND);
+            sim.network.remove_rule(rule);
+            sim.run_until(MINUTE, Simulation::has_converged).expect("the values arrive");
+            sim.run(10 * SECOND);
+            for &node in &nodes {
+                assert_eq!(
+                    sim.core(node).reduced_path_mtus(sim.moment()),
+                    [],
+                    "seed {seed}, outage {outage}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn one_value_reveals_a_path_that_drops_large_datagrams() {
+    for seed in 0..24 {
+        let mut sim = Simulation::new(seed);
+        let nodes = start_cluster(&mut sim, 2 + seed as usize % 2, &config());
+        sim.network.streams = StreamFault::Stalled;
+        sim.network
+            .add_rule(Rule { links: Links::ToAny([nodes[1]].into()), trouble: LinkFault::Largest(600) });
+        sim.set(nodes[0], "key", &ballast(0, 800));
+        sim.run_until(MINUTE, Simulation::has_converged).expect("the value arrives");
+        let expected = [(sim.name(nodes[1]).clone(), 512)];
+        let has_reported = |&node: &NodeIndex| sim.core(node).reduced_path_mtus(sim.moment()) == expected;
+        assert!(nodes.iter().any(has_reported), "seed {seed}");
+    }
+}
+
 /// Sixty nodes form a cluster over paths that drop datagrams above 576 bytes, although a joining node's
 /// digest grows with the cluster until it exceeds that size.
 #[test]

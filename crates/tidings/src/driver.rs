@@ -432,8 +432,8 @@ impl Driver {
         }
     }
 
-    /// Saves the known peers for the next start, and logs a warning if the seeds do not answer. Does nothing
-    /// until this periodic work is due (see [`PEER_SAVE_INTERVAL`]).
+    /// Saves the known peers for the next start, retries a refused description, and logs a warning if the seeds
+    /// do not answer. Does nothing until this periodic work is due (see [`PEER_SAVE_INTERVAL`]).
     fn save_peers_and_check_seeds_if_due(&mut self) {
         let now = Instant::now();
         if now + PEER_SAVE_TIMER_SLACK < self.persistence.peer_save_deadline {
@@ -441,6 +441,7 @@ impl Driver {
         }
         self.persistence.peer_save_deadline = now + PEER_SAVE_INTERVAL;
         self.restore_vanished_files();
+        self.republish_refused_description();
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();
         self.contact_points.is_node_isolated.set(live_count <= 1);

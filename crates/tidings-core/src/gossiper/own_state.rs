@@ -321,3 +321,25 @@ impl<'a> OwnState<'a> {
         self.cluster.next_expiry().min(self.local.owner.persistence.next_expiry())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::message::WriteQuota;
+    use crate::{Identity, NodeName, Value, WallClock};
+
+    #[test]
+    fn flow_control_never_refuses_a_description() {
+        let now = Time { moment: Moment::default(), wall: WallClock(1_800_000_000_000) };
+        let name = NodeName::new("ann").unwrap();
+        let identity = Identity { name: name.clone(), address: ([10, 0, 0, 1], 7_000).into(), saved: None };
+        let mut node = Gossiper::new(Config::new("test"), identity, 1, now).unwrap();
+        node.local.flow_control.on_quota_reply(Some(WriteQuota { limit: 1, wants: 1 }), now.moment);
+        let pairs = [(Key::new("key").unwrap(), Value::from(vec![0; 5_000]))];
+        node.set(now, pairs.clone()).unwrap();
+        assert!(matches!(node.set(now, pairs), Err(WriteError::Busy { .. })));
+
+        node.describe(now, Value::from("new keys")).unwrap();
+        assert_eq!(node.description_of(&name), Some(Value::from("new keys")));
+    }
+}

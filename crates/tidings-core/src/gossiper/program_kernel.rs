@@ -165,16 +165,16 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
 
     /// Writes keys that become visible immediately, without waiting for the disk. This checks no limit, so
     /// call [`check_publish_rate`](Self::check_publish_rate) first.
-    pub(crate) fn write_immediately(&mut self, write: WriteBatch) {
-        self.gossiper.stage_write(self.now, StateChange::VolatileWrite(write));
+    pub(crate) fn write_immediately(&mut self, write: WriteBatch) -> Version {
+        self.gossiper.stage_write(self.now, StateChange::VolatileWrite(write))
     }
 
     /// Writes keys [immediately](Self::write_immediately) for a program that limits their size and rate itself.
     /// The write takes nothing from the application's share of flow control.
-    pub(crate) fn write_paced(&mut self, write: WriteBatch) {
+    pub(crate) fn write_paced(&mut self, write: WriteBatch) -> Version {
         let bytes = write.iter().map(|(key, entry)| key_value_bytes(key, entry.value.as_ref())).sum();
         self.gossiper.local.flow_control.count_paced_write(bytes);
-        self.write_immediately(write);
+        self.write_immediately(write)
     }
 
     /// Deletes keys that the calling feature, such as topics or queries, no longer needs. Flow control does

@@ -38,6 +38,15 @@ impl Driver {
             stats: &mut self.stats,
         }
     }
+
+    /// Publishes this node's description again if the core has refused its latest change.
+    pub(super) fn republish_refused_description(&mut self) {
+        let description = self.own_description.to_value();
+        if self.core.accepted_description().as_ref() != Some(&description) {
+            // The first refusal has been logged.
+            let _ = self.core.describe(self.clock.now(), description);
+        }
+    }
 }
 
 /// Returns the current time for encrypting or decrypting a datagram. If the clock has jumped, the machine may
@@ -59,12 +68,12 @@ pub(super) fn read_clock_and_renew_session_if_jumped(
 }
 
 /// Publishes this node's description (metadata such as its API address and key fingerprints) to the cluster,
-/// and logs a warning if that fails.
+/// and logs a warning if that fails. [`Driver::republish_refused_description`] then tries again.
 pub(super) fn publish_own_description(core: &mut Gossiper, now: Time, description: &NodeDescription) {
     if let Err(error) = core.describe(now, description.to_value()) {
         tracing::warn!(
             %error,
-            "cannot publish this node's API address and encryption key fingerprints to the cluster"
+            "cannot publish this node's description, such as its addresses and encryption keys; retrying"
         );
     }
 }
@@ -277,9 +286,11 @@ mod tests {
     use crate::seeds::{ContactPoints, NoLivePeersFlag};
     use crate::transport::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
 
+    const MAX_BYTES: usize = 10_000;
+
     async fn driver_with_keys(keys: &Keyring) -> Driver {
         let source = KeySource::Memory(keys.to_key_file(0));
-        let mut config = Config::new("test");
+        let mut config = Config { max_bytes: MAX_BYTES, ..Config::new("test") };
         let encryptor =
             encryption::load_encryptor(Some(&source), &mut config, crate::runtime::clock::wall_clock_now())
                 .await
@@ -330,6 +341,23 @@ mod tests {
             }
         }
         std::mem::take(&mut driver.stats.drop_counts).into_keys().collect()
+    }
+
+    #[tokio::test]
+    async fn refused_description_is_published_once_there_is_room() {
+        let mut driver = driver_with_keys(&Keyring::new([Key::new([7; 32])]).expect("a key")).await;
+        let published = |driver: &Driver| driver.core.description_of(driver.core.name());
+        let key = tidings_core::Key::new("ballast").expect("a key");
+        let ballast = [(key.clone(), vec![0; MAX_BYTES - 100].into())];
+        driver.core.set(driver.clock.now(), ballast).expect("the value fits");
+        driver.own_description.missing = vec!["x".repeat(MAX_BYTES)];
+        publish_own_description(&mut driver.core, driver.clock.now(), &driver.own_description);
+        assert!(published(&driver) != Some(driver.own_description.to_value()));
+
+        driver.core.delete(driver.clock.now(), key).expect("the key exists");
+        driver.persistence.peer_save_deadline = tokio::time::Instant::now();
+        driver.on_timer().await;
+        assert!(published(&driver) == Some(driver.own_description.to_value()));
     }
 
     /// Bytes that are not a valid message, so a node that decrypts them drops them with a decoding error.

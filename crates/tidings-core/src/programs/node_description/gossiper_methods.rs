@@ -21,12 +21,22 @@ impl Gossiper {
     /// this incarnation ends. Returns the version of the write.
     ///
     /// # Errors
-    /// Fails like [`set`](Self::set).
+    /// Fails like [`set`](Self::set), but never with [`WriteError::Busy`], because flow control does not apply.
     pub fn describe(&mut self, now: Time, description: Value) -> Result<Version, WriteError> {
         let entry = Entry::new_unversioned(Some(description), Lifetime::ephemeral(), now.moment);
         self.run_program::<DescriptionChanges, _>(now, |kernel| {
-            kernel.write_keys(vec![(Key::new_reserved(Key::NODE_DESCRIPTION_KEY), entry)])
+            let write = vec![(Key::new_reserved(Key::NODE_DESCRIPTION_KEY), entry)];
+            kernel.check_writable()?;
+            kernel.ensure_capacity(&write)?;
+            Ok(kernel.write_paced(write))
         })
+    }
+
+    /// Returns the last description that [`describe`](Self::describe) accepted, even if it is not visible yet
+    /// because it is queued behind writes that wait for the disk.
+    pub fn accepted_description(&mut self) -> Option<Value> {
+        let ProgramContext { own_replica, .. } = self.program_context::<DescriptionChanges>();
+        own_replica.entry(Key::NODE_DESCRIPTION_KEY)?.value.clone()
     }
 
     /// Returns the next node whose description has changed, with the new description. Returns `None` if there

@@ -33,9 +33,9 @@ fn node_shrinks_datagrams_on_a_low_mtu_path() {
 /// During an outage in one direction, a peer keeps asking for the same update, as if it were too large.
 #[test]
 fn healed_outage_is_not_blamed_on_the_datagram_size() {
-    for seed in 0..24 {
+    for (seed, node_count) in (0..24).zip([2, 3, 12].into_iter().cycle()) {
         let mut sim = Simulation::new(seed);
-        let nodes = start_cluster(&mut sim, [2, 3, 12][seed as usize % 3], &config());
+        let nodes = start_cluster(&mut sim, node_count, &config());
         sim.network.streams = StreamFault::Stalled;
         for outage in 0..4 {
             let victim = [nodes[1]].into();
@@ -62,9 +62,9 @@ fn healed_outage_is_not_blamed_on_the_datagram_size() {
 
 #[test]
 fn one_value_reveals_a_path_that_drops_large_datagrams() {
-    for seed in 0..24 {
+    for (seed, node_count) in (0..24).zip([2, 3].into_iter().cycle()) {
         let mut sim = Simulation::new(seed);
-        let nodes = start_cluster(&mut sim, 2 + seed as usize % 2, &config());
+        let nodes = start_cluster(&mut sim, node_count, &config());
         sim.network.streams = StreamFault::Stalled;
         sim.network
             .add_rule(Rule { links: Links::ToAny([nodes[1]].into()), trouble: LinkFault::Largest(600) });

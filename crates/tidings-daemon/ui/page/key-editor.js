@@ -95,33 +95,13 @@ export function parseInstanceKey(key) {
   return service ? { service, id } : null;
 }
 
-/**
- * Deregisters the instance that `key` registers, and returns whether there was one. If only its key were deleted, the agent
- * would write that again with the next result of its health check.
- * @type {(app: App, key: string) => Promise<boolean>}
- */
-async function deregisterInstance(app, key) {
-  const instance = parseInstanceKey(key);
-  if (!instance) return false;
-  try {
-    await app.mutate("DELETE", `v1/services/${instance.service}/${instance.id}`);
-  } catch (error) {
-    // The value need not be a valid registration.
-    if (error instanceof ApiError && [400, 404].includes(error.status)) return false;
-    throw error;
-  }
-  app.refreshFeed("services");
-  return true;
-}
-
 /** @type {(app: App, kind: KeyKind, key: string) => Promise<void>} */
 export async function deleteKey(app, kind, key) {
   editorState(app, kind).outcome = undefined;
   const name = quoteName(formatKey(key));
-  if (kind === "owned" && (await deregisterInstance(app, key)))
-    return showOutcome(app, kind, `Deleted ${name} and deregistered its instance`, {});
   /** @type {WriteReply} */
   const reply = await app.mutate("DELETE", `${apiPath(app, kind, key)}${kind === "shared" ? "?wait=3s" : ""}`);
+  if (kind === "owned" && parseInstanceKey(key)) app.refreshFeed("services");
   showOutcome(
     app,
     kind,

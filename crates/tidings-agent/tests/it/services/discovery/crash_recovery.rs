@@ -181,6 +181,18 @@ fn empty_services_file_fails_health_checks_but_keeps_maintenance() {
 }
 
 #[test]
+fn instance_whose_key_was_deleted_does_not_return() {
+    let data_dir = DataDir::new();
+    let agent = data_dir.start_agent(&[]);
+    register_service(&agent, "1", &service_definition_with_ttl(1));
+    register_service(&agent, "2", &service_definition_with_ttl(2));
+    agent.run_cli_ok(&["delete", "service/web/1"]);
+    drop(agent);
+    let agent = data_dir.start_agent(&[]);
+    assert_eq!(instance_summaries(&agent), ["2 2 passing"]);
+}
+
+#[test]
 fn torn_journal_write_is_logged_and_fails_the_affected_instance() {
     let data_dir = DataDir::new();
     let agent = data_dir.start_agent(&[]);

@@ -14,6 +14,7 @@ use axum::http::request::Parts;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::requests::{ABSENT_REVISION, Request, RequestError, RequestOutcome};
+use tidings::services::Registration;
 use tidings::{Error, Generation, Key, Lifetime, NodeName, Value, Version, WriteError};
 use tidings_api::bodies::WriteReceiptBody;
 use tidings_api::etag::ETag;
@@ -89,13 +90,19 @@ pub(crate) async fn put_key(
     Ok((headers, Json(WriteReceiptBody { warning, ..receipt })))
 }
 
-/// Handles `DELETE /v1/kv/{owner}/{key}`.
+/// Handles `DELETE /v1/kv/{owner}/{key}`. Deleting the key of a local instance deregisters that instance.
 pub(crate) async fn delete_key(
     State(state): State<Arc<AppState>>,
     key_path: KeyPath,
     options: WriteOptions,
 ) -> Result<WriteResponse, Problem> {
-    state.write_key(key_path, None, options).await
+    let instance = Registration::parse_key(&key_path.key).filter(|_| key_path.is_owned_by(state.node.name()));
+    let response = state.write_key(key_path, None, options).await?;
+    if let Some((service, id)) = instance {
+        // The instance's next health check would otherwise write the key again.
+        state.registry.deregister(&service, &id).await?;
+    }
+    Ok(response)
 }
 
 /// The response to a successful write: the key's new `ETag` header, and a JSON body that describes the write.

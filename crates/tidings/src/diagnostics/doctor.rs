@@ -82,17 +82,12 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         startup_errors.extend(resource_reservations::retry_while_in_use(resource, check_dir).await.err());
     }
 
-    let mut resolved_seeds: Vec<_> = resolved_seeds
+    let unbound_listen =
+        Some(listen).filter(|_| settings.listen.is_none() && probe_socket.bind_error.is_none());
+    let resolved_seeds: Vec<_> = resolved_seeds
         .into_iter()
-        .map(|(seed, addresses)| (seed, addresses.map(truncate_seed_addresses)))
+        .map(|(seed, addresses)| (seed, addresses.map(|all| addresses_to_probe(all, unbound_listen))))
         .collect();
-    if settings.listen.is_none() && probe_socket.bind_error.is_none() {
-        // Nothing answers at an alias until the node runs.
-        let addresses = resolved_seeds.iter_mut().flat_map(|(_, addresses)| addresses.iter_mut().flatten());
-        for alias in addresses.filter(|address| seeds::is_alias(**address, listen)) {
-            *alias = listen;
-        }
-    }
     let addresses: BTreeSet<_> =
         resolved_seeds.iter().flat_map(|(_, addresses)| addresses.iter().flatten()).copied().collect();
     let mut prober = Prober::new(&name, &config, max_datagram_bytes, encryptor, settings.accepts_plaintext)?;
@@ -159,9 +154,12 @@ fn diagnose_seed(
     }
 }
 
-fn truncate_seed_addresses(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    addresses.truncate(MAX_ADDRESSES_PER_SEED);
-    addresses
+/// Selects the addresses of one seed. `unbound_listen` is the address that the node will choose, if it is not running.
+/// That address is probed in place of its aliases, where nothing answers yet.
+fn addresses_to_probe(addresses: Vec<SocketAddr>, unbound_listen: Option<SocketAddr>) -> Vec<SocketAddr> {
+    let replace_alias =
+        |address| unbound_listen.filter(|listen| seeds::is_alias(address, *listen)).unwrap_or(address);
+    addresses.into_iter().take(MAX_ADDRESSES_PER_SEED).map(replace_alias).collect()
 }
 
 /// Returns the address that a node with these seeds would listen on by default.

@@ -89,7 +89,7 @@ async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
         match result {
             Ok(stream) => return Ok(stream),
             Err(error) if best_error.as_ref().is_none_or(|best| rank(&error) < rank(best)) => {
-                best_error = Some(error)
+                best_error = Some(error);
             }
             Err(_) => {}
         }

@@ -20,8 +20,8 @@
 //! - Missing or empty slots are reported too, unless no other file shows that the directory has been used.
 //!
 //! # Other files
-//! The files `peers`, `members` and `departed` hold the addresses and the names of other nodes, and are only
-//! hints for the next start. Each is written to a temporary file and then renamed over the old one.
+//! The files `peers`, `members`, `departed` and `gone-seeds` hold the addresses and the names of other nodes, and
+//! are only hints for the next start. Each is written to a temporary file and then renamed over the old one.
 //!
 //! # Compatibility and design
 //! Releases up to Git commit 23e323f have no journal, and write only one slot for most writes. They can read
@@ -70,6 +70,7 @@ const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
 const PEER_ADDRESSES_FILE: &str = "peers";
 const MEMBER_NAMES_FILE: &str = "members";
 const DEPARTED_NAMES_FILE: &str = "departed";
+const GONE_SEEDS_FILE: &str = "gone-seeds";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
 const LOCK_FILE: &str = "lock";
 /// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
@@ -116,8 +117,6 @@ pub(crate) struct RecoveredState {
     /// The saved state, or `None` if neither of the two state files is intact.
     pub(crate) saved_state: Option<SavedState>,
     pub(crate) peers: SavedPeers,
-    /// Whether the node has had peers, and all of them were gone when it stopped.
-    pub(crate) was_last_member: bool,
     /// The damage that was found while reading the files.
     pub(crate) damage: DamageReport,
 }
@@ -130,6 +129,8 @@ pub(crate) struct SavedPeers {
     pub(crate) members: Vec<NodeName>,
     /// The nodes that have only just left, and so may be restarting together with this node.
     pub(crate) departed: Vec<NodeName>,
+    /// The seed addresses whose nodes have left or were removed.
+    pub(crate) gone_seeds: Vec<SocketAddr>,
 }
 
 /// The decoded contents of the newest intact slot (one of the two files that hold the full state).
@@ -192,14 +193,14 @@ impl Disk {
         }
         let mut damage = DamageReport::default();
         let saved = disk.recover_state(slot_scan, &mut damage).map_err(data_dir_error)?;
-        let addresses = disk.load_peer_addresses(&mut damage).map_err(data_dir_error)?;
-        let members = disk.load_node_names(MEMBER_NAMES_FILE, &mut damage);
-        let departed = disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage).unwrap_or_default();
-        // The lists are saved only when they change, so a node that has never had a peer has no such file.
-        let was_last_member = members.as_ref().is_some_and(Vec::is_empty) && departed.is_empty();
-        let peers = SavedPeers { addresses, members: members.unwrap_or_default(), departed };
+        let peers = SavedPeers {
+            addresses: disk.load_addresses(PEER_ADDRESSES_FILE, &mut damage).map_err(data_dir_error)?,
+            members: disk.load_node_names(MEMBER_NAMES_FILE, &mut damage),
+            departed: disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage),
+            gone_seeds: disk.load_addresses(GONE_SEEDS_FILE, &mut damage).map_err(data_dir_error)?,
+        };
         disk.create_missing_files().map_err(data_dir_error)?;
-        Ok((disk, RecoveredState { saved_state: saved, peers, was_last_member, damage }))
+        Ok((disk, RecoveredState { saved_state: saved, peers, damage }))
     }
 
     /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
@@ -352,12 +353,17 @@ impl Disk {
         } else {
             self.save_node_names(DEPARTED_NAMES_FILE, &peers.departed)?;
         }
+        if peers.gone_seeds.is_empty() {
+            self.files.remove(GONE_SEEDS_FILE)?;
+        } else {
+            self.save_addresses(GONE_SEEDS_FILE, &peers.gone_seeds)?;
+        }
         self.save_node_names(MEMBER_NAMES_FILE, &peers.members)?;
-        self.save_peer_addresses(&peers.addresses)
+        self.save_addresses(PEER_ADDRESSES_FILE, &peers.addresses)
     }
 
     /// Saves the addresses of other nodes.
-    fn save_peer_addresses(&self, peers: &[SocketAddr]) -> io::Result<()> {
+    fn save_addresses(&self, file: &str, peers: &[SocketAddr]) -> io::Result<()> {
         // A crash may have left a longer temporary file, and `write` does not truncate.
         self.files.remove(NODE_LIST_TEMP_FILE)?;
         self.files.write(
@@ -365,7 +371,7 @@ impl Disk {
             0,
             &file_formats::encode_checksummed_file(&file_formats::encode_peer_addresses(peers)),
         )?;
-        self.files.rename(NODE_LIST_TEMP_FILE, PEER_ADDRESSES_FILE)?;
+        self.files.rename(NODE_LIST_TEMP_FILE, file)?;
         self.files.sync_directory()
     }
 
@@ -377,16 +383,17 @@ impl Disk {
         self.files.rename(NODE_LIST_TEMP_FILE, file)
     }
 
-    /// Loads the saved names of other nodes. Returns `None` if the file is missing or damaged.
-    fn load_node_names(&self, file: &'static str, damage: &mut DamageReport) -> Option<Vec<NodeName>> {
-        let bytes = self.read_node_list(file, damage)?;
+    /// Loads the saved names of other nodes. A damaged file counts as empty, because the names serve only to
+    /// report missing nodes in the status.
+    fn load_node_names(&self, file: &'static str, damage: &mut DamageReport) -> Vec<NodeName> {
+        let Some(bytes) = self.read_node_list(file, damage) else { return Vec::new() };
         let Some(text) =
             file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
         else {
             self.on_node_list_read_error(file, &io::ErrorKind::InvalidData.into(), damage);
-            return None;
+            return Vec::new();
         };
-        Some(text.lines().filter_map(|name| NodeName::new(name).ok()).collect())
+        text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
     }
 
     /// Reads a saved list of other nodes: the file `peers` (their addresses) or `members` (their names).
@@ -531,12 +538,12 @@ impl Disk {
         self.files.sync_directory()
     }
 
-    fn load_peer_addresses(&self, damage: &mut DamageReport) -> io::Result<Vec<SocketAddr>> {
-        let Some(bytes) = self.read_node_list(PEER_ADDRESSES_FILE, damage) else { return Ok(Vec::new()) };
+    fn load_addresses(&self, file: &'static str, damage: &mut DamageReport) -> io::Result<Vec<SocketAddr>> {
+        let Some(bytes) = self.read_node_list(file, damage) else { return Ok(Vec::new()) };
         let peers =
             file_formats::decode_checksummed_file(&bytes).and_then(file_formats::decode_peer_addresses);
         if peers.is_none() {
-            damage.quarantined_files.push(self.quarantine_file(PEER_ADDRESSES_FILE)?);
+            damage.quarantined_files.push(self.quarantine_file(file)?);
         }
         Ok(peers.unwrap_or_default())
     }

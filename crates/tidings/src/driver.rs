@@ -37,8 +37,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidings_core::{
-    Event, Gossiper, Heartbeat, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestOutcome,
-    Revision,
+    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestOutcome, Revision,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -66,10 +65,9 @@ use crate::transport::socket::{DatagramSocket, Sockets};
 pub(crate) use self::command::{Command, ResumableRead};
 use self::local_address::LocalAddressState;
 use self::missing_members::MissingMemberSync;
-use self::network_io::NetworkIo;
+use self::network_io::{NetworkIo, SocketId};
 use self::pending_replies::PendingReplies;
 use self::persistence::Persistence;
-use self::receive::SocketId;
 use self::seed_retry_socket::SeedRetrySocket;
 use self::unheard_seed::SeedCheck;
 
@@ -107,8 +105,8 @@ pub(crate) struct Driver {
     shared_keys: shared_keys::SharedKeysIo,
     persistence: Persistence,
     missing_member_sync: MissingMemberSync,
-    /// The round in which to check whether this node is the last member of its cluster.
-    last_member_check_at: Option<Heartbeat>,
+    /// Whether this node has yet to check that it is still the last member of its cluster after its restart.
+    may_be_last_member: bool,
     /// `None` once the shared keys no longer depend on silent seeds.
     seed_check: Option<SeedCheck>,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
@@ -206,7 +204,7 @@ impl Driver {
             shared_keys: shared_keys::SharedKeysIo::default(),
             persistence: Persistence::new(disk),
             missing_member_sync: MissingMemberSync::Done,
-            last_member_check_at: None,
+            may_be_last_member: false,
             seed_check: None,
             maintenance_sync_at: Some(Instant::now()),
             replies: PendingReplies::default(),
@@ -240,12 +238,7 @@ impl Driver {
 
     /// Sets the other nodes that were known before the restart. They count as seeds, and the status warns about
     /// missing ones. `expects_others` is true if the cluster is known to have other nodes.
-    pub(crate) fn with_previous_peers(
-        mut self,
-        peers: SavedPeers,
-        was_last_member: bool,
-        expects_others: bool,
-    ) -> Self {
+    pub(crate) fn with_previous_peers(mut self, peers: SavedPeers, expects_others: bool) -> Self {
         self.stats.remembers_peers = !peers.addresses.is_empty() || !peers.members.is_empty();
         let names: BTreeSet<_> = peers.members.iter().chain(&peers.departed).cloned().collect();
         if !names.is_empty() {
@@ -256,9 +249,8 @@ impl Driver {
         self.stats.previously_departed = peers.departed.iter().cloned().collect();
         self.stats.nodes_with_disk.clone_from(&self.stats.previously_departed);
         self.stats.expects_other_nodes = expects_others;
-        self.stats.previous_peer_addresses.clone_from(&peers.addresses);
-        self.last_member_check_at =
-            (was_last_member && !expects_others).then_some(last_member::SEED_SEARCH_ROUNDS);
+        self.stats.gone_seeds = peers.gone_seeds.iter().copied().collect();
+        self.may_be_last_member = !peers.gone_seeds.is_empty() && !expects_others;
         self.persistence.saved_peers = peers;
         self
     }

@@ -133,7 +133,7 @@ impl Builder {
         let encryption =
             encryption::load_encryptor(self.active_key_source(), &mut config, clock.now().wall).await?;
         let installation = self.enter_installation(encryption.as_ref(), is_loopback_only)?;
-        let RecoveredState { saved_state, peers, was_last_member, damage } = recovered;
+        let RecoveredState { saved_state, peers, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
@@ -174,7 +174,7 @@ impl Builder {
         driver
             .with_installation(installation)
             .with_damage_report(damage)
-            .with_previous_peers(peers, was_last_member, self.expects_other_nodes)
+            .with_previous_peers(peers, self.expects_other_nodes)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
             .with_request_handler(self.request_handler)
@@ -351,7 +351,6 @@ impl Builder {
         recovered.damage.log();
         if !self.remembers_peers {
             recovered.peers = SavedPeers::default();
-            recovered.was_last_member = false;
         }
         Ok((Some(disk), recovered))
     }

@@ -94,8 +94,8 @@ pub(crate) struct DriverStats {
     pub(crate) nodes_with_disk: BTreeSet<NodeName>,
     /// Whether the data directory listed other nodes at startup, and they have not all been removed since.
     pub(crate) remembers_peers: bool,
-    /// The addresses of the other nodes that the data directory listed at startup.
-    pub(crate) previous_peer_addresses: Vec<SocketAddr>,
+    /// The seed addresses whose nodes have left or were removed, in this run or an earlier one.
+    pub(crate) gone_seeds: BTreeSet<SocketAddr>,
     /// Whether this node has concluded that all other members of its cluster are gone, before it had joined.
     pub(crate) is_last_member: bool,
     /// Whether the cluster is known to have other nodes. If so, this node does not count as joined merely

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The files that a node writes in its data directory.
 #[cfg(unix)]
-const NODE_FILES: [&str; 11] = [
+const NODE_FILES: [&str; 12] = [
     "state-0",
     "state-1",
     "journal",
@@ -16,6 +16,7 @@ const NODE_FILES: [&str; 11] = [
     "peers",
     "members",
     "departed",
+    "gone-seeds",
     "lock",
     "installation",
     "rate-limits",

@@ -52,7 +52,7 @@ fn reopening_recovers_the_saved_state_and_peers() {
         for saved in states_of_three_incarnations(20_000) {
             disk.save(&saved).unwrap();
         }
-        disk.save_peer_addresses(&peers).unwrap();
+        disk.save_addresses(PEER_ADDRESSES_FILE, &peers).unwrap();
         assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     }
     let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
@@ -106,7 +106,7 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
             }
             disk.save(&saved).unwrap();
             acknowledged_states.push((fake_disk.operation_count(), Some(saved)));
-            disk.save_peer_addresses(&make_peers(10 - step)).unwrap();
+            disk.save_addresses(PEER_ADDRESSES_FILE, &make_peers(10 - step)).unwrap();
             acknowledged_peers.push((fake_disk.operation_count(), make_peers(10 - step)));
         }
         for cut_point in first_operation..=fake_disk.operation_count() {
@@ -544,7 +544,7 @@ fn missing_state_files_are_reported_if_any_other_file_shows_use() {
         let (disk, recovered) = open();
         assert_eq!(recovered.damage.recoverable_damage, []);
         disk.save(&saved_state()).unwrap();
-        disk.save_peer_addresses(&[]).unwrap();
+        disk.save_addresses(PEER_ADDRESSES_FILE, &[]).unwrap();
         drop(disk);
         for entry in fs::read_dir(&dir).unwrap().flatten().filter(|entry| entry.file_name() != survivor) {
             fs::remove_file(entry.path()).unwrap();

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Driver;
 use crate::seeds::{is_alias, map_to_socket_family, socket_address_family};
 use crate::transport::ByteStream;
 use crate::transport::binding::bind_sockets;
@@ -72,8 +71,14 @@ impl AliasSockets {
         poll_fn(|context| first_ready(waits.iter_mut().map(|wait| wait.as_mut().poll(context)))).await
     }
 
+    pub(super) fn is_search_due(&self) -> bool {
+        self.next_search_at.is_none_or(|search_at| search_at <= Instant::now())
+    }
+
     /// Binds those of `seeds` that are aliases of the socket `main`, and closes the aliases that are no longer seeds.
-    async fn update(&mut self, seeds: &BTreeSet<SocketAddr>, main: &Udp) {
+    pub(super) async fn search(&mut self, seeds: &BTreeSet<SocketAddr>, main: &Udp) {
+        let pause = SEARCH_PAUSE_PER_ADDRESS * u32::try_from(seeds.len()).unwrap_or(u32::MAX);
+        self.next_search_at = Some(Instant::now() + pause.max(MIN_SEARCH_PAUSE));
         let Ok(listen) = main.local_addr() else { return };
         self.sockets.retain(|alias, _| seeds.contains(alias));
         self.unavailable.retain(|alias| seeds.contains(alias));
@@ -107,26 +112,4 @@ impl AliasSockets {
 
 fn first_ready<T>(mut polls: impl Iterator<Item = Poll<T>>) -> Poll<T> {
     polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
-}
-
-impl Driver {
-    /// Updates the aliases, unless that was done recently or the user has chosen one address to listen on.
-    pub(super) async fn bind_aliases_if_due(&mut self) {
-        let DatagramSocket::Udp(main) = &self.network.socket else { return };
-        let aliases = &mut self.network.aliases;
-        let may_bind = self.local_address.is_auto_selected
-            || main.local_addr().is_ok_and(|listen| listen.ip().is_unspecified());
-        if !may_bind || aliases.next_search_at.is_some_and(|at| at > Instant::now()) {
-            return;
-        }
-        let mut seeds: BTreeSet<_> =
-            self.stats.seeds.iter().flat_map(|seeds| seeds.borrow().addresses()).collect();
-        if !self.local_address.is_auto_selected {
-            // The main socket stays in charge of the members' traffic.
-            seeds.remove(&self.core.address());
-        }
-        let pause = SEARCH_PAUSE_PER_ADDRESS * u32::try_from(seeds.len()).unwrap_or(u32::MAX);
-        aliases.next_search_at = Some(Instant::now() + pause.max(MIN_SEARCH_PAUSE));
-        aliases.update(&seeds, main).await;
-    }
 }

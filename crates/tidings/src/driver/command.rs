@@ -363,9 +363,10 @@ impl Driver {
     /// Removes a node that is no longer live from the cluster. The node may also be a member from before this
     /// node's restart that has not been seen since.
     fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
+        let address = self.core.address_and_generation(name).map(|(address, _)| address);
         let result = self.core.remove(now, name);
         if result.is_ok() {
-            self.last_member_check_at = Some(self.core.heartbeat());
+            self.on_node_removed(address);
         }
         if matches!(result, Err(RemoveError::Unknown { .. }))
             && self.stats.missing_previous_members.contains(name)
@@ -377,7 +378,7 @@ impl Driver {
             self.stats.remembers_peers &=
                 self.stats.missing_previous_members.iter().any(|missing| !departed.contains(missing));
             self.missing_member_sync.on_member_removed();
-            self.last_member_check_at = Some(self.core.heartbeat());
+            self.on_node_removed(None);
             return Ok(RemovedNode {
                 was: None,
                 quiet: Duration::ZERO,

@@ -4,6 +4,7 @@
 //! A node that chose its listen address automatically rebinds its sockets and announces the new address to
 //! the cluster. A node with a configured address only warns when the machine loses that address.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -114,6 +115,22 @@ impl Driver {
             own_description: &mut self.own_description,
             stats: &mut self.stats,
         }
+    }
+
+    /// Updates the [`AliasSockets`], unless that was done recently or the user has chosen one address to listen on.
+    pub(super) async fn bind_aliases_if_due(&mut self) {
+        let DatagramSocket::Udp(main) = &self.network.socket else { return };
+        let is_wildcard = main.local_addr().is_ok_and(|listen| listen.ip().is_unspecified());
+        if !(self.local_address.is_auto_selected || is_wildcard) || !self.network.aliases.is_search_due() {
+            return;
+        }
+        let mut seeds: BTreeSet<_> =
+            self.stats.seeds.iter().flat_map(|seeds| seeds.borrow().addresses()).collect();
+        if is_wildcard {
+            // The main socket stays in charge of the members' traffic.
+            seeds.remove(&self.core.address());
+        }
+        self.network.aliases.search(&seeds, main).await;
     }
 }
 

@@ -1,5 +1,7 @@
 //! The driver's sockets and streams.
 
+use std::net::SocketAddr;
+
 use tidings_core::{Gossiper, MessageCodec, PortCheck, StreamId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -12,6 +14,14 @@ use crate::testing::fault_injection::FaultInjector;
 use crate::transport::peer_streams::{PeerStreams, StreamEvent};
 use crate::transport::port_check::are_ports_closed;
 use crate::transport::socket::{DatagramSocket, Sockets, StreamListener};
+
+/// One of the sockets at which the node receives datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SocketId {
+    Main,
+    SeedRetry,
+    Alias(SocketAddr),
+}
 
 /// Everything through which the node reaches the network. Dropping it frees the node's ports, and then their
 /// reservation.

@@ -394,7 +394,9 @@ impl StateSaver<'_> {
     pub(super) fn save_peers(&mut self) {
         let now = self.clock.now().moment;
         let (Some(disk), None) = (&self.persistence.disk, &self.persistence.peers_save_task) else { return };
-        let other_members = self.core.members(now).into_iter().filter(|member| !member.is_self);
+        let all_members = self.core.members(now);
+        self.stats.update_gone_seeds(&all_members);
+        let other_members = all_members.into_iter().filter(|member| !member.is_self);
         let (departed, present): (Vec<_>, Vec<_>) =
             other_members.partition(|member| member.standing == MemberState::Departed);
         let mut members: Vec<_> = present.into_iter().map(|member| member.name).collect();
@@ -426,6 +428,7 @@ impl StateSaver<'_> {
             addresses: self.core.peer_addresses(MAX_SAVED_PEERS),
             members,
             departed: just_departed,
+            gone_seeds: self.stats.gone_seeds.iter().copied().collect(),
         };
         // The saved addresses are the only way to find the remembered nodes, so they stay until this node has
         // found its cluster, and are not dropped while a member is missing.

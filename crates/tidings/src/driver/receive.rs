@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Driver;
 use super::keyring_manager::read_clock_and_renew_session_if_jumped;
+use super::network_io::SocketId;
 use crate::diagnostics::seed_contacts;
 use crate::seeds::canonical_address;
 use crate::transport::ByteStream;
@@ -22,14 +23,6 @@ const MIN_RECEIVE_BATCH_TIME: Duration = Duration::from_secs(1);
 const MAX_DISCARD_BATCH: usize = 4_096;
 /// How long the driver stops reading datagrams after a socket error. All other work continues meanwhile.
 const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
-
-/// One of the sockets at which the node receives datagrams.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SocketId {
-    Main,
-    SeedRetry,
-    Alias(SocketAddr),
-}
 
 impl Driver {
     /// Handles the result of accepting a stream from another node. Drops the stream if too many are open.

@@ -127,6 +127,11 @@ impl DriverStateView<'_> {
     /// A name can stand for several nodes, so each of its addresses must have answered or belong to a member. One IP
     /// version is enough, because a machine with both has two addresses but one node.
     pub(crate) fn unheard_seeds(&self) -> UnheardSeeds {
+        let none = BTreeSet::new();
+        self.unheard_seeds_except(if self.stats.is_last_member { &self.stats.gone_seeds } else { &none })
+    }
+
+    pub(crate) fn unheard_seeds_except(&self, gone: &BTreeSet<SocketAddr>) -> UnheardSeeds {
         let mut unheard = UnheardSeeds::default();
         let Some(seeds) = &self.stats.seeds else { return unheard };
         let seeds = seeds.borrow();
@@ -141,10 +146,8 @@ impl DriverStateView<'_> {
             is_own_name || self.core.has_seed_answered(*address) || self.core.is_self_seed(*address)
         };
         let answered = seeds.seeds.iter().flat_map(|(_, addresses)| addresses).copied().filter(has_answered);
-        let removed =
-            self.stats.previous_peer_addresses.iter().copied().filter(|_| self.stats.is_last_member);
         let heard: BTreeSet<_> =
-            answered.chain(self.member_addresses()).chain(removed).map(identify).collect();
+            answered.chain(self.member_addresses()).chain(gone.iter().copied()).map(identify).collect();
         let is_heard = |address: &SocketAddr| heard.contains(&identify(*address));
         let are_all_heard = |addresses: &[SocketAddr], is_ipv4: bool| {
             let mut of_version = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();

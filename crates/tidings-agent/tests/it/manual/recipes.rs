@@ -406,6 +406,7 @@ fn routed_jobs_each_run_once_beside_members_that_run_no_jobs() {
         cluster.run(machine, "tidings wait --members 6");
     }
     assert_each_runs_once(&mut cluster, ["api-2", "api-3"]);
+    cluster.assert_fails("api-2", "./by-route.sh nightly 3 true", "the route is uncertain");
 
     cluster.run("api-1", RECONNECT);
     cluster.run_everywhere("tidings maintenance on");
@@ -440,7 +441,7 @@ fn different_jobs_each_run_once() {
     let mut cluster = Cluster::start("jobs");
     cluster.start_other_members();
     cluster.register_for_jobs(&MACHINE_NAMES);
-    for script in ["./by-route.sh nightly", "./by-lease.sh"] {
+    for script in ["./by-route.sh nightly 2", "./by-lease.sh"] {
         // The last two differ only in an argument, like two scripts for one interpreter.
         for (job, output) in [("id -un", "root"), ("echo report", "report"), ("echo backup", "backup")] {
             assert_eq!(cluster.run_everywhere(&format!("{script} {job}")), output, "{script}");

@@ -187,13 +187,13 @@ async fn survivor_joins_once_every_missing_member_is_removed() -> Result<(), Err
     ann.remove("cid").await?;
     assert!(ann.status().await?.joined);
     assert!(ann.membership().await?.has_joined());
-    ann.shared()?.set("color", "red").await?;
+    assert!(ann.shared()?.get("color").await?.is_none());
 
     ann.stop().await;
     let ann = restart_ann(&network, dir.path()).await?;
     sleep(MINUTE).await;
     assert!(ann.status().await?.joined);
-    assert_eq!(read(&ann, "color")?.as_deref(), Some("red"));
+    ann.shared()?.set("color", "red").await?;
     let bob = builder("bob", &network).seeds(["ann", "bob"]).start().await?;
     timeout(MINUTE, bob.shared()?.wait_for_stamp("color", 1)).await.unwrap()
 }
@@ -218,13 +218,31 @@ async fn last_member_stays_joined_across_a_restart_but_prefers_a_running_seed() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_that_has_never_met_its_seeds_keeps_waiting_after_a_restart() -> Result<(), Error> {
+async fn node_that_has_met_only_a_visitor_waits_for_its_seed_after_a_restart() -> Result<(), Error> {
     let (network, dir) = (Network::new(), tempdir().unwrap());
-    for _ in 0..2 {
-        let ann = restart_ann(&network, dir.path()).await?;
-        sleep(MINUTE).await;
-        assert!(!ann.status().await?.joined);
-        ann.stop().await;
-    }
+    let nodes = start_with_common_seeds(&network, dir.path(), &["visitor"]).await?;
+    nodes[1].leave().await?;
+    sleep(20 * MINUTE).await;
+    nodes[0].stop().await;
+    let ann = restart_ann(&network, dir.path()).await?;
+    sleep(MINUTE).await;
+    assert!(!ann.status().await?.joined);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_forgotten_a_silent_seed_waits_for_it_after_a_restart() -> Result<(), Error> {
+    let (network, dir) = (Network::new(), tempdir().unwrap());
+    let start = |name| builder(name, &network).seeds(["ann", "bob"]).forget_after(MINUTE);
+    let ann = start("ann").data_dir(dir.path()).start().await?;
+    let bob = start("bob").start().await?;
+    sleep(MINUTE).await;
+    bob.stop().await;
+    sleep(5 * MINUTE).await;
+    assert_eq!(ann.members().await?.len(), 1);
+    ann.stop().await;
+    let ann = restart_ann(&network, dir.path()).await?;
+    sleep(MINUTE).await;
+    assert!(!ann.status().await?.joined);
     Ok(())
 }

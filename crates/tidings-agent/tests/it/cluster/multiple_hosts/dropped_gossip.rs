@@ -86,3 +86,29 @@ fn survivor_of_two_takes_over_all_keys_with_a_warning() {
     let hosts = start_cluster(&["a", "b"]);
     isolate_and_heal(&hosts, "", (1, true), || assert_ne!(route(&hosts), (1, false)));
 }
+
+#[test]
+#[ignore = "needs root, ip and nft"]
+fn member_on_the_same_machine_does_not_confirm_that_another_machine_has_failed() {
+    let mut hosts = start_cluster(&["a", "b"]);
+    let mut worker = hosts.tidings_command("a");
+    worker.args([
+        "agent",
+        "--name",
+        "worker",
+        "--listen",
+        "10.9.0.1:9400",
+        "--seed",
+        "10.9.0.1",
+        "--api",
+        "127.0.0.1:0",
+    ]);
+    hosts.spawn_piped(&mut worker);
+    hosts.wait_for_output("a", &["members"], "3 live");
+    hosts.run_script("ip -n @switch link set port-b down");
+    hosts.wait_for_output("a", &["members"], "2 live · 1 unreachable");
+    assert_eq!(get(&hosts, PASSING_WEB_URL).0, 500);
+    let entries: Value =
+        serde_json::from_str(&get(&hosts, "http://127.0.0.1:8500/v1/health/service/web").1).unwrap();
+    assert_eq!(entries[0]["Checks"][0]["Status"], "warning");
+}

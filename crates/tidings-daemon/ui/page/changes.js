@@ -41,7 +41,7 @@ function describeChange({ node, state = "", service, health = "", was = "", reas
 /**
  * Returns the state changes of nodes and instances from `/v1/timeline`, oldest first. If the agent lacks that endpoint, returns
  * the node changes seen since the page was opened.
- * @param {Pick<import("./main.js").App, "timeline" | "state">} app
+ * @param {Pick<import("./facts.js").ClusterKnowledge, "timeline" | "state">} app
  * @returns {TimelineChange[]}
  */
 export function recentChanges({ timeline, state }) {

@@ -7,7 +7,15 @@ import { groupByService, groupByZone, listNodes, worstSeverity } from "./cluster
 import { formatDuration, formatNumber, pluralise, shortName } from "./format.js";
 import { routeUrl } from "./routes.js";
 import { SILENT_SEED_ATTEMPTS } from "./single-node.js";
-import { buildTrack, forgottenNodes, nodeHistory, serviceHistoryLookup, summariseInstances, summariseNodes } from "./timeline.js";
+import {
+  buildTrack,
+  forgottenNodes,
+  goneServices,
+  nodeHistory,
+  serviceHistoryLookup,
+  summariseInstances,
+  summariseNodes,
+} from "./timeline.js";
 
 /** @import { App } from "./main.js" */
 /** @import { ChartRow, ChartSection } from "./timeline-chart.js" */
@@ -43,9 +51,11 @@ export function overviewSections(app, timeWindow) {
     ...forgottenNodes(timeWindow, new Map(nodes.map((node) => [node.name, node]))),
   ];
   const goneRows = rowsForGoneNodes(timeWindow, goneNodes);
+  const goneServiceRows = rowsForGoneServices(goneServices(app, timeWindow));
   if (presentNodes.length < 2)
     return [
       { name: "Nodes", rows: [...presentNodes.map((node) => singleNodeRow(app, timeWindow, node)), ...goneRows] },
+      ...serviceSections(goneServiceRows),
       ...seedSections(app, timeWindow),
     ];
   const historiesOf = serviceHistoryLookup(timeWindow, nodes);
@@ -84,10 +94,26 @@ export function overviewSections(app, timeWindow) {
     : zoneGroups;
   return [
     { name: "Nodes", rows: [...chartRowsForGroups(timeWindow, nodeGroups, summariseNodes, "#/nodes"), ...goneRows] },
-    ...(serviceGroups.length
-      ? [{ name: "Services", rows: chartRowsForGroups(timeWindow, serviceGroups, summariseInstances, "#/services") }]
-      : []),
+    ...serviceSections([...chartRowsForGroups(timeWindow, serviceGroups, summariseInstances, "#/services"), ...goneServiceRows]),
   ];
+}
+
+const serviceSections = (/** @type {ChartRow[]} */ rows) => (rows.length ? [{ name: "Services", rows }] : []);
+
+/**
+ * Returns a row for each service that is no longer registered. If there are too many, they share one row.
+ * @param {ReturnType<typeof goneServices>} services
+ * @returns {ChartRow[]}
+ */
+function rowsForGoneServices(services) {
+  const from = Math.min(...services.map(({ track }) => track.from));
+  const warnings = services.flatMap(({ track }) => track.blocks).filter(({ severity }) => severity === "warn");
+  const merged = {
+    name: pluralise(services.length, "service"),
+    track: { from, to: from, blocks: [...warnings, ...services.flatMap(namedAlarms)], marks: [] },
+  };
+  const rows = services.length > MAX_ROWS_PER_SECTION ? [merged] : services;
+  return rows.map(({ name, track }) => ({ name, severity: "", state: "departed", statusText: "gone", track }));
 }
 
 /**

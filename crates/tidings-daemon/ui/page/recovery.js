@@ -1,8 +1,17 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
 import { isDraining } from "./cluster.js";
-import { formatAgo, formatDuration, formatInstance, formatRoughDuration, pluralise, shortName } from "./format.js";
-import { FIRST_CHECK_GRACE_MS, NOT_CHECKED_REASON, SAME_EVENT_WINDOW_MS } from "./timeline.js";
+import {
+  formatAgo,
+  formatDuration,
+  formatInstance,
+  formatList,
+  formatRoughDuration,
+  pluralise,
+  quoteName,
+  shortName,
+} from "./format.js";
+import { FIRST_CHECK_GRACE_MS, NOT_CHECKED_REASON, SAME_EVENT_WINDOW_MS, currentTimeWindow, goneServices } from "./timeline.js";
 
 /** @import { Timeline, TimelineChange } from "./endpoints.js" */
 
@@ -43,14 +52,22 @@ const SIMILAR_DURATION_MS = 5_000;
 const faultSubjectKey = ({ node, service, id }) => JSON.stringify([node, service, id]);
 
 /**
- * Describes the last outage and when it ended. If no outage is known, says how long the cluster has run without one.
- * @param {Pick<import("./facts.js").ClusterKnowledge, "timeline" | "now" | "self">} knowledge
+ * Describes the last outage and when it ended. If no outage is known, says how long the cluster has run without one. An outage
+ * that has left a service without any instance has not ended.
+ * @param {import("./facts.js").ClusterKnowledge} knowledge
  * @returns {string} empty if the agent cannot tell
  */
-export function describeRecovery({ timeline, now, self }) {
+export function describeRecovery(knowledge) {
+  const { timeline, now, self } = knowledge;
   if (!timeline) return "";
+  const lostNames = goneServices(knowledge, currentTimeWindow(knowledge)).flatMap(({ name, isLost }) =>
+    isLost ? quoteName(name) : [],
+  );
+  const lossText = lostNames.length
+    ? `${formatList(lostNames)} ${lostNames.length === 1 ? "has" : "have"} no instance left.`
+    : "";
   const outage = findLastOutage(findFaults(timeline, now));
-  if (!outage.length) {
+  if (!outage.length && !lossText) {
     // The changes that were dropped may have been failures.
     if (timeline.omitted) return "";
     const uptime = now - Date.parse(timeline.began);
@@ -64,7 +81,7 @@ export function describeRecovery({ timeline, now, self }) {
   const groups = FAULT_STATES.map((state) => reportedFaults.filter((fault) => fault.state === state)).filter(
     (faults) => faults.length,
   );
-  return [describeOutageEnd(outage, now), ...groups.map(describeFaults)].join(" ");
+  return [lossText || describeOutageEnd(outage, now), ...groups.map(describeFaults)].join(" ");
 }
 
 /**

@@ -4,11 +4,12 @@
  */
 
 import { recentChanges } from "./changes.js";
-import { UNRECORDED_REASON, groupBy, hasDeparted, outOfServiceLabel } from "./cluster.js";
+import { UNRECORDED_REASON, groupBy, hasDeparted, listNodes, outOfServiceLabel } from "./cluster.js";
 import { formatNumber, shortName } from "./format.js";
 
 /** @import { ClusterNode, Severity } from "./cluster.js" */
 /** @import { Instance } from "./endpoints.js" */
+/** @import { ClusterKnowledge } from "./facts.js" */
 /** @import { App } from "./main.js" */
 
 /**
@@ -96,14 +97,14 @@ const subjectKey = ({ service, node }) => (service === undefined ? node : `${ser
 /**
  * Returns the period that the timeline chart shows. This is the last hour, or the last day if the user chose that. The period is
  * shorter if the agent started recently.
- * @param {App} app
+ * @param {ClusterKnowledge & Partial<Pick<App, "route" | "openedAt">>} app
  * @returns {TimeWindow}
  */
 export function currentTimeWindow(app) {
   // The window advances in steps of ten seconds.
   const to = Math.ceil(app.now / SAME_EVENT_WINDOW_MS) * SAME_EVENT_WINDOW_MS;
-  const observedSince = app.timeline ? Date.parse(app.timeline.began) : app.openedAt;
-  const selectedMs = app.route.params.span === "day" ? DAY : HOUR;
+  const observedSince = app.timeline ? Date.parse(app.timeline.began) : (app.openedAt ?? app.now);
+  const selectedMs = app.route?.params.span === "day" ? DAY : HOUR;
   const durationMs = [MINUTE, 10 * MINUTE, HOUR].find((candidateMs) => to - observedSince <= candidateMs) ?? selectedMs;
   const parseTimes = (/** @type {import("./endpoints.js").TimelineChange[]} */ changes) =>
     changes.map((change) => ({ ...change, at: Date.parse(change.at) }));
@@ -184,7 +185,7 @@ export function forgottenNodes({ changes }, nodeByName) {
  * those, replacing a failed instance would erase its outage.
  * @param {TimeWindow} timeWindow
  * @param {ClusterNode[]} nodes
- * @returns {(service: import("./cluster.js").Service) => SubjectHistory[]}
+ * @returns {(service: Pick<import("./cluster.js").Service, "name" | "listedInstances">) => SubjectHistory[]}
  */
 export function serviceHistoryLookup(timeWindow, nodes) {
   const nodeByName = new Map(nodes.map((node) => [node.name, node]));
@@ -204,6 +205,28 @@ export function serviceHistoryLookup(timeWindow, nodes) {
       instanceHistory(timeWindow, instance, nodeByName.get(instance.node) ?? forgotten.get(instance.node)),
     );
   };
+}
+
+/**
+ * Returns the services that had a problem in the window and are no longer registered. A service is lost if its last instance was
+ * removed during an outage. That outage continues, whereas the track of any other service ends with its last instance.
+ * @param {ClusterKnowledge} knowledge
+ * @param {TimeWindow} timeWindow
+ * @returns {{name: string, track: Track, isLost: boolean}[]}
+ */
+export function goneServices(knowledge, timeWindow) {
+  if (!knowledge.services) return [];
+  const names = new Set([...timeWindow.changes.values()].flatMap(([{ service }]) => service ?? []));
+  for (const { service } of knowledge.services) names.delete(service);
+  const historiesOf = serviceHistoryLookup(timeWindow, listNodes(knowledge));
+  return [...names].flatMap((name) => {
+    const track = buildTrack(timeWindow, historiesOf({ name, listedInstances: [] }), summariseInstances);
+    const goneAt = track.to ?? timeWindow.to;
+    const problems = track.blocks.filter(({ from, severity }) => from < goneAt && severity !== "maintenance");
+    const isLost = problems.some(({ to, severity }) => to >= goneAt && severity === "alarm");
+    if (!isLost) track.blocks = track.blocks.filter(({ from }) => from < goneAt);
+    return problems.length ? [{ name, track, isLost }] : [];
+  });
 }
 
 /**

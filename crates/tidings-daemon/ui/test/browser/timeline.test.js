@@ -161,6 +161,52 @@ test("a replaced instance's outage stays, and a service's line begins with its f
   await waitForText(page, "1 of 1 live");
 });
 
+test("a service whose last instance was removed while failing stays red", async () => {
+  const [first, second] = await startCluster(2);
+  const page = await openScreen(chromium, first.pageUrl);
+  await waitForHeadline(page, /^Both nodes/);
+  await second.request("PUT", "/v1/services/pay/1", `{"port": 1, "health": "failing"}`);
+  await chartRow(page, "pay").locator(".block.alarm").waitFor();
+  await second.request("DELETE", "/v1/services/pay/1", "");
+  await waitForText(page, /^“pay” has no instance left\. Service “pay” on api-2 was failing for .*, and then was deregistered/);
+  assert.equal(await chartRow(page, "pay").locator(".count").innerText(), "gone");
+  assert.match((await blocksOf(page, "pay"))[0], /^alarm/);
+});
+
+test("a service's outage stays after its only node is removed, even if one node remains", async () => {
+  const changes = [
+    { ago: 50 * MINUTE, service: "pay", id: "1", node: "old-1", health: "passing" },
+    { ago: 40 * MINUTE, node: "old-1", state: "unreachable", was: "live" },
+    { ago: 20 * MINUTE, node: "old-1", state: "forgotten", was: "unreachable" },
+  ];
+  for (const nodes of [NODES, ["api-1"]]) {
+    const page = await openScenario({ nodes, services: {}, changes });
+    assert.deepEqual(await blocksOf(page, "pay"), ["alarm no live instance", "alarm no instance left"]);
+    if (nodes === NODES) await waitForText(page, /^“pay” has no instance left\. old-1 was unreachable/);
+  }
+});
+
+test("deregistering a healthy service is no outage, and erases no earlier one", async () => {
+  const deregistration = { ago: 10 * MINUTE, node: "api-2", id: "1", health: "deregistered", was: "passing" };
+  const changes = [
+    ...failure("pay", "api-2", 40 * MINUTE, 20 * MINUTE),
+    ...["pay", "web"].map((service) => ({ ...deregistration, service })),
+  ];
+  const page = await openScenario({ nodes: NODES, services: {}, changes });
+  assert.deepEqual(await blocksOf(page, "pay"), ["alarm no live instance"]);
+  assert.equal(await page.locator(".block").count(), 1);
+  await waitForText(page, /^Recovered 20 min/);
+});
+
+test("many removed services share a row that keeps their outages", async () => {
+  const changes = ["a", "b", "c", "d", "e"].flatMap((service, i) => [
+    ...failure(service, "api-2", (58 - 11 * i) * MINUTE, (48 - 11 * i) * MINUTE),
+    { ago: MINUTE, service, node: "api-2", id: "1", health: "deregistered", was: "passing" },
+  ]);
+  const page = await openScenario({ nodes: NODES, services: {}, changes });
+  assert.equal(await chartRow(page, "5 services").locator(".block.alarm").count(), 5);
+});
+
 test("two instances on one node have a row each", async () => {
   const agent = await startAgent("lone");
   for (const id of [1, 2]) await agent.request("PUT", `/v1/services/web/${id}`, `{"port": ${id}}`);

@@ -55,7 +55,9 @@ function recoveryText(changes, { uptime = 86_400, omitted = 0 } = {}) {
     omitted,
     counts: { every_ms: 10_000, values: [] },
   };
-  return textContent(computeVerdict({ ...buildKnowledge({ a: "live", b: "live", c: "live" }), timeline }).details);
+  return textContent(
+    computeVerdict({ ...buildKnowledge({ a: "live", b: "live", c: "live" }, { services: ["pay a"] }), timeline }).details,
+  );
 }
 
 test("the time since an outage counts from its end", () => {

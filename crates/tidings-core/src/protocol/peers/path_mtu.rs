@@ -25,6 +25,8 @@ const FALLBACKS: [Fallback; 2] = [
     Fallback { mtu: 1_200, losses: 2, selective_losses: 1 },
     Fallback { mtu: 512, losses: 5, selective_losses: 2 },
 ];
+/// For how long a peer can keep asking for a delta only because that is still queued on a slow link.
+const MAX_QUEUE_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of peers whose paths are tracked.
 const MAX_TRACKED_PATHS: usize = 1_024;
 /// The time after which a reduced datagram size expires, so that the full size is tried again.
@@ -68,6 +70,8 @@ struct PathMtuState {
     reduced_mtu: Option<(usize, Moment)>,
     /// The same for losses that may be due to an outage. It is not reported.
     provisional_mtu: Option<(usize, Moment)>,
+    /// When the latest `provisional_mtu` would have expired, had the peer not answered.
+    provisional_until: Moment,
     /// The peer's most recent request for pieces (datagram-sized fragments) of each owner's delta, oldest
     /// first.
     piece_requests: Vec<TrackedPieceRequest>,
@@ -86,12 +90,15 @@ struct LossSeries {
     count: u8,
     /// The number of losses that were no outage, because a SYN had reached the peer since the previous loss.
     selective_count: u8,
+    first_sent_at: Moment,
     last_sent_at: Moment,
 }
 
 impl LossSeries {
     fn record_loss(&mut self, lost: Transmission) {
-        if self.count > 0 && lost.last_reached_at > self.last_sent_at {
+        if self.count == 0 {
+            self.first_sent_at = lost.sent_at;
+        } else if lost.last_reached_at > self.last_sent_at {
             self.selective_count = self.selective_count.saturating_add(1);
         }
         self.count = self.count.saturating_add(1);
@@ -177,6 +184,7 @@ impl PathMtuState {
             self.reduced_mtu = reduction;
         } else {
             self.provisional_mtu = reduction;
+            self.provisional_until = now + REDUCED_MTU_LIFETIME;
         }
         true
     }
@@ -252,7 +260,10 @@ impl PathMtus {
             });
         }
         path.last_sent_at = now;
+        // A short series may be mere queueing, which a SYN would worsen. It is examined only if it recurs.
+        let is_recurring = path.provisional_until > now;
         path.losses.needs_syn(message_len)
+            && (is_recurring || now.since(path.losses.first_sent_at) >= MAX_QUEUE_DELAY)
     }
 
     /// Records a request for pieces (datagram-sized fragments of a large delta) from `peer`, to be

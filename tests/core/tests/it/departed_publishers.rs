@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidings_core::wire::Writer;
+use tidings_core::wire::{Reader, Writer};
 use tidings_core::{Config, Delivery, Gossiper, NodeId, TopicReader, Value};
 
 use crate::network::{TestNetwork, address, node_name, start_node, topic};
@@ -375,4 +375,23 @@ fn position_of_an_earlier_release_resumes_and_shrinks() {
     cluster.resume(BOB, &writer.into_bytes());
     assert_eq!(cluster.take_received(), ["late"]);
     cluster.assert_moves_quietly(ANN);
+}
+
+/// Returns whether `position` ends after its cursors, which release 0.1.5 requires.
+fn is_accepted_by_0_1_5(position: &[u8]) -> bool {
+    let mut reader = Reader::new(position);
+    let [_, _, _, cursor_count, _] = [(); 5].map(|()| reader.read_varint().unwrap());
+    for _ in 0..cursor_count {
+        reader.read_u64().unwrap();
+        for _ in 0..3 {
+            reader.read_varint().unwrap();
+        }
+    }
+    reader.is_empty()
+}
+
+#[test]
+fn earlier_release_accepts_a_position_only_if_it_omits_nothing() {
+    assert!(is_accepted_by_0_1_5(&Cluster::after_jobs(6).disconnect()));
+    assert!(!is_accepted_by_0_1_5(&Cluster::after_jobs(7).disconnect()));
 }

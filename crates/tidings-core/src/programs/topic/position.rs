@@ -12,9 +12,9 @@ use crate::wire::{Reader, WireError, Writer};
 /// The maximum number of cursors in a position. The limit keeps a position, as text, small enough for an HTTP
 /// header that every web server accepts.
 pub(super) const MAX_CURSORS: usize = 280;
-/// The number of optional fields. Each is encoded as the cursor of a node whose id is the field's index,
-/// because earlier releases reject anything else, but keep the cursors of unknown nodes.
-const FIELD_COUNT: usize = 7;
+/// The number of hints. A reader is correct without them, so each is encoded as the cursor of a node whose id is
+/// the hint's index, which earlier releases accept and pass on.
+const HINT_COUNT: usize = 2;
 
 /// How far a reader has read, in a form that is valid on any node.
 #[derive(Debug)]
@@ -61,6 +61,22 @@ impl OmittedCursors {
         self.published_through = self.published_through.max(other.published_through);
         self.unchecked_through = self.unchecked_through.max(other.unchecked_through);
     }
+
+    fn encode(&self, writer: &mut Writer) {
+        writer.write_u64(self.departed);
+        writer.write_u64(self.forgotten);
+        writer.write_varint(self.published_through.0);
+        writer.write_varint(self.unchecked_through.0);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        Ok(Self {
+            departed: reader.read_u64()?,
+            forgotten: reader.read_u64()?,
+            published_through: WallClock(reader.read_varint()?),
+            unchecked_through: WallClock(reader.read_varint()?),
+        })
+    }
 }
 
 /// Hashes the fact that `range` of publisher `id` was read. Positions outlive upgrades, so this must not change.
@@ -76,7 +92,7 @@ impl Position {
     pub(super) fn encode(&self) -> Vec<u8> {
         let cursors = || self.finished.iter().chain(&self.active).copied();
         let base_seq = cursors().map(|(_, cursor)| cursor.last_read_seq).min().unwrap_or(0);
-        let field_cursor = |(index, value)| {
+        let hint_cursor = |(index, value)| {
             let cursor = TopicCursor {
                 range_start_seq: base_seq + 1,
                 last_read_seq: base_seq,
@@ -85,34 +101,29 @@ impl Position {
             };
             (NodeId(index), cursor)
         };
-        let fields: Vec<_> =
-            (0..).zip(self.fields()).filter(|(_, value)| *value != 0).map(field_cursor).collect();
+        let hints: Vec<_> =
+            (0..).zip(self.hints()).filter(|(_, value)| *value != 0).map(hint_cursor).collect();
         let mut writer = Writer::default();
         writer.write_varint(self.taken_at.0);
         writer.write_varint(saturating_millis(self.reader_age));
-        // A node that does not know the fields must not replay the messages of the omitted publishers.
-        let since_omitted = self.taken_at.since(self.omitted.published_through);
-        writer.write_varint(saturating_millis(self.replay_window.min(since_omitted)));
-        writer.write_varint((self.finished.len() + self.active.len() + fields.len()) as u64);
+        writer.write_varint(saturating_millis(self.replay_window));
+        writer.write_varint((self.finished.len() + self.active.len() + hints.len()) as u64);
         writer.write_varint(base_seq);
-        for (id, cursor) in cursors().chain(fields) {
+        for (id, cursor) in cursors().chain(hints) {
             writer.write_u64(id.0);
             cursor.encode(base_seq, &mut writer);
+        }
+        // Earlier releases reject these trailing bytes, as they must: they would repeat the omitted publishers.
+        if self.omitted != OmittedCursors::default() {
+            self.omitted.encode(&mut writer);
         }
         writer.into_bytes()
     }
 
-    fn fields(&self) -> [u64; FIELD_COUNT] {
-        let OmittedCursors { departed, forgotten, published_through, unchecked_through } = self.omitted;
-        let has_omitted = published_through > WallClock(0);
+    fn hints(&self) -> [u64; HINT_COUNT] {
         [
-            departed,
-            forgotten,
-            published_through.0,
-            unchecked_through.0,
-            if has_omitted { saturating_millis(self.replay_window) } else { 0 },
-            if has_omitted { self.caught_up_at.0 } else { 0 },
-            // A checksum instead of a count, because a node that does not know the fields reorders the cursors.
+            self.caught_up_at.0,
+            // A checksum instead of a count, because earlier releases reorder the cursors.
             self.finished.iter().fold(0, |sum, (id, cursor)| sum ^ fingerprint(*id, cursor.range())),
         ]
     }
@@ -121,42 +132,31 @@ impl Position {
         let reader = &mut Reader::new(bytes);
         let taken_at = WallClock(reader.read_varint()?);
         let reader_age = Duration::from_millis(reader.read_varint()?);
-        let short_window_millis = reader.read_varint()?;
+        let replay_window = Duration::from_millis(reader.read_varint()?);
         let cursor_count = reader.read_item_count(size_of::<u64>() + TopicCursor::MIN_ENCODED_BYTES)?;
         let base_seq = reader.read_varint()?;
-        let mut fields = [0; FIELD_COUNT];
+        let mut hints = [0; HINT_COUNT];
         let mut cursors = Vec::new();
         for _ in 0..cursor_count {
             let id = NodeId(reader.read_u64()?);
             let cursor = TopicCursor { last_read_at: taken_at, ..TopicCursor::decode(base_seq, reader)? };
-            match usize::try_from(id.0).ok().and_then(|index| fields.get_mut(index)) {
-                Some(field) => *field = cursor.generation.0,
+            match usize::try_from(id.0).ok().and_then(|index| hints.get_mut(index)) {
+                Some(hint) => *hint = cursor.generation.0,
                 None => cursors.push((id, cursor)),
             }
         }
+        let omitted =
+            if reader.is_empty() { OmittedCursors::default() } else { OmittedCursors::decode(reader)? };
         if !reader.is_empty() {
             return Err(WireError::Malformed("trailing bytes after a subscription position"));
         }
-        let [departed, forgotten, published_through, unchecked_through, window_millis, caught_up_at, mut sum] =
-            fields;
+        let [caught_up_at, mut sum] = hints;
         let last_finished = cursors.iter().position(|(id, cursor)| {
             sum ^= fingerprint(*id, cursor.range());
             sum == 0
         });
         let active = cursors.split_off(last_finished.map_or(0, |index| index + 1));
-        Ok(Self {
-            taken_at,
-            reader_age,
-            replay_window: Duration::from_millis(short_window_millis.max(window_millis)),
-            caught_up_at: if caught_up_at == 0 { taken_at } else { WallClock(caught_up_at) },
-            finished: cursors,
-            active,
-            omitted: OmittedCursors {
-                departed,
-                forgotten,
-                published_through: WallClock(published_through),
-                unchecked_through: WallClock(unchecked_through),
-            },
-        })
+        let caught_up_at = if caught_up_at == 0 { taken_at } else { WallClock(caught_up_at) };
+        Ok(Self { taken_at, reader_age, replay_window, caught_up_at, finished: cursors, active, omitted })
     }
 }

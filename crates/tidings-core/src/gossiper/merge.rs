@@ -241,7 +241,7 @@ impl Gossiper {
             self.detection_handler(now).on_leave(id);
         }
         if has_departed {
-            self.programs.topics.on_departure(id, now.moment);
+            self.programs.topics.on_departure(&self.config, &self.cluster, id, now);
         }
         if has_departed && !planted!(KeepsEphemeralKeysAfterLeave) {
             self.drop_ephemeral_keys(now, id);

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use tidings_core::wire::{Reader, Writer};
-use tidings_core::{Config, Delivery, Gossiper, NodeId, TopicReader, Value};
+use tidings_core::{Config, Delivery, Gossiper, NodeId, SavedState, TopicReader, Value};
 
-use crate::network::{TestNetwork, address, node_name, start_node, topic};
+use crate::network::{TestNetwork, address, node_name, restart_node, start_node, topic};
 
 const ANN: usize = 0;
 const BOB: usize = 1;
@@ -31,12 +31,14 @@ struct Cluster {
     subscriber: Option<(usize, TopicReader)>,
     /// Each message's value, `NODE-N` for a gap of N messages, and `NODE-?` for a gap of unknown size.
     received: Vec<String>,
+    /// What the last node with a disk has saved.
+    saved: Option<SavedState>,
 }
 
 impl Cluster {
     fn new() -> Self {
         let network = TestNetwork::from_nodes(vec![start_node("ann", config(), 0)]);
-        let mut cluster = Self { network, subscriber: None, received: Vec::new() };
+        let mut cluster = Self { network, subscriber: None, received: Vec::new(), saved: None };
         cluster.start("bob");
         cluster.run(5_000);
         let reader = cluster.network.nodes[ANN].topic_reader(cluster.network.now(), topic(), Duration::ZERO);
@@ -61,6 +63,10 @@ impl Cluster {
             let now = self.network.now();
             for node in &mut self.network.nodes {
                 node.handle_timeout(now);
+                if let Some(persist) = node.poll_persist() {
+                    node.handle_persisted(now, persist.mark);
+                    self.saved = Some(persist.saved);
+                }
             }
             self.network.deliver_until_quiet(0);
             self.network.sent_datagrams.clear();
@@ -105,6 +111,24 @@ impl Cluster {
         let mut node = start_node(name, config(), self.network.now_millis);
         node.handle_seeds(self.network.now(), vec![address("ann")]);
         self.network.nodes.push(node);
+    }
+
+    /// Starts the one node that has a disk.
+    fn start_durable(&mut self) {
+        let config = Config { durable: true, ..config() };
+        let mut node = restart_node("durable", self.saved.take(), config, self.network.now_millis);
+        node.handle_seeds(self.network.now(), vec![address("ann")]);
+        self.network.nodes.push(node);
+        self.spread();
+    }
+
+    fn run_durable_job(&mut self, text: &str) {
+        self.start_durable();
+        self.publish(text);
+        let now = self.network.now();
+        self.last_node().leave(now);
+        self.run(2_000);
+        self.network.nodes.pop();
     }
 
     fn last_node(&mut self) -> &mut Gossiper {
@@ -394,4 +418,55 @@ fn is_accepted_by_0_1_5(position: &[u8]) -> bool {
 fn earlier_release_accepts_a_position_only_if_it_omits_nothing() {
     assert!(is_accepted_by_0_1_5(&Cluster::after_jobs(6).disconnect()));
     assert!(!is_accepted_by_0_1_5(&Cluster::after_jobs(7).disconnect()));
+}
+
+/// Returns a position that omits the publisher `durable`, among others that ended before and after it.
+fn position_without_durable_job() -> (Cluster, Vec<u8>) {
+    let mut cluster = Cluster::after_jobs(3);
+    cluster.run_durable_job("first");
+    for index in 0..9 {
+        cluster.run_job(&format!("next-{index}"));
+    }
+    assert_eq!(cluster.take_received().len(), 10);
+    let position = cluster.disconnect();
+    (cluster, position)
+}
+
+#[test]
+fn publisher_that_returns_while_the_subscriber_is_away_causes_no_gap() {
+    let (mut cluster, position) = position_without_durable_job();
+    cluster.run_durable_job("second");
+    cluster.run_durable_job("third");
+    cluster.resume(BOB, &position);
+    cluster.run(15_000);
+    assert_eq!(cluster.take_received(), ["second", "third"]);
+    cluster.assert_moves_quietly(ANN);
+}
+
+#[test]
+fn publisher_that_returns_without_its_disk_causes_only_its_own_gap() {
+    for is_removed in [false, true] {
+        let mut cluster = Cluster::after_jobs(12);
+        let position = cluster.disconnect();
+        cluster.remove_jobs((2..3).filter(|_| is_removed));
+        cluster.run_job("job-2");
+        cluster.resume(BOB, &position);
+        cluster.run(15_000);
+        assert_eq!(cluster.take_received(), ["job-2-?", "job-2"]);
+        cluster.assert_moves_quietly(ANN);
+    }
+}
+
+#[test]
+fn omitted_publisher_that_returns_and_crashes_causes_a_gap() {
+    let (mut cluster, position) = position_without_durable_job();
+    cluster.run(2 * RETENTION_MILLIS);
+    cluster.start_durable();
+    cluster.run(2_000);
+    let now = cluster.network.now();
+    cluster.network.nodes.pop().unwrap().publish(now, &topic(), Value::from("lost")).unwrap();
+    cluster.start_durable();
+    cluster.resume(BOB, &position);
+    cluster.run(15_000);
+    assert_eq!(cluster.take_received(), ["durable-?"]);
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{PublicationEntry, SequenceRange, Topic};
+use super::{CleanShutdownHistory, PublicationEntry, SequenceRange, Topic};
 use crate::state::cluster::Cluster;
 use crate::state::cluster::endpoint_state::EndpointState;
 use crate::state::replica::Replica;
@@ -23,6 +23,16 @@ pub(super) struct Departures {
     seen_at: BTreeMap<NodeId, Moment>,
     /// Each record is kept for as long as the node's death certificate.
     forgotten: BTreeMap<NodeId, ForgottenPublisher>,
+    /// Where each publisher's latest incarnations ended. A position that omits a publisher refers to one of
+    /// them if the publisher has returned since.
+    incarnations: BTreeMap<NodeId, BTreeMap<Generation, EndedIncarnation>>,
+}
+
+/// The last sequence numbers of an incarnation that departed or was forgotten.
+#[derive(Debug)]
+struct EndedIncarnation {
+    ranges: BTreeMap<Topic, SequenceRange>,
+    at: Moment,
 }
 
 /// What remains of a forgotten node's replica.
@@ -56,12 +66,26 @@ impl Departures {
 
     pub(super) fn on_forgotten(&mut self, id: NodeId, remains: ForgottenPublisher) {
         self.seen_at.remove(&id);
+        self.record_incarnation(id, &remains);
         self.forgotten.insert(id, remains);
+    }
+
+    pub(super) fn record_incarnation(&mut self, id: NodeId, remains: &ForgottenPublisher) {
+        if remains.ranges.is_empty() && !self.incarnations.contains_key(&id) {
+            return;
+        }
+        let incarnations = self.incarnations.entry(id).or_default();
+        let ended = EndedIncarnation { ranges: remains.ranges.clone(), at: remains.end.at };
+        incarnations.insert(remains.generation, ended);
+        if incarnations.len() > CleanShutdownHistory::MAX_GENERATIONS {
+            incarnations.pop_first();
+        }
     }
 
     /// Drops the records whose death certificates have expired.
     pub(super) fn expire(&mut self, cluster: &Cluster) {
         self.forgotten.retain(|id, _| cluster.death_certificates().get(*id).is_some());
+        self.incarnations.retain(|id, _| cluster.endpoint(*id).is_some() || self.forgotten.contains_key(id));
     }
 }
 
@@ -81,6 +105,19 @@ impl PublisherView<'_> {
 
     pub(super) fn all_forgotten(&self) -> impl Iterator<Item = (NodeId, &ForgottenPublisher)> {
         self.departures.forgotten.iter().map(|(id, remains)| (*id, remains))
+    }
+
+    /// Returns the generation, the range on `topic` and the end of the last incarnation of node `id` that had
+    /// started by `time`, among those that this node saw end.
+    pub(super) fn incarnation_as_of(
+        &self,
+        id: NodeId,
+        topic: &Topic,
+        time: WallClock,
+    ) -> Option<(Generation, Option<SequenceRange>, Moment)> {
+        let (generation, ended) =
+            self.departures.incarnations.get(&id)?.range(..=Generation(time.0)).next_back()?;
+        Some((*generation, ended.ranges.get(topic).copied(), ended.at))
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = (NodeId, &EndpointState)> {

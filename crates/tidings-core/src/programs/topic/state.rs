@@ -210,8 +210,11 @@ impl TopicsState {
     }
 
     /// Notifies topic readers that the departure of node `id` has arrived, so that they can finish its cursor.
-    pub(crate) fn on_departure(&mut self, id: NodeId, now: Moment) {
-        self.departures.on_departure(id, now);
+    pub(crate) fn on_departure(&mut self, config: &Config, cluster: &Cluster, id: NodeId, now: Time) {
+        self.departures.on_departure(id, now.moment);
+        if let Some(remains) = self.view(config, cluster, now).remains_of(id) {
+            self.departures.record_incarnation(id, &remains);
+        }
         self.changed_members.insert(id);
     }
 

@@ -13,7 +13,7 @@ use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, WallClock};
 
 /// The number of finished cursors that a position lists. The latest publishers to leave are the likeliest to
-/// return, or to be unknown on another node, either of which would spoil the checksum.
+/// be unknown on another node, which would spoil the checksum.
 const LISTED_CURSORS: usize = 6;
 
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +76,8 @@ impl FinishedCursors {
         self.remove(id);
         self.cursors.insert(id, finished);
         self.toggle_fingerprint(id, &finished);
-        let started_at = WallClock(numbering::latest_generation_of(finished.cursor.range_start_seq).0);
+        let range_generation = numbering::latest_generation_of(finished.cursor.range_start_seq);
+        let started_at = WallClock(range_generation.max(finished.cursor.generation).0);
         let published_through = finished.end.published_through.max(started_at);
         self.folded.published_through = self.folded.published_through.max(published_through);
         if finished.record == PublisherRecord::Missing {

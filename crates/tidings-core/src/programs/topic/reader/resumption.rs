@@ -25,6 +25,8 @@ const MAX_LAG_INTERVALS: u32 = 12;
 #[derive(Debug, Clone)]
 pub(super) struct Unrestored {
     omitted: OmittedCursors,
+    /// When the position was taken.
+    taken_at: WallClock,
     /// Whether the checksums are still expected to match.
     is_waiting: bool,
     next_attempt_at: Moment,
@@ -71,6 +73,15 @@ impl Unrestored {
     }
 }
 
+/// A cursor that a position may omit.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    id: NodeId,
+    finished: FinishedCursor,
+    /// Whether the publisher has a later incarnation than the cursor's.
+    has_returned: bool,
+}
+
 /// Returns whether `range` can have a message with a timestamp up to `time`.
 pub(super) fn has_started_by(range: SequenceRange, time: WallClock) -> bool {
     numbering::latest_generation_of(range.first).0 <= time.0
@@ -84,10 +95,10 @@ fn elapsed_wall_time(earlier: WallClock, now: WallClock, retention: Duration) ->
 }
 
 /// Returns the consecutive `candidates` whose fingerprints add up to `checksum`.
-fn find_run(candidates: &[(NodeId, FinishedCursor)], checksum: u64) -> Option<&[(NodeId, FinishedCursor)]> {
+fn find_run(candidates: &[Candidate], checksum: u64) -> Option<&[Candidate]> {
     let mut sum = 0;
     let mut prefix_lengths = BTreeMap::new();
-    for (index, (id, finished)) in candidates.iter().enumerate() {
+    for (index, Candidate { id, finished, .. }) in candidates.iter().enumerate() {
         prefix_lengths.insert(sum, index);
         sum ^= fingerprint(*id, finished.cursor.range());
         if let Some(&start) = prefix_lengths.get(&(sum ^ checksum)) {
@@ -161,6 +172,7 @@ impl TopicReader {
             resumed.forgotten_since = resumed.forgotten_since.max(resumed.caught_up_at.moment - retention);
             resumed.unrestored = Some(Unrestored {
                 omitted,
+                taken_at,
                 is_waiting: true,
                 next_attempt_at: now.moment,
                 expires_at: now.moment + 2 * retention,
@@ -186,7 +198,7 @@ impl TopicReader {
             |unrestored: &mut Unrestored| now >= unrestored.next_attempt_at.min(unrestored.expires_at);
         let Some(mut unrestored) = self.unrestored.take_if(is_due) else { return Vec::new() };
         self.revision += 1;
-        self.restore_matching(&mut unrestored.omitted, view);
+        self.restore_matching(&mut unrestored, view);
         if unrestored.is_waiting {
             let may_lag =
                 !has_joined || now < self.caught_up_at.moment + MAX_LAG_INTERVALS * view.config.interval;
@@ -213,52 +225,68 @@ impl TopicReader {
     ///
     /// In the order in which they ended, the omitted publishers are consecutive: the reader had dropped the
     /// earlier ones, and has not read the later ones.
-    fn restore_matching(&mut self, omitted: &mut OmittedCursors, view: &PublisherView<'_>) {
+    fn restore_matching(&mut self, unrestored: &mut Unrestored, view: &PublisherView<'_>) {
+        let Unrestored { omitted, taken_at, deferred, .. } = unrestored;
         for (matches_departed, matches_forgotten) in [(true, true), (true, false), (false, true)] {
             if matches_departed && omitted.departed == 0 || matches_forgotten && omitted.forgotten == 0 {
                 continue;
             }
             let departed = if matches_departed { omitted.departed } else { 0 };
             let forgotten = if matches_forgotten { omitted.forgotten } else { 0 };
-            let all = self.candidates(omitted.published_through, view);
+            let all = self.candidates(omitted.published_through, *taken_at, view);
             let mut members = all.clone();
-            members.retain(|(_, finished)| finished.record == PublisherRecord::Member);
+            members.retain(|candidate| candidate.finished.record == PublisherRecord::Member);
             let checksum = departed ^ forgotten;
             let Some(run) = find_run(&all, checksum).or_else(|| find_run(&members, checksum)) else {
                 continue;
             };
-            for (id, finished) in run {
-                self.finished.insert_folded(*id, *finished, view);
+            for &Candidate { id, finished, has_returned } in run {
+                if has_returned {
+                    self.set_cursor(id, finished.cursor);
+                    deferred.insert(id);
+                } else {
+                    self.finished.insert_folded(id, finished, view);
+                }
             }
             omitted.departed ^= departed;
             omitted.forgotten ^= forgotten;
         }
     }
 
-    /// Returns a cursor at the end of each publisher that a position may omit, in the order in which they ended.
+    /// Returns a cursor for each publisher that a position may omit, in the order in which they ended. It stands
+    /// at the end of the last incarnation that the position can refer to.
     fn candidates(
         &self,
         published_through: WallClock,
+        taken_at: WallClock,
         view: &PublisherView<'_>,
-    ) -> Vec<(NodeId, FinishedCursor)> {
-        let members = view.members().filter_map(|(id, endpoint)| {
-            let range = self.sequence_range(endpoint.replica())?;
-            Some((id, range, endpoint.generation(), view.ended_at(id, endpoint), PublisherRecord::Member))
+    ) -> Vec<Candidate> {
+        let members = view.members().map(|(id, endpoint)| {
+            let range = self.sequence_range(endpoint.replica());
+            (id, (endpoint.generation(), range, view.ended_at(id, endpoint)), PublisherRecord::Member)
         });
-        let forgotten = view.all_forgotten().filter_map(|(id, remains)| {
-            let range = *remains.ranges.get(&self.topic)?;
-            Some((id, range, remains.generation, remains.end.at, PublisherRecord::Forgotten))
+        let forgotten = view.all_forgotten().map(|(id, remains)| {
+            let range = remains.ranges.get(&self.topic).copied();
+            (id, (remains.generation, range, remains.end.at), PublisherRecord::Forgotten)
         });
+        // One publisher's fast clock can put `published_through` into the future.
+        let started_by = published_through.min(taken_at);
         let mut candidates = Vec::new();
-        for (id, range, generation, at, record) in members.chain(forgotten) {
-            if !self.has_cursor(id) && has_started_by(range, published_through) {
+        for (id, latest @ (latest_generation, ..), record) in members.chain(forgotten) {
+            let earlier = view.incarnation_as_of(id, &self.topic, started_by);
+            let (generation, range, at) =
+                earlier.filter(|_| latest_generation.0 > started_by.0).unwrap_or(latest);
+            if let Some(range) = range
+                && !self.has_cursor(id)
+                && has_started_by(range, published_through)
+            {
                 let cursor =
                     TopicCursor { last_read_at: published_through, ..TopicCursor::after(range, generation) };
-                let end = PublisherEnd { at, published_through };
-                candidates.push((id, FinishedCursor { cursor, end, record }));
+                let finished = FinishedCursor { cursor, end: PublisherEnd { at, published_through }, record };
+                candidates.push(Candidate { id, finished, has_returned: generation != latest_generation });
             }
         }
-        candidates.sort_by_key(|(_, finished)| finished.end.at);
+        candidates.sort_by_key(|candidate| candidate.finished.end.at);
         candidates
     }
 

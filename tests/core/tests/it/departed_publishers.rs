@@ -470,3 +470,19 @@ fn omitted_publisher_that_returns_and_crashes_causes_a_gap() {
     cluster.run(15_000);
     assert_eq!(cluster.take_received(), ["durable-?"]);
 }
+
+#[test]
+fn new_node_reports_a_gap_for_a_forgotten_publisher_that_is_older_than_the_position() {
+    let mut cluster = Cluster::new();
+    cluster.start("job-0");
+    cluster.run(5_000);
+    let position = cluster.disconnect();
+    cluster.publish("unread");
+    cluster.leave();
+    cluster.remove_jobs(0..1);
+    cluster.start("cid");
+    cluster.resume(2, &position);
+    cluster.run(2 * RETENTION_MILLIS);
+    assert_eq!(cluster.take_received(), ["job-0-?"]);
+    cluster.assert_moves_quietly(BOB);
+}

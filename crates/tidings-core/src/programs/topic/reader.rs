@@ -71,8 +71,8 @@ pub struct TopicReader {
     caught_up_at: Time,
     /// A forgotten publisher without a cursor causes a gap if it ended at this time or later.
     forgotten_since: Moment,
-    /// A forgotten node that this node never knew causes a gap if it started at this time or later.
-    unseen_since: WallClock,
+    /// A forgotten node that this node never knew causes a gap if it was forgotten at this time or later.
+    unseen_since: Moment,
     /// When to compare the cursors with the death certificates again.
     next_review_at: Moment,
     /// Counts the changes that [`advance_past`](Self::advance_past) cannot repeat in another reader.
@@ -117,7 +117,7 @@ impl TopicReader {
             attached_at: now.moment,
             caught_up_at: now,
             forgotten_since: now.moment,
-            unseen_since: now.wall,
+            unseen_since: now.moment,
             next_review_at: now.moment,
             revision: 0,
         }

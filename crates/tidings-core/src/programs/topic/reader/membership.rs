@@ -152,8 +152,8 @@ impl TopicReader {
                 }
                 end.at >= self.forgotten_since
             }
-            // The node came and went unseen, so it may have published anything.
-            (None, None) if remains.is_none() && generation.0 >= self.unseen_since.0 => true,
+            // The node may have published anything until it was forgotten. Nothing else says when it ended.
+            (None, None) if remains.is_none() && certificate.entered >= self.unseen_since => true,
             (None, None) => return None,
         };
         let mut cursor = known.unwrap_or_default();
@@ -186,7 +186,7 @@ impl TopicReader {
                             || finished.cursor.generation < certificate.head.generation
                     }),
                     Some(remains) => remains.ranges.contains_key(&self.topic),
-                    None => certificate.head.generation.0 >= self.unseen_since.0,
+                    None => certificate.entered >= self.unseen_since,
                 }
             };
             unread.extend(forgotten.filter(is_unread).map(|certificate| certificate.name.id()));

@@ -152,7 +152,7 @@ impl TopicReader {
         resumed.replay_from = position_taken_at - replay_window;
         resumed.caught_up_at =
             Time { moment: position_taken_at - taken_at.since(caught_up_at), wall: caught_up_at };
-        resumed.unseen_since = caught_up_at;
+        resumed.unseen_since = resumed.caught_up_at.moment;
         resumed.forgotten_since = resumed.started_at.moment;
         resumed.finished = FinishedCursors::resumed(omitted.published_through);
         // A full position from an earlier release does not say whether it omits cursors.

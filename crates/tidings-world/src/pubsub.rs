@@ -107,8 +107,8 @@ impl Simulation {
     /// If the node is down.
     pub fn resubscribe(&mut self, SubscriberId(subscriber_index): SubscriberId, node_index: NodeIndex) {
         let subscription = &mut self.subscriptions[subscriber_index];
-        let position =
-            subscription.reader.position(self.nodes[subscription.node_index.0].local_time(self.now).wall);
+        let taken_at = self.nodes[subscription.node_index.0].local_time(self.now).wall;
+        let position = subscription.reader.position(taken_at);
         let node = &self.nodes[node_index.0];
         let core = node.core.as_ref().expect("the node is up");
         let now = node.local_time(self.now);
@@ -118,6 +118,9 @@ impl Simulation {
         subscription.is_attached = true;
         if let Some(checker) = &mut self.checker {
             checker.on_resubscribe(subscriber_index, Some(node_index));
+            if now.wall.since(taken_at) > core.config().effective_forget_after() {
+                checker.on_outdated_position(subscriber_index);
+            }
         }
         self.read_from_all_publishers(SubscriberId(subscriber_index));
     }

@@ -60,6 +60,8 @@ struct SubscriberRecord {
     subscribed_at: Moment,
     retention: Duration,
     progress_by_publisher: BTreeMap<NodeId, ReadProgress>,
+    /// Whether the next delivery is the gap for a position that is older than `forget_after`.
+    is_position_outdated: bool,
 }
 
 /// One subscriber's progress through one publisher's messages.
@@ -334,6 +336,7 @@ impl Checker {
             subscribed_at: now,
             retention,
             progress_by_publisher,
+            is_position_outdated: false,
         });
     }
 
@@ -346,6 +349,11 @@ impl Checker {
         for progress in subscriber.progress_by_publisher.values_mut() {
             progress.has_read_departure = false;
         }
+    }
+
+    /// Records that a subscriber has resumed from a position that its node's clock finds older than `forget_after`.
+    pub(crate) fn on_outdated_position(&mut self, subscriber_index: usize) {
+        self.topic_oracle.subscribers[subscriber_index].is_position_outdated = true;
     }
 
     /// Records that a subscriber has read all that `publisher` published before it departed.
@@ -397,6 +405,11 @@ impl Checker {
         delivery: &Delivery,
         is_forgotten: bool,
     ) {
+        let is_outdated =
+            std::mem::take(&mut self.topic_oracle.subscribers[subscriber_index].is_position_outdated);
+        if is_outdated && matches!(delivery, Delivery::Gap(gap) if gap.missed.is_none()) {
+            return;
+        }
         let subscriber = &self.topic_oracle.subscribers[subscriber_index];
         let node_index = subscriber.node_index;
         let mut progress = subscriber.progress_by_publisher.get(&publisher).copied().unwrap_or_default();

@@ -486,3 +486,18 @@ fn new_node_reports_a_gap_for_a_forgotten_publisher_that_is_older_than_the_posit
     assert_eq!(cluster.take_received(), ["job-0-?"]);
     cluster.assert_moves_quietly(BOB);
 }
+
+#[test]
+fn position_that_is_older_than_the_death_certificates_causes_a_gap() {
+    let mut cluster = Cluster::new();
+    let position = cluster.disconnect();
+    cluster.run_job("job-0");
+    cluster.remove_jobs(0..1);
+    cluster.run(610_000);
+    // The gap is still due if the subscriber disconnects before it reads anything.
+    let now = cluster.network.now();
+    let unread = cluster.network.nodes[ANN].resume_topic_reader(now, topic(), &position).unwrap();
+    cluster.resume(BOB, &unread.position(now.wall));
+    assert_eq!(cluster.take_received(), ["bob-?"]);
+    cluster.assert_moves_quietly(ANN);
+}

@@ -38,11 +38,12 @@ pub enum Delivery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
-    /// The node that published the missed messages.
+    /// The node that published the missed messages, or the reader's own node if their publishers are unknown.
     pub node: NodeName,
     /// The number of missed messages. `None` if the number is unknown, in which case it may be zero.
     pub missed: Option<u64>,
-    pub(crate) cursor: DeliveryCursor,
+    /// `None` if the gap is about publishers that no node remembers.
+    pub(crate) cursor: Option<DeliveryCursor>,
 }
 
 /// One subscriber's position in a topic. Create it with
@@ -73,6 +74,9 @@ pub struct TopicReader {
     forgotten_since: Moment,
     /// A forgotten node that this node never knew causes a gap if it was forgotten at this time or later.
     unseen_since: Moment,
+    /// When the position was taken, if it is so old that publishers may have come and gone without a trace, and
+    /// the gap for them is still to be reported.
+    outdated_position_at: Option<WallClock>,
     /// When to compare the cursors with the death certificates again.
     next_review_at: Moment,
     /// Counts the changes that [`advance_past`](Self::advance_past) cannot repeat in another reader.
@@ -118,6 +122,7 @@ impl TopicReader {
             caught_up_at: now,
             forgotten_since: now.moment,
             unseen_since: now.moment,
+            outdated_position_at: None,
             next_review_at: now.moment,
             revision: 0,
         }
@@ -131,11 +136,11 @@ impl TopicReader {
 
     /// Moves this reader to just after `delivery`, which another reader of the same topic produced.
     pub fn advance_past(&mut self, delivery: &Delivery) {
-        let (node, cursor) = match delivery {
-            Delivery::Message(message) => (&message.node, message.cursor.0),
-            Delivery::Gap(gap) => (&gap.node, gap.cursor.0),
-        };
-        self.set_cursor(node.id(), cursor);
+        match delivery {
+            Delivery::Message(message) => self.set_cursor(message.node.id(), message.cursor.0),
+            Delivery::Gap(Gap { node, cursor: Some(cursor), .. }) => self.set_cursor(node.id(), cursor.0),
+            Delivery::Gap(Gap { cursor: None, .. }) => self.outdated_position_at = None,
+        }
     }
 
     /// Makes this copy of `original`, which has advanced past all of its deliveries, as compact as `original`.
@@ -440,7 +445,7 @@ impl DeliveryCollector<'_> {
             self.deliveries.push(Delivery::Gap(Gap {
                 node: self.publisher.clone(),
                 missed,
-                cursor: DeliveryCursor(self.cursor),
+                cursor: Some(DeliveryCursor(self.cursor)),
             }));
         }
     }

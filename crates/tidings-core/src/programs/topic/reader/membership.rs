@@ -18,7 +18,7 @@ use crate::types::time::WallClock;
 use crate::types::version::Version;
 
 fn unknown_size_gap(node: &NodeName, cursor: TopicCursor) -> Delivery {
-    Delivery::Gap(Gap { node: node.clone(), missed: None, cursor: DeliveryCursor(cursor) })
+    Delivery::Gap(Gap { node: node.clone(), missed: None, cursor: Some(DeliveryCursor(cursor)) })
 }
 
 impl TopicReader {
@@ -40,11 +40,17 @@ impl TopicReader {
 
     /// Returns the new messages and gaps of node `id`, and advances its cursor.
     pub(crate) fn read(&mut self, id: NodeId, view: &PublisherView<'_>) -> Vec<Delivery> {
-        if let Some(endpoint) = view.cluster.endpoint(id) {
-            return self.read_member(id, endpoint, view);
+        let mut deliveries = if let Some(endpoint) = view.cluster.endpoint(id) {
+            self.read_member(id, endpoint, view)
+        } else {
+            let stored = view.cluster.death_certificates().get(id);
+            stored.and_then(|stored| self.read_forgotten(&stored.certificate, view)).into_iter().collect()
+        };
+        if self.outdated_position_at.take().is_some() {
+            let node = view.cluster.own_endpoint().name().clone();
+            deliveries.insert(0, Delivery::Gap(Gap { node, missed: None, cursor: None }));
         }
-        let stored = view.cluster.death_certificates().get(id);
-        stored.and_then(|stored| self.read_forgotten(&stored.certificate, view)).into_iter().collect()
+        deliveries
     }
 
     fn read_member(

@@ -114,6 +114,7 @@ impl TopicReader {
     /// `wall` is the current wall clock time.
     #[must_use]
     pub fn position(&self, wall: WallClock) -> Vec<u8> {
+        let wall = self.outdated_position_at.unwrap_or(wall);
         let mut omitted = self.finished.folded();
         omitted.merge(self.unrestored.as_ref().map(Unrestored::still_omitted).unwrap_or_default());
         let mut active: Vec<_> =
@@ -153,6 +154,9 @@ impl TopicReader {
         resumed.caught_up_at =
             Time { moment: position_taken_at - taken_at.since(caught_up_at), wall: caught_up_at };
         resumed.unseen_since = resumed.caught_up_at.moment;
+        // A death certificate is gossiped for this long, so a node that has started since may lack an older one.
+        let is_outdated = now.wall.since(taken_at) > view.config.effective_forget_after();
+        resumed.outdated_position_at = is_outdated.then_some(taken_at);
         resumed.forgotten_since = resumed.started_at.moment;
         resumed.finished = FinishedCursors::resumed(omitted.published_through);
         // A full position from an earlier release does not say whether it omits cursors.

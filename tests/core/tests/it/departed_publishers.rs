@@ -484,7 +484,6 @@ fn new_node_reports_a_gap_for_a_forgotten_publisher_that_is_older_than_the_posit
     cluster.resume(2, &position);
     cluster.run(2 * RETENTION_MILLIS);
     assert_eq!(cluster.take_received(), ["job-0-?"]);
-    cluster.assert_moves_quietly(BOB);
 }
 
 #[test]

@@ -55,7 +55,7 @@ const MAX_ADDRESSES_PER_SEED: usize = 16;
 pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error> {
     let NodeSettings { name, mut config, .. } = settings;
     config.check()?;
-    let resolved_seeds = seeds::resolve_once(settings.seeds, RESOLVE_TIMEOUT).await;
+    let mut resolved_seeds = seeds::resolve_once(settings.seeds, RESOLVE_TIMEOUT).await;
     let listen = match settings.listen {
         Some(listen) => listen,
         None => default_listen_address(&resolved_seeds).await,
@@ -84,10 +84,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
 
     let unbound_listen =
         Some(listen).filter(|_| settings.listen.is_none() && probe_socket.bind_error.is_none());
-    let resolved_seeds: Vec<_> = resolved_seeds
-        .into_iter()
-        .map(|(seed, addresses)| (seed, addresses.map(|all| addresses_to_probe(all, unbound_listen))))
-        .collect();
+    select_addresses_to_probe(&mut resolved_seeds, unbound_listen);
     let addresses: BTreeSet<_> =
         resolved_seeds.iter().flat_map(|(_, addresses)| addresses.iter().flatten()).copied().collect();
     let mut prober = Prober::new(&name, &config, max_datagram_bytes, encryptor, settings.accepts_plaintext)?;
@@ -154,12 +151,18 @@ fn diagnose_seed(
     }
 }
 
-/// Selects the addresses of one seed. `unbound_listen` is the address that the node will choose, if it is not running.
+/// Limits the addresses of each seed. `unbound_listen` is the address that the node will choose, if it is not running.
 /// That address is probed in place of its aliases, where nothing answers yet.
-fn addresses_to_probe(addresses: Vec<SocketAddr>, unbound_listen: Option<SocketAddr>) -> Vec<SocketAddr> {
-    let replace_alias =
-        |address| unbound_listen.filter(|listen| seeds::is_alias(address, *listen)).unwrap_or(address);
-    addresses.into_iter().take(MAX_ADDRESSES_PER_SEED).map(replace_alias).collect()
+fn select_addresses_to_probe(
+    resolved_seeds: &mut [(String, io::Result<Vec<SocketAddr>>)],
+    unbound_listen: Option<SocketAddr>,
+) {
+    for addresses in resolved_seeds.iter_mut().flat_map(|(_, addresses)| addresses) {
+        addresses.truncate(MAX_ADDRESSES_PER_SEED);
+        for address in addresses {
+            *address = unbound_listen.filter(|listen| seeds::is_alias(*address, *listen)).unwrap_or(*address);
+        }
+    }
 }
 
 /// Returns the address that a node with these seeds would listen on by default.

@@ -260,10 +260,12 @@ impl PathMtus {
             });
         }
         path.last_sent_at = now;
-        // A short series may be mere queueing, which a SYN would worsen. It is examined only if it recurs.
-        let is_recurring = path.provisional_until > now;
-        path.losses.needs_syn(message_len)
-            && (is_recurring || now.since(path.losses.first_sent_at) >= MAX_QUEUE_DELAY)
+        // A short series may be mere queueing, which a SYN would worsen. It is examined only if it recurs, or if it
+        // leads to the first fallback, whose two losses leave no time to wait.
+        let may_be_queued = message_len <= FALLBACKS[0].mtu
+            && path.provisional_until <= now
+            && now.since(path.losses.first_sent_at) < MAX_QUEUE_DELAY;
+        path.losses.needs_syn(message_len) && !may_be_queued
     }
 
     /// Records a request for pieces (datagram-sized fragments of a large delta) from `peer`, to be

@@ -201,6 +201,9 @@ impl Gossiper {
                 self.emit_event(now, id, EventKind::Joined);
                 self.detection_handler(now).decide_initial_member_state(id, is_unreachable);
                 self.address_tracker().update_routability(id);
+                if previous_digest_entry.certificate_heartbeat().is_some() {
+                    self.programs.topics.on_return_after_removal(id);
+                }
                 self.notify_programs_of_incarnation(id, delta.max);
                 changes
             }

@@ -472,6 +472,61 @@ fn omitted_publisher_that_returns_and_crashes_causes_a_gap() {
 }
 
 #[test]
+fn new_node_reports_a_gap_for_an_omitted_publisher_that_returned_and_crashed() {
+    for (is_removed, has_disk, starts_early) in
+        [(false, true, false), (true, true, false), (true, false, false), (true, false, true)]
+    {
+        let mut cluster = Cluster::new();
+        cluster.run_durable_job("first");
+        for index in 0..6 {
+            cluster.run_job(&format!("job-{index}"));
+        }
+        if is_removed {
+            cluster.remove("durable");
+        }
+        cluster.run(3 * RETENTION_MILLIS);
+        if starts_early {
+            cluster.start("cid");
+            cluster.run(15_000);
+        }
+        assert_eq!(cluster.take_received().len(), 7);
+        let position = cluster.disconnect();
+        cluster.run(1_000);
+        cluster.saved.take_if(|_| !has_disk);
+        cluster.start_durable();
+        cluster.run(2_000);
+        let now = cluster.network.now();
+        cluster.network.nodes.pop().unwrap().publish(now, &topic(), Value::from("lost")).unwrap();
+        cluster.saved.take_if(|_| !has_disk);
+        cluster.start_durable();
+        if !starts_early {
+            cluster.start("cid");
+        }
+        cluster.run(5_000);
+        let cid = cluster.network.nodes.iter().position(|node| node.name().as_str() == "cid").unwrap();
+        cluster.resume(cid, &position);
+        cluster.run(15_000);
+        assert_eq!(cluster.take_received(), ["cid-?"], "{is_removed} {has_disk} {starts_early}");
+        cluster.assert_moves_quietly(ANN);
+    }
+}
+
+#[test]
+fn resuming_at_a_restarted_node_causes_no_gap_for_forgotten_publishers() {
+    let mut cluster = Cluster::after_jobs(10);
+    cluster.remove_jobs(0..10);
+    cluster.run(3 * RETENTION_MILLIS);
+    let position = cluster.disconnect();
+    cluster.run(1_000);
+    cluster.start_durable();
+    cluster.start("newcomer");
+    cluster.run(5_000);
+    cluster.resume(2, &position);
+    cluster.run(15_000);
+    assert_eq!(cluster.take_received(), NOTHING);
+}
+
+#[test]
 fn new_node_reports_a_gap_for_a_forgotten_publisher_that_is_older_than_the_position() {
     let mut cluster = Cluster::new();
     cluster.start("job-0");

@@ -1,7 +1,7 @@
 //! What a node remembers of publishers that have left or were forgotten, so that a reader can tell whether it
 //! has read all of their messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CleanShutdownHistory, PublicationEntry, SequenceRange, Topic};
 use crate::state::cluster::Cluster;
@@ -26,6 +26,8 @@ pub(super) struct Departures {
     /// Where each publisher's latest incarnations ended. A position that omits a publisher refers to one of
     /// them if the publisher has returned since.
     incarnations: BTreeMap<NodeId, BTreeMap<Generation, EndedIncarnation>>,
+    /// The members that this node knew only by their death certificates before they returned.
+    returned_strangers: BTreeSet<NodeId>,
 }
 
 /// The last sequence numbers of an incarnation that departed or was forgotten.
@@ -59,6 +61,12 @@ impl Departures {
         self.seen_at.entry(id).or_insert(now);
     }
 
+    pub(super) fn on_return_after_removal(&mut self, id: NodeId) {
+        if !self.forgotten.contains_key(&id) {
+            self.returned_strangers.insert(id);
+        }
+    }
+
     pub(super) fn on_incarnation(&mut self, id: NodeId) {
         self.seen_at.remove(&id);
         self.forgotten.remove(&id);
@@ -85,7 +93,9 @@ impl Departures {
     /// Drops the records whose death certificates have expired.
     pub(super) fn expire(&mut self, cluster: &Cluster) {
         self.forgotten.retain(|id, _| cluster.death_certificates().get(*id).is_some());
-        self.incarnations.retain(|id, _| cluster.endpoint(*id).is_some() || self.forgotten.contains_key(id));
+        let is_remembered = |id: &NodeId| cluster.endpoint(*id).is_some() || self.forgotten.contains_key(id);
+        self.incarnations.retain(|id, _| is_remembered(id));
+        self.returned_strangers.retain(is_remembered);
     }
 }
 
@@ -118,6 +128,26 @@ impl PublisherView<'_> {
         let (generation, ended) =
             self.departures.incarnations.get(&id)?.range(..=Generation(time.0)).next_back()?;
         Some((*generation, ended.ranges.get(topic).copied(), ended.at))
+    }
+
+    /// Returns whether the member `id` has started since `time`, and may have published on `topic` in an
+    /// incarnation before that time.
+    pub(super) fn may_have_returned_since(
+        &self,
+        id: NodeId,
+        endpoint: &EndpointState,
+        topic: &Topic,
+        time: WallClock,
+    ) -> bool {
+        let has_unknown_past = if id == self.cluster.local_id() {
+            !self.config.durable || endpoint.replica().entry(topic.sequence_key().as_str()).is_some()
+        } else {
+            endpoint.generation() < self.cluster.own_endpoint().generation()
+                || self.departures.returned_strangers.contains(&id)
+        };
+        let has_published =
+            self.incarnation_as_of(id, topic, time).is_some_and(|(_, range, _)| range.is_some());
+        endpoint.generation().0 > time.0 && (has_unknown_past || has_published)
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = (NodeId, &EndpointState)> {

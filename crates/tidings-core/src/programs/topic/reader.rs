@@ -77,6 +77,8 @@ pub struct TopicReader {
     /// When the position was taken, if it is so old that publishers may have come and gone without a trace, and
     /// the gap for them is still to be reported.
     outdated_position_at: Option<WallClock>,
+    /// Whether the gap for an omitted publisher that may have returned unnoticed is still to be reported.
+    is_return_gap_due: bool,
     /// When to compare the cursors with the death certificates again.
     next_review_at: Moment,
     /// Counts the changes that [`advance_past`](Self::advance_past) cannot repeat in another reader.
@@ -123,6 +125,7 @@ impl TopicReader {
             forgotten_since: now.moment,
             unseen_since: now.moment,
             outdated_position_at: None,
+            is_return_gap_due: false,
             next_review_at: now.moment,
             revision: 0,
         }

@@ -172,6 +172,11 @@ impl TopicsState {
         }
     }
 
+    /// Records that the forgotten node `id` is a member again.
+    pub(crate) fn on_return_after_removal(&mut self, id: NodeId) {
+        self.departures.on_return_after_removal(id);
+    }
+
     /// Records that node `id` has a new incarnation. Readers are notified once its state has arrived up to
     /// `target_version`.
     pub(crate) fn on_remote_incarnation(&mut self, cluster: &Cluster, id: NodeId, target_version: Version) {

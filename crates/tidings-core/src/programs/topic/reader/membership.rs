@@ -46,7 +46,7 @@ impl TopicReader {
             let stored = view.cluster.death_certificates().get(id);
             stored.and_then(|stored| self.read_forgotten(&stored.certificate, view)).into_iter().collect()
         };
-        if self.outdated_position_at.take().is_some() {
+        if self.outdated_position_at.take().is_some() | std::mem::take(&mut self.is_return_gap_due) {
             let node = view.cluster.own_endpoint().name().clone();
             deliveries.insert(0, Delivery::Gap(Gap { node, missed: None, cursor: None }));
         }

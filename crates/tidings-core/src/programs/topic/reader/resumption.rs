@@ -203,13 +203,17 @@ impl TopicReader {
         let Some(mut unrestored) = self.unrestored.take_if(is_due) else { return Vec::new() };
         self.revision += 1;
         self.restore_matching(&mut unrestored, view);
+        let mut readable = Vec::new();
         if unrestored.is_waiting {
             let may_lag =
                 !has_joined || now < self.caught_up_at.moment + MAX_LAG_INTERVALS * view.config.interval;
             unrestored.is_waiting = may_lag && unrestored.omitted.has_checksum();
             unrestored.expires_at = now + 2 * self.retention;
+            if !may_lag && self.may_have_missed_a_return(unrestored.omitted, view) {
+                self.is_return_gap_due = true;
+                readable.push(view.cluster.local_id());
+            }
         }
-        let mut readable = Vec::new();
         if unrestored.is_waiting {
             unrestored.next_attempt_at = now + view.config.interval / 4;
         } else {
@@ -223,6 +227,17 @@ impl TopicReader {
             self.initial_non_publishers = Arc::default();
         }
         readable
+    }
+
+    /// Returns whether a publisher behind the `unmatched` checksums may have run again. Without its cursor, the
+    /// reader would not notice that such a run has crashed.
+    fn may_have_missed_a_return(&self, unmatched: OmittedCursors, view: &PublisherView<'_>) -> bool {
+        let may_have_returned = |(id, endpoint)| {
+            !self.has_cursor(id)
+                && view.may_have_returned_since(id, endpoint, &self.topic, self.caught_up_at.wall)
+        };
+        // It is normal for a node to lack forgotten publishers, but not departed ones.
+        unmatched.departed != 0 || unmatched.forgotten != 0 && view.members().any(may_have_returned)
     }
 
     /// Restores the cursors behind each checksum that this node can match, and clears that checksum.

@@ -46,10 +46,6 @@ impl Gossiper {
         self.handle_seed_source_port_changed(now, seed);
     }
 
-    pub fn handle_unsent(&mut self, now: Time, to: SocketAddr) {
-        self.handle_send_failed(now, to);
-    }
-
     pub fn poll_led_back(&mut self) -> Option<SocketAddr> {
         self.poll_self_seed()
     }

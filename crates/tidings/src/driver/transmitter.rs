@@ -139,7 +139,7 @@ impl Transmitter<'_> {
             Ok(_) => self.stats.sent.record_datagram(bytes.len()),
             Err(error) => {
                 let now = self.clock.now();
-                self.core.handle_send_failed(now, to);
+                self.core.handle_send_failed(now);
                 self.stats.send_errors.record(to, bytes.len(), &error);
                 self.stats.record_dropped_message("unsendable");
             }

@@ -213,7 +213,7 @@ fn tell(node: &mut Gossiper, now: Time, address: SocketAddr, (peer, message): (P
     node.handle_neighbours(now, vec![address]);
     node.handle_remembered(vec![address]);
     node.handle_other_port(now, address);
-    node.handle_unsent(now, address);
+    node.handle_send_failed(now);
     node.handle_persisted(now, PersistMark(1));
     node.handle_persist_failed(now, PersistMark(1));
     node.handle_subscribers(now, QueryId(1), 1_u32);

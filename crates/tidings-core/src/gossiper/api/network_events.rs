@@ -69,11 +69,10 @@ impl Gossiper {
         self.end_call(now);
     }
 
-    /// Reports that the operating system refused to send a datagram to the address `to`. The missing response
-    /// does not count as a failed probe of any node.
-    pub fn handle_send_failed(&mut self, now: Time, to: SocketAddr) {
+    /// Reports that the operating system refused to send a datagram. The datagram counts as lost, and the refusal
+    /// is a sign that this node is isolated.
+    pub fn handle_send_failed(&mut self, now: Time) {
         self.begin_call(now);
-        self.exchanges.pending.on_send_failure(to);
         self.detector.recent_contacts.record_send_failure(now.moment);
         self.end_call(now);
     }

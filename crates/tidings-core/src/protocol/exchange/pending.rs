@@ -93,14 +93,6 @@ impl PendingExchanges {
         timed_out
     }
 
-    /// Handles a local failure to send to `address`. The resulting timeouts will not count as failed probes
-    /// of any node.
-    pub(crate) fn on_send_failure(&mut self, address: SocketAddr) {
-        for (_, exchange) in self.0.iter_mut().filter(|(_, exchange)| exchange.peer_address == address) {
-            exchange.expected_peer = None;
-        }
-    }
-
     /// Drops the exchanges that were started at least `max_age` before `now`.
     pub(crate) fn expire(&mut self, now: Moment, max_age: Duration) {
         if !planted!(LeaksExchanges) {

@@ -90,6 +90,16 @@ fn survivor_of_two_takes_over_all_keys_with_a_warning() {
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn member_on_the_same_machine_does_not_confirm_that_another_machine_has_failed() {
+    lose_network_beside_a_worker("ip -n @switch link set port-b down");
+}
+
+#[test]
+#[ignore = "needs root, ip and nft"]
+fn member_on_the_same_machine_does_not_hide_that_the_link_is_down() {
+    lose_network_beside_a_worker("ip -n @a link set eth0 down");
+}
+
+fn lose_network_beside_a_worker(outage: &str) {
     let mut hosts = start_cluster(&["a", "b"]);
     let mut worker = hosts.tidings_command("a");
     worker.args([
@@ -105,7 +115,7 @@ fn member_on_the_same_machine_does_not_confirm_that_another_machine_has_failed()
     ]);
     hosts.spawn_piped(&mut worker);
     hosts.wait_for_output("a", &["members"], "3 live");
-    hosts.run_script("ip -n @switch link set port-b down");
+    hosts.run_script(outage);
     hosts.wait_for_output("a", &["members"], "2 live · 1 unreachable");
     assert_eq!(get(&hosts, PASSING_WEB_URL).0, 500);
     let entries: Value =

@@ -12,6 +12,7 @@ mod golden_messages;
 mod incremental_saves;
 mod network;
 mod queries;
+mod refused_sends;
 mod replayed_messages;
 mod topics;
 mod value_expiry;

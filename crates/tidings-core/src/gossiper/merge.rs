@@ -169,6 +169,11 @@ impl Gossiper {
         let id = delta.owner;
         let previous_digest_entry = self.cluster.digest_entry(id);
         let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
+        let replaced = self
+            .programs
+            .topics
+            .view(&self.config, &self.cluster, now)
+            .remains_if_replaced(id, delta.generation);
         let result = if self.retention_rules().introduces_expired_node(delta) {
             MergeResult::Rejected("forgotten")
         } else {
@@ -210,6 +215,9 @@ impl Gossiper {
             MergeResult::Restarted(changes) => {
                 if !planted!(OmitsRestartEvent) {
                     self.emit_event(now, id, EventKind::Restarted);
+                }
+                if let Some(remains) = &replaced {
+                    self.programs.topics.on_incarnation_replaced(id, remains);
                 }
                 self.address_tracker().reset_addresses_on_restart(id);
                 if let Some(address) = self.routes().stream_address(id) {

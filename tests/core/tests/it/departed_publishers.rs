@@ -555,3 +555,32 @@ fn position_that_is_older_than_the_death_certificates_causes_a_gap() {
     assert_eq!(cluster.take_received(), ["bob-?"]);
     cluster.assert_moves_quietly(ANN);
 }
+
+#[test]
+fn run_that_a_restart_erased_while_the_subscriber_was_away_is_a_gap() {
+    for (leaves, publishes_again) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut cluster = Cluster::new();
+        let position = cluster.disconnect();
+        cluster.start("job-0");
+        cluster.publish("erased");
+        if leaves {
+            cluster.leave();
+        } else {
+            cluster.network.nodes.pop();
+        }
+        cluster.run(1_000);
+        cluster.start("job-0");
+        cluster.run(3_000);
+        if publishes_again {
+            cluster.publish("kept");
+        }
+        cluster.resume(BOB, &position);
+        cluster.run(15_000);
+        assert_eq!(cluster.take_received(), ["job-0-?", "kept"][..=usize::from(publishes_again)]);
+        cluster.assert_moves_quietly(ANN);
+
+        let reader = cluster.network.nodes[BOB].topic_reader(cluster.network.now(), topic(), Duration::ZERO);
+        cluster.resume(ANN, &reader.position(cluster.network.now().wall));
+        assert_eq!(cluster.take_received(), NOTHING);
+    }
+}

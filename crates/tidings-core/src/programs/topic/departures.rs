@@ -30,7 +30,7 @@ pub(super) struct Departures {
     returned_strangers: BTreeSet<NodeId>,
 }
 
-/// The last sequence numbers of an incarnation that departed or was forgotten.
+/// The last sequence numbers of an incarnation that departed, or was replaced or forgotten.
 #[derive(Debug)]
 struct EndedIncarnation {
     ranges: BTreeMap<Topic, SequenceRange>,
@@ -130,6 +130,21 @@ impl PublisherView<'_> {
         Some((*generation, ended.ranges.get(topic).copied(), ended.at))
     }
 
+    /// Returns the ranges on `topic` with which the incarnations of node `id` before `generation` ended after `time`.
+    pub(super) fn ranges_ended_after(
+        &self,
+        id: NodeId,
+        generation: Generation,
+        topic: &Topic,
+        time: Moment,
+    ) -> impl Iterator<Item = SequenceRange> {
+        let earlier =
+            self.departures.incarnations.get(&id).into_iter().flat_map(move |all| all.range(..generation));
+        earlier
+            .filter(move |(_, ended)| ended.at > time)
+            .filter_map(|(_, ended)| ended.ranges.get(topic).copied())
+    }
+
     /// Returns whether the member `id` has started since `time`, and may have published on `topic` in an
     /// incarnation before that time.
     pub(super) fn may_have_returned_since(
@@ -182,6 +197,18 @@ impl PublisherView<'_> {
     pub(super) fn end_at(&self, at: Moment) -> PublisherEnd {
         let age_millis = saturating_millis(self.now.moment.since(at));
         PublisherEnd { at, published_through: WallClock(self.now.wall.0.saturating_sub(age_millis)) }
+    }
+
+    /// Returns what to remember of the member `id`, if the incarnation `generation` would replace it.
+    pub(crate) fn remains_if_replaced(
+        &self,
+        id: NodeId,
+        generation: Generation,
+    ) -> Option<ForgottenPublisher> {
+        self.cluster.endpoint(id).filter(|endpoint| endpoint.generation() < generation)?;
+        let mut remains = self.remains_of(id)?;
+        remains.end.at = remains.end.at.min(self.now.moment);
+        Some(remains)
     }
 
     /// Returns what to remember of the member `id` once it is forgotten.

@@ -172,6 +172,11 @@ impl TopicsState {
         }
     }
 
+    /// Records the `remains` of the incarnation of node `id` that a restart has replaced.
+    pub(crate) fn on_incarnation_replaced(&mut self, id: NodeId, remains: &ForgottenPublisher) {
+        self.departures.record_incarnation(id, remains);
+    }
+
     /// Records that the forgotten node `id` is a member again.
     pub(crate) fn on_return_after_removal(&mut self, id: NodeId) {
         self.departures.on_return_after_removal(id);

@@ -62,7 +62,10 @@ impl TopicReader {
         let mut gap = None;
         if let Some(&FinishedCursor { cursor, .. }) = self.finished.get(id) {
             self.publishers.entry(id).or_default().cursor = cursor;
-        } else if let Some(cursor) = self.cursor_after_doubtful_messages(id, endpoint.replica()) {
+        } else if let Some(cursor) = self
+            .cursor_after_doubtful_messages(id, endpoint.replica())
+            .or_else(|| self.cursor_after_lost_incarnation(id, endpoint.replica(), view))
+        {
             if self.defer(id, view) {
                 return Vec::new();
             }
@@ -101,6 +104,29 @@ impl TopicReader {
             }
         };
         Some(TopicCursor { is_gap_reported: true, ..TopicCursor::after(doubtful, replica.generation()) })
+    }
+
+    /// If the member `id` has no cursor, and a restart has erased messages that the reader should have had, returns a
+    /// cursor just after them.
+    fn cursor_after_lost_incarnation(
+        &self,
+        id: NodeId,
+        replica: &Replica,
+        view: &PublisherView<'_>,
+    ) -> Option<TopicCursor> {
+        if self.has_cursor(id) {
+            return None;
+        }
+        let is_erased = |ended: &SequenceRange| {
+            self.sequence_range(replica).is_none_or(|range| range.first != ended.first)
+                && self
+                    .publications_after(replica, Version(0))
+                    .iter()
+                    .all(|(kept, _)| kept.first_seq != ended.first)
+        };
+        let ended = view.ranges_ended_after(id, replica.generation(), &self.topic, self.forgotten_since);
+        let lost = ended.filter(is_erased).last()?;
+        Some(TopicCursor { is_gap_reported: true, ..TopicCursor::after(lost, replica.generation()) })
     }
 
     /// Finishes the cursor of the member `id` if that node has departed and was read to the end. Returns whether

@@ -41,6 +41,8 @@ pub struct Isolation {
     pub(crate) silent_peer_count: usize,
     /// Whether peers seem to be live because their messages arrive, although none of them answers.
     pub(crate) is_unanswered: bool,
+    /// The peers that the local node lost while it heard from no other machine.
+    pub(crate) lost_with_network: BTreeSet<NodeName>,
 }
 
 /// The order in which the local node heard from its peers and lost them, from which [`Isolation`] follows.
@@ -247,6 +249,12 @@ impl ContactHistory {
 }
 
 impl Isolation {
+    /// Adds the isolation `from_other_machines`. Peers on the local machine say nothing about its network.
+    #[must_use]
+    pub fn with_network_isolation(self, from_other_machines: Self) -> Self {
+        Self { lost_with_network: from_other_machines.lost_peers, ..self }
+    }
+
     /// Estimates the isolation from one snapshot, for callers that keep no [`ContactHistory`]. The estimate
     /// begins only when the last peer is unresponsive, ends when the first is back, and knows of no crashes.
     pub(crate) fn estimate<'a>(
@@ -265,7 +273,7 @@ impl Isolation {
             .filter(|peer| recency(peer).saturating_add(ESTIMATED_LOSS_WINDOW) >= latest)
             .map(|peer| peer.name.clone())
             .collect();
-        Self { silent_peer_count: lost_peers.len(), lost_peers, is_unanswered: false }
+        Self { silent_peer_count: lost_peers.len(), lost_peers, ..Self::default() }
     }
 }
 

@@ -107,13 +107,15 @@ impl Membership {
         for member in members {
             let description = descriptions.get(&member.name);
             let is_displaced = displaced.contains(&member.name);
+            let is_lost = isolation.lost_peers.contains(&member.name)
+                || isolation.lost_with_network.contains(&member.name);
             let status = MemberStatus {
                 address: member.address,
                 has_left: member.standing == MemberState::Departed,
                 is_responsive: is_responsive(member, unresponsive),
                 is_displaced,
                 is_stale: unresponsive.is_stale(&member.name),
-                is_lost_in_isolation: isolation.lost_peers.contains(&member.name) && !is_displaced,
+                is_lost_in_isolation: is_lost && !is_displaced,
                 zone: description.and_then(|description| description.zone.clone()),
                 weight: description.and_then(|description| description.weight),
                 owner: OwnerStatus::new(member, unresponsive, &displaced),

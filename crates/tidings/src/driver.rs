@@ -525,6 +525,7 @@ impl Driver {
         let members = self.core.members(now.moment);
         for member in members.iter().filter(|member| member.address == check.address) {
             self.stats.contact_history.record_closed_ports(member.name.id());
+            self.stats.remote_contact_history.record_closed_ports(member.name.id());
         }
         self.core.handle_ports_closed(now, check);
     }

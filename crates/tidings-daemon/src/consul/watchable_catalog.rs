@@ -4,7 +4,6 @@
 //! blocking query sleeps until the index of its scope changes, so it costs nothing while nothing changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -274,7 +273,6 @@ impl CatalogView {
                 lost_hosts.insert(name.to_string());
             }
         }
-        lost_hosts.extend(hosts_lost_with_the_network(&hosts, self.node.address().ip()));
         self.update_directory(|directory, now_ms| {
             for event in &events {
                 apply_event(directory, event, now_ms);
@@ -285,16 +283,6 @@ impl CatalogView {
         self.lock().liveness_read_at = read_at;
         Ok(())
     }
-}
-
-/// Returns the nodes on other machines, if only those on the machine with `own_ip` are up. Such neighbours, for example
-/// Python workers, keep this node from counting as isolated, but say nothing about its network.
-fn hosts_lost_with_the_network(hosts: &BTreeMap<String, Host>, own_ip: IpAddr) -> Vec<String> {
-    let up_hosts = || hosts.values().filter(|host| host.is_up);
-    if up_hosts().count() < 2 || up_hosts().any(|host| host.address != own_ip) {
-        return Vec::new();
-    }
-    hosts.iter().filter(|(_, host)| host.address != own_ip).map(|(name, _)| name.clone()).collect()
 }
 
 fn changes_membership(event: &Event) -> bool {

@@ -63,6 +63,8 @@ pub(crate) struct DriverStats {
     pub(crate) lookup_watch_queues: WatchQueues,
     /// The order of contacts and verdicts, which tells lookups whether this node is cut off.
     pub(crate) contact_history: ContactHistory,
+    /// The same for the nodes on other machines.
+    pub(crate) remote_contact_history: ContactHistory,
     /// The number of datagrams and streams that the driver dropped, by reason.
     pub(crate) drop_counts: BTreeMap<&'static str, u64>,
     /// The damaged files that were moved aside at startup.

@@ -193,7 +193,7 @@ impl Driver {
                     tracing::debug!(%from, %rejected, "rejected a gossip message");
                     return;
                 }
-                self.record_contact(sender, is_reply, now.moment);
+                self.record_contact(sender, from, is_reply, now.moment);
                 if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
                     self.stats.has_seed_news = true;
@@ -210,7 +210,7 @@ impl Driver {
 
     /// Records a datagram from `sender`, unless that is this node itself or a stranger such as `tidings
     /// doctor`. A node that is joining cannot tell strangers from the members whose state it still lacks.
-    fn record_contact(&mut self, sender: NodeId, is_reply: bool, now: Moment) {
+    fn record_contact(&mut self, sender: NodeId, from: SocketAddr, is_reply: bool, now: Moment) {
         let has_joined = self.core.has_joined();
         if sender == self.core.name().id() || (has_joined && self.core.member_state(sender).is_none()) {
             return;
@@ -218,15 +218,18 @@ impl Driver {
         let [(_, live_count), ..] = self.core.member_counts();
         let live_peer_count = live_count.saturating_sub(1);
         let interval = self.core.config().interval;
-        let history = &mut self.stats.contact_history;
-        // A node in push mode expects no replies, so any datagram has to do.
-        if is_reply || self.core.config().mode == Mode::Push {
-            history.record_reply(now);
-        }
-        if has_joined {
-            history.record_contact(sender, live_peer_count, now, interval);
-        } else {
-            history.record_contact_while_joining(sender, live_peer_count, now, interval);
+        let is_remote = from.ip() != self.core.address().ip();
+        let remote_history = is_remote.then_some(&mut self.stats.remote_contact_history);
+        for history in std::iter::once(&mut self.stats.contact_history).chain(remote_history) {
+            // A node in push mode expects no replies, so any datagram has to do.
+            if is_reply || self.core.config().mode == Mode::Push {
+                history.record_reply(now);
+            }
+            if has_joined {
+                history.record_contact(sender, live_peer_count, now, interval);
+            } else {
+                history.record_contact_while_joining(sender, live_peer_count, now, interval);
+            }
         }
     }
 }

@@ -115,12 +115,19 @@ pub(crate) struct MembershipInputs {
 }
 
 impl MembershipInputs {
-    pub(crate) fn read<'a>(view: &DriverStateView<'_>, members: impl Iterator<Item = &'a Member>) -> Self {
+    pub(crate) fn read<'a>(
+        view: &DriverStateView<'_>,
+        members: impl Iterator<Item = &'a Member> + Clone,
+    ) -> Self {
         let now = view.now.moment;
         let unresponsive = view.core.unresponsive_nodes(now);
         let interval = view.core.config().interval;
+        let remote_members = members.clone().filter(|member| member.address.ip() != view.core.address().ip());
+        let from_other_machines =
+            view.stats.remote_contact_history.isolation(remote_members, &unresponsive, now, interval);
+        let from_all = view.stats.contact_history.isolation(members, &unresponsive, now, interval);
         Self {
-            isolation: view.stats.contact_history.isolation(members, &unresponsive, now, interval),
+            isolation: from_all.with_network_isolation(from_other_machines),
             unresponsive,
             encoded_descriptions: view.core.descriptions(),
             has_joined: view.has_joined(),

@@ -87,38 +87,49 @@ fn survivor_of_two_takes_over_all_keys_with_a_warning() {
     isolate_and_heal(&hosts, "", (1, true), || assert_ne!(route(&hosts), (1, false)));
 }
 
+/// Starts a cluster in which only `b` has an instance of `web`, and `a` has a second member.
+fn start_cluster_with_worker(names: &[&str]) -> NamespacedHosts {
+    let mut hosts = start_cluster(names);
+    for host in &names[2..] {
+        assert!(hosts.run(host, &["service", "deregister", "web"]).status.success());
+    }
+    let mut worker = hosts.tidings_command("a");
+    worker.args("agent --name worker --listen 10.9.0.1:9400 --seed 10.9.0.1 --api 127.0.0.1:0".split(' '));
+    hosts.spawn_piped(&mut worker);
+    hosts.wait_for_output("a", &["members"], &format!("{} live", names.len() + 1));
+    hosts
+}
+
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn member_on_the_same_machine_does_not_confirm_that_another_machine_has_failed() {
-    lose_network_beside_a_worker("ip -n @switch link set port-b down");
+    for (names, link) in
+        [(&["a", "b"][..], "@switch link set port-b"), (&["a", "b", "c", "d"], "@a link set eth0")]
+    {
+        let hosts = start_cluster_with_worker(names);
+        let check_until_members_are = |summary: String| {
+            while !String::from_utf8_lossy(&hosts.run("a", &["members"]).stdout).contains(&summary) {
+                assert_ne!(get(&hosts, PASSING_WEB_URL), (200, "[]".to_owned()));
+            }
+        };
+        hosts.run_script(&format!("ip -n {link} down"));
+        check_until_members_are(format!("2 live · {} unreachable", names.len() - 1));
+        assert_eq!(get(&hosts, PASSING_WEB_URL).0, 500);
+        let entries: Value =
+            serde_json::from_str(&get(&hosts, "http://127.0.0.1:8500/v1/health/service/web").1).unwrap();
+        assert_eq!(entries[0]["Checks"][0]["Status"], "warning");
+        hosts.run_script(&format!("ip -n {link} up"));
+        check_until_members_are(format!("{} live · 0 unreachable", names.len() + 1));
+    }
 }
 
 #[test]
 #[ignore = "needs root, ip and nft"]
-fn member_on_the_same_machine_does_not_hide_that_the_link_is_down() {
-    lose_network_beside_a_worker("ip -n @a link set eth0 down");
-}
-
-fn lose_network_beside_a_worker(outage: &str) {
-    let mut hosts = start_cluster(&["a", "b"]);
-    let mut worker = hosts.tidings_command("a");
-    worker.args([
-        "agent",
-        "--name",
-        "worker",
-        "--listen",
-        "10.9.0.1:9400",
-        "--seed",
-        "10.9.0.1",
-        "--api",
-        "127.0.0.1:0",
-    ]);
-    hosts.spawn_piped(&mut worker);
-    hosts.wait_for_output("a", &["members"], "3 live");
-    hosts.run_script(outage);
+fn crashed_machine_stays_failed_when_the_last_other_machine_leaves() {
+    let hosts = start_cluster_with_worker(&["a", "b", "c"]);
+    hosts.run_script("kill -9 $(ip netns pids @b)");
+    hosts.wait_for_output("a", &["members"], "3 live · 1 unreachable");
+    assert!(hosts.run("c", &["leave"]).status.success());
     hosts.wait_for_output("a", &["members"], "2 live · 1 unreachable");
-    assert_eq!(get(&hosts, PASSING_WEB_URL).0, 500);
-    let entries: Value =
-        serde_json::from_str(&get(&hosts, "http://127.0.0.1:8500/v1/health/service/web").1).unwrap();
-    assert_eq!(entries[0]["Checks"][0]["Status"], "warning");
+    assert_eq!(get(&hosts, &format!("{PASSING_WEB_URL}&stale")), (200, "[]".to_owned()));
 }

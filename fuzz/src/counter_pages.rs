@@ -5,7 +5,7 @@
 #[path = "../../crates/tidings/src/rate_limit/counters/page.rs"]
 mod page;
 
-use page::{MAX_ROWS, Page, Row};
+use page::{MAX_ROWS, Page, PartCount, PartId, Row, Tally};
 
 /// Returns whether `bytes` are a page.
 ///
@@ -19,8 +19,12 @@ pub fn fuzz_counters(bytes: &[u8]) -> bool {
 }
 
 pub(crate) fn seed_corpus() -> Vec<(String, Vec<u8>)> {
-    let row = |count: i64| Row { hash: 7, count, millis_before_expiry: count.unsigned_abs() };
-    let encode = |rows| Page { origin: 1, sequence: 2, rows }.encode();
+    let row = |sum: i64| Row {
+        id: PartId { hash: 7, origin: 1, started_at: 2 },
+        count: PartCount { run: 3, latest: Tally { revision: 4, sum }, earlier: Tally::default() },
+        millis_before_expiry: sum.unsigned_abs(),
+    };
+    let encode = |rows| Page { rows }.encode();
     vec![
         ("extremes".to_owned(), encode([0, -1, 300, i64::MIN, i64::MAX].map(row).into())),
         ("full".to_owned(), encode(vec![row(1); MAX_ROWS])),

@@ -16,7 +16,7 @@ pub(crate) struct Counters(ProcessLocal<ExpiringCounters>);
 
 #[pymethods]
 impl Counters {
-    fn increment(&self, key: &str, amount: u32, ttl: f64) -> PyResult<(u64, f64)> {
+    fn increment(&self, key: &str, amount: i64, ttl: f64) -> PyResult<(u64, f64)> {
         let ttl = Duration::try_from_secs_f64(ttl).unwrap_or(Duration::MAX);
         self.0.get_unchecked().increment(key, amount, ttl).map(to_tuple).map_err(to_exception)
     }

@@ -186,7 +186,13 @@ def test_counters_are_shared(new_node):
     count = second.increment("logins", 3600)
     assert count.value == 5 and count.expires_in < 61
     second.clear("logins")
-    assert second.get("logins").value == 0
+    assert second.get("logins") == Count(0, 0)
+    assert second.increment("logins", 3600) == Count(1, 3600)
+
+
+def test_counters_take_any_amount(node):
+    values = [node.counters.increment("bytes", 1e30, amount).value for amount in (5 << 30, -1, 10**30, -(10**30))]
+    assert values == [5 << 30, (5 << 30) - 1, 2**63 - 1, 0]
 
 
 def test_lone_node_starts_with_its_burst(node):
@@ -285,7 +291,7 @@ def test_bad_settings(arguments, error, words):
         (lambda node: node.rate_limit("a", 0), ValueError, "above 0"),
         (lambda node: node.rate_limit("a", 1).acquire(0.5), TypeError, "cost must be an int"),
         (lambda node: node.counters.increment("a", 0), ValueError, "between 1 ms and ten years"),
-        (lambda node: node.counters.increment("a", 60, -1), ValueError, "amount must be between"),
+        (lambda node: node.counters.increment("a", 60, "1"), TypeError, "amount must be an int"),
         (lambda node: node.counters.get(7), TypeError, "key must be a str"),
         (lambda node: [node.set(str(key), "x" * 60_000) for key in range(20)], tidings.Error, "fewer and smaller"),
     ],

@@ -3,6 +3,7 @@
 import math
 
 _MAX_AMOUNT = 2**32 - 1
+_MAX_INT64 = 2**63 - 1
 
 
 def text(name: str, value: object) -> str:
@@ -33,6 +34,13 @@ def amount(name: str, value: object) -> int:
     if not 0 <= value <= _MAX_AMOUNT:
         raise ValueError(f"{name} must be between 0 and {_MAX_AMOUNT}, not {value}")
     return value
+
+
+def int64(name: str, value: object) -> int:
+    """Returns the nearest value that has 64 bits."""
+    if not isinstance(value, int):
+        raise TypeError(f"{name} must be an int, not {type(value).__name__}")
+    return value if abs(value) <= _MAX_INT64 else max(-_MAX_INT64, min(value, _MAX_INT64))
 
 
 def timeout(value: object) -> float:

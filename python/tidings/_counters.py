@@ -27,8 +27,11 @@ class Counters:
         self._lifecycle = lifecycle
 
     def increment(self, key: str, ttl: float, amount: int = 1) -> Count:
-        """Adds `amount` to the counter `key`. A new counter expires after `ttl` seconds, which no call extends."""
-        arguments = (_arguments.text("key", key), _arguments.amount("amount", amount), _arguments.number("ttl", ttl))
+        """Adds `amount` to the counter `key`. A new counter expires after `ttl` seconds, which no call extends.
+
+        A negative amount is a refund. The value stays between zero and 2**63 - 1, and `ttl` ends at ten years.
+        """
+        arguments = (_arguments.text("key", key), _arguments.int64("amount", amount), _arguments.number("ttl", ttl))
         return Count(*self._native().increment(*arguments))
 
     def get(self, key: str) -> Count:
@@ -37,7 +40,7 @@ class Counters:
         return Count(*self._native().get(key))
 
     def clear(self, key: str) -> None:
-        """Sets the counter `key` to zero, without changing when it expires."""
+        """Deletes the counter `key`, so that its next increment starts a new window."""
         key = _arguments.text("key", key)
         self._native().clear(key)
 

@@ -4,14 +4,13 @@
 //! rules are in docs/protocol/counters.md.
 
 use std::fmt;
-use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
-use tidings_core::{Lifetime, Moment, NodeState, Value, WriteError};
+use tidings_core::{Lifetime, MemberState, Moment, NodeId, NodeState, Value, WriteError};
 use tokio::sync::Notify;
 
 use crate::disk::Disk;
@@ -19,12 +18,13 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::runtime::NodeRuntime;
 use crate::runtime::clock::Clock;
-use outbox::{Outbox, SAVED_PAGES};
-use page::Page;
+use outbox::{MAX_SAVED_PAGES, Outbox, Queue};
+use page::{Page, PartId};
 use parts::Parts;
 
 mod outbox;
 mod page;
+mod part_count;
 mod parts;
 mod tasks;
 #[cfg(test)]
@@ -33,8 +33,6 @@ mod tests;
 const PREFIX: &str = "_counters/";
 const RECENT_PREFIX: &str = "_counters/recent/";
 const SAVED_PREFIX: &str = "_counters/saved/";
-const RELAYED_PREFIX: &str = "_counters/relayed/";
-const MAX_RELAYED_PAGES: usize = 256;
 /// How long an orderly stop may spend on saving the last changes.
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -44,8 +42,9 @@ const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// usually learn of an increment within a few milliseconds. Simultaneous requests can therefore get the whole limit
 /// from every node, and so can each side of a partition. **Use the counters for throttling, and not for billing.**
 ///
-/// A node keeps at least 43,000 counters. Beyond that, it drops the smallest counts, and its status warns. With a [data
-/// directory](crate::Builder::data_dir), counts survive restarts, but a crash can lose the node's last second.
+/// A node keeps at least 43,000 counters. Beyond that, it drops the smallest counts, and its status warns. A count
+/// outlives the node that made it, because the other nodes that use the counters take it over. With a [data
+/// directory](crate::Builder::data_dir), counts also survive a restart of all nodes.
 ///
 /// Clones refer to the same counters. They do not keep the node running, so keep a [`Node`] as well.
 ///
@@ -82,6 +81,7 @@ struct Shared {
     state: Mutex<State>,
     has_recent_changes: Notify,
     has_unsaved_changes: Notify,
+    has_orphaned_parts: Notify,
     /// Held during a save, so that two versions of a page cannot be written in the wrong order.
     save_turn: tokio::sync::Mutex<()>,
     runtime: NodeRuntime,
@@ -91,7 +91,6 @@ struct State {
     clock: Clock,
     parts: Parts,
     outbox: Outbox,
-    unused_relay_numbers: Range<usize>,
 }
 
 impl ExpiringCounters {
@@ -111,11 +110,12 @@ impl ExpiringCounters {
                 state: Mutex::new(State::recover(node, own[0])),
                 has_recent_changes: Notify::new(),
                 has_unsaved_changes: Notify::new(),
+                has_orphaned_parts: Notify::new(),
                 save_turn: tokio::sync::Mutex::new(()),
                 runtime: node.runtime().clone(),
             };
-            for entry in others.iter().flat_map(|state| state.entries.values()) {
-                shared.merge(&entry.value, entry.lifetime.ttl);
+            for state in others {
+                shared.merge_pages_of(state);
             }
             let counters = Self(Arc::new(AssertUnwindSafe(shared)));
             node.runtime().spawn(tasks::run(counters.clone(), node.downgrade(), watch));
@@ -126,15 +126,28 @@ impl ExpiringCounters {
 
     /// Adds `amount` to the counter `key`, and returns its new state.
     ///
-    /// A new counter expires after `ttl`. Further increments do not extend that time.
+    /// A new counter expires after `ttl`, but after ten years at most. Further increments do not change that time. A
+    /// negative amount is a refund. The value stays between zero and `i64::MAX`.
     ///
     /// # Errors
-    /// Fails if `ttl` is shorter than a millisecond or longer than ten years, or if the node has stopped.
-    pub fn increment(&self, key: &str, amount: u32, ttl: Duration) -> Result<Count, Error> {
-        if !(Lifetime::MIN_TTL..=Lifetime::MAX_TTL).contains(&ttl) {
+    /// Fails if `ttl` is shorter than a millisecond, or if the node has stopped.
+    pub fn increment(&self, key: &str, amount: impl Into<i64>, ttl: Duration) -> Result<Count, Error> {
+        if ttl < Lifetime::MIN_TTL {
             return Err(WriteError::Lifetime { ttl }.into());
         }
-        self.update(key, ttl, |value| value + u64::from(amount))
+        self.check_running()?;
+        let hash = hash_key(key);
+        let amount = amount.into();
+        let count = self.0.update(|state| {
+            let now = state.clock.now();
+            let Some(change) = state.parts.add(hash, amount, ttl.min(Lifetime::MAX_TTL), now) else {
+                return state.parts.total(hash, now.moment);
+            };
+            state.outbox.record(change);
+            change.total
+        });
+        self.0.has_recent_changes.notify_one();
+        Ok(count)
     }
 
     /// Returns the state of the counter `key`.
@@ -142,20 +155,30 @@ impl ExpiringCounters {
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.
     pub fn get(&self, key: &str) -> Result<Count, Error> {
-        self.update(key, Lifetime::MAX_TTL, |value| value)
+        self.check_running()?;
+        let hash = hash_key(key);
+        let mut state = self.0.lock();
+        let now = state.clock.now().moment;
+        Ok(state.parts.total(hash, now))
     }
 
-    /// Sets the counter `key` to zero, without changing when it expires. Increments that have not reached this node yet
-    /// still count.
+    /// Deletes the counter `key`, so that its next increment starts a new window.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.
     pub fn clear(&self, key: &str) -> Result<(), Error> {
-        self.update(key, Lifetime::MAX_TTL, |_| 0).map(drop)
+        self.check_running()?;
+        let hash = hash_key(key);
+        self.0.update(|state| {
+            if let Some(id) = state.parts.clear(hash, state.clock.now()) {
+                state.outbox.record_clear(id);
+            }
+        });
+        self.0.has_recent_changes.notify_one();
+        Ok(())
     }
 
-    /// Merges the counts that another node has saved in `data_dir`, which stays as it is, and may be in use. Publishes
-    /// those that `node` did not know, because their owner may never return.
+    /// Merges the counts that another node has saved in `data_dir`, which stays as it is, and may be in use.
     #[doc(hidden)]
     pub async fn merge_saved(&self, node: &Node, data_dir: PathBuf) -> Result<(), Error> {
         let name = node.name().clone();
@@ -166,18 +189,12 @@ impl ExpiringCounters {
         let read_result = self.0.runtime.run(async { tokio::task::spawn_blocking(read).await }).await?;
         let Some(saved) = read_result.map_err(|_| Error::Stopped)?? else { return Ok(()) };
         let age = self.0.lock().clock.now().wall.since(saved.wall);
-        let mut pages_to_relay = Vec::new();
         for (key, entry) in saved.entries {
             if let Some(value) = entry.value.filter(|_| key.as_str().starts_with(SAVED_PREFIX)) {
                 let ttl = entry.expires.since(Moment::default()).checked_sub(age);
-                if self.0.merge(&value, ttl.filter(|ttl| *ttl <= Lifetime::MAX_TTL))
-                    && let Some(number) = self.0.lock().unused_relay_numbers.next()
-                {
-                    pages_to_relay.push((format!("{RELAYED_PREFIX}{number:03}"), value, ttl));
-                }
+                self.0.merge(&value, ttl.filter(|ttl| *ttl <= Lifetime::MAX_TTL), None);
             }
         }
-        self.0.runtime.spawn(tasks::relay_pages(node.downgrade(), pages_to_relay));
         Ok(())
     }
 
@@ -185,30 +202,13 @@ impl ExpiringCounters {
     pub(crate) async fn save_last_changes(node: &Node) {
         let Some(counters) = node.started_counters().get().cloned() else { return };
         let handle = node.clone();
-        let save = async move { while let Ok(false) = tasks::save_page(&counters.0, &handle).await {} };
+        let save = async move {
+            for queue in [Queue::Changed, Queue::Orphaned] {
+                while let Ok(false) = tasks::save_page(&counters.0, &handle, queue).await {}
+            }
+        };
         // A failed save must not prevent the node from stopping.
         let _ = node.runtime().run(async { tokio::time::timeout(FINAL_SAVE_TIMEOUT, save).await }).await;
-    }
-
-    fn update(&self, key: &str, ttl: Duration, new_value: impl FnOnce(u64) -> u64) -> Result<Count, Error> {
-        self.check_running()?;
-        let hash = hash_key(key);
-        let mut state = self.0.lock();
-        let now = state.clock.now().moment;
-        let count = state.parts.total(hash, now);
-        let value = new_value(count.value);
-        if value == count.value {
-            return Ok(count);
-        }
-        let change = state.parts.set_total(hash, value, ttl, now);
-        state.outbox.record(hash, change);
-        if state.outbox.is_overgrown() {
-            state.prune_outbox(now);
-        }
-        drop(state);
-        self.0.has_recent_changes.notify_one();
-        self.0.has_unsaved_changes.notify_one();
-        Ok(change.total)
     }
 
     fn check_running(&self) -> Result<(), Error> {
@@ -227,61 +227,90 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Merges `value` if it is a page of another origin, and returns whether it had any news.
-    fn merge(&self, value: &Value, ttl: Option<Duration>) -> bool {
-        let Some((page, ttl)) = Page::decode(value.as_bytes()).zip(ttl) else { return false };
+    /// Changes the state, and wakes the tasks that save parts if they have work.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
-        let now = state.clock.now().moment;
-        page.origin != state.parts.own_origin() && state.parts.merge(&page, ttl, now)
+        let result = change(&mut state);
+        if state.outbox.is_overgrown() {
+            state.prune_outbox();
+        }
+        if state.outbox.len(Queue::Changed) > 0 {
+            self.has_unsaved_changes.notify_one();
+        }
+        if state.outbox.len(Queue::Orphaned) > 0 {
+            self.has_orphaned_parts.notify_one();
+        }
+        result
     }
 
-    fn build_page(&self, hashes: &[u64]) -> Option<(Page, Duration)> {
-        let mut state = self.lock();
-        let now = state.clock.now().moment;
-        state.parts.build_page(hashes, now)
+    /// Merges `value` if it is a page. `publisher` is the live node that has it, if any.
+    fn merge(&self, value: &Value, ttl: Option<Duration>, publisher: Option<NodeId>) {
+        if let Some((page, ttl)) = Page::decode(value.as_bytes()).zip(ttl) {
+            self.update(|state| state.merge(&page, ttl, publisher));
+        }
+    }
+
+    fn merge_pages_of(&self, NodeState { member, entries, .. }: &NodeState) {
+        let publisher = (member.standing == MemberState::Live).then(|| member.name.id());
+        for entry in entries.values() {
+            self.merge(&entry.value, entry.lifetime.ttl, publisher);
+        }
+    }
+
+    fn lose_publishers(&self, is_lost: impl Fn(NodeId) -> bool) {
+        self.update(|state| {
+            for duty in state.parts.lose_publishers(is_lost) {
+                state.outbox.assign(duty);
+            }
+        });
     }
 }
 
 impl State {
-    /// Continues with the origin and the parts in the node's saved pages, or with a new origin if it has none.
+    /// Continues to publish the parts in the node's saved pages.
     fn recover(node: &Node, own_state: &NodeState) -> Self {
+        let id = node.name().id();
+        let parts = Parts::new(id, own_state.member.generation.0);
+        let mut state = Self { clock: node.new_clock(), parts, outbox: Outbox::new(id.0) };
         let mut pages = Vec::new();
         for (key, entry) in &own_state.entries {
             let number =
                 key.as_str().strip_prefix(SAVED_PREFIX).and_then(|number| number.parse::<usize>().ok());
-            if let Some(number) = number.filter(|number| *number < SAVED_PAGES)
+            if let Some(number) = number.filter(|number| *number < MAX_SAVED_PAGES)
                 && let Some((page, ttl)) = Page::decode(entry.value.as_bytes()).zip(entry.lifetime.ttl)
             {
-                pages.push((number, page, ttl));
+                state.merge(&page, ttl, Some(id));
+                pages.push((number, page));
             }
         }
-        pages.sort_by_key(|(_, page, _)| page.sequence);
-        let mut clock = node.new_clock();
-        let now = clock.now();
-        let new_origin = || (node.next_rng_seed() ^ own_state.member.generation.0, 0);
-        let (origin, sequence) =
-            pages.last().map_or_else(new_origin, |(_, page, _)| (page.origin, page.sequence));
-        // Before a crash, peers may have received pages that were never saved.
-        let mut parts = Parts::new(origin, sequence.max(now.wall.0.saturating_mul(1_000)));
-        let mut outbox = Outbox::new();
-        for (number, page, ttl) in &pages {
-            parts.merge(page, *ttl, now.moment);
-            for row in &page.rows {
-                outbox.move_to_page(row.hash, *number);
+        for (number, page) in pages {
+            for row in page.rows.iter().filter(|row| state.parts.is_current(row)) {
+                state.outbox.move_to_page(row.id, number);
             }
         }
-        Self { clock, parts, outbox, unused_relay_numbers: 0..MAX_RELAYED_PAGES }
+        state
+    }
+
+    fn merge(&mut self, page: &Page, ttl: Duration, publisher: Option<NodeId>) {
+        let now = self.clock.now().moment;
+        for duty in page.rows.iter().filter_map(|row| self.parts.merge(row, ttl, publisher, now)) {
+            self.outbox.assign(duty);
+        }
+    }
+
+    fn publish(&mut self, ids: &[PartId]) -> Option<(Page, Duration)> {
+        self.parts.publish(ids, self.clock.now().moment)
     }
 
     /// Removes the expired parts, and returns whether the node has too many counters.
     fn sweep(&mut self) -> bool {
-        let now = self.clock.now().moment;
-        self.prune_outbox(now);
-        self.parts.sweep(now)
+        self.prune_outbox();
+        self.parts.sweep(self.clock.now().moment)
     }
 
-    fn prune_outbox(&mut self, now: Moment) {
-        self.outbox.retain(|hash| self.parts.own_count(hash, now));
+    fn prune_outbox(&mut self) {
+        let now = self.clock.now().moment;
+        self.outbox.retain(|id| self.parts.is_live(id, now));
     }
 }
 

@@ -1,97 +1,162 @@
-//! Decides which of this node's changed parts go into the next recent page, and into which saved page.
+//! Decides which parts go into this node's next recent page, and into which saved page.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::page::MAX_ROWS;
-use super::parts::Change;
+use super::page::{MAX_ROWS, PartId};
+use super::parts::{Change, Duty};
 
-/// The number of saved pages, which have room for a quarter more parts than an origin can have.
-pub(super) const SAVED_PAGES: usize = 1_024;
+/// The number of saved pages that a node always uses. They have room for a quarter more parts than an origin can have.
+const MIN_SAVED_PAGES: usize = 1_024;
+pub(super) const MAX_SAVED_PAGES: usize = 4 * MIN_SAVED_PAGES;
+/// A node that publishes this many parts takes over no more, so that its own still fit.
+pub(super) const MAX_PARTS_FOR_TAKEOVER: usize = 180_000;
 /// A change below this fraction of the counter's value may wait until it is saved.
 const PRECISION: u64 = 64;
-/// A longer queue holds many hashes of parts that no longer exist.
-const MAX_QUEUE_LEN: usize = SAVED_PAGES * MAX_ROWS;
+/// A longer queue holds many parts that no longer exist.
+const MAX_QUEUE_LEN: usize = MAX_SAVED_PAGES * MAX_ROWS;
+
+/// A queue of parts that wait for a saved page.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Queue {
+    Changed,
+    /// The parts that no live node publishes.
+    Orphaned,
+}
 
 #[derive(Debug)]
 pub(super) struct Outbox {
-    /// The sizes and hashes of the parts that wait for a recent page.
-    unannounced: BTreeSet<(u64, u64)>,
-    unsaved: BTreeSet<u64>,
-    /// The hash that was saved last. The next save continues from there, so that busy counters starve no others.
-    save_cursor: u64,
-    /// The hashes whose current row is in each saved page.
-    pages: Vec<Vec<u64>>,
-    page_by_hash: BTreeMap<u64, usize>,
+    /// The parts that wait for a recent page, each after its size.
+    unannounced: BTreeSet<(u64, PartId)>,
+    changed: RoundRobin,
+    orphaned: RoundRobin,
+    /// The parts that this node publishes in each saved page.
+    pages: Vec<Vec<PartId>>,
+    page_by_id: BTreeMap<PartId, usize>,
+}
+
+/// Yields parts in the order of their hashes, and continues where it stopped, so that busy counters starve no others.
+#[derive(Debug, Default)]
+struct RoundRobin {
+    ids: BTreeSet<PartId>,
+    next: PartId,
+}
+
+impl RoundRobin {
+    fn pop(&mut self) -> Option<PartId> {
+        let id = *self.ids.range(self.next..).next().or(self.ids.first())?;
+        self.ids.remove(&id);
+        self.next = PartId { started_at: id.started_at.wrapping_add(1), ..id };
+        Some(id)
+    }
 }
 
 impl Outbox {
-    pub(super) fn new() -> Self {
+    /// Nodes with a different `first_hash` start a takeover at different places, and so share the work.
+    pub(super) fn new(first_hash: u64) -> Self {
         Self {
             unannounced: BTreeSet::new(),
-            unsaved: BTreeSet::new(),
-            save_cursor: 0,
-            pages: vec![Vec::new(); SAVED_PAGES],
-            page_by_hash: BTreeMap::new(),
+            changed: RoundRobin::default(),
+            orphaned: RoundRobin {
+                next: PartId { hash: first_hash, ..PartId::default() },
+                ..RoundRobin::default()
+            },
+            pages: vec![Vec::new(); MAX_SAVED_PAGES],
+            page_by_id: BTreeMap::new(),
         }
     }
 
-    pub(super) fn record(&mut self, hash: u64, Change { before, after, total }: Change) {
-        self.unsaved.insert(hash);
+    pub(super) fn record(&mut self, Change { id, before, after, total }: Change) {
+        self.changed.ids.insert(id);
         let step_bits = (total.value / PRECISION).max(1).ilog2();
-        let was_waiting = self.unannounced.remove(&(before.unsigned_abs(), hash));
+        let was_waiting = self.unannounced.remove(&(before.unsigned_abs(), id));
         if was_waiting || before >> step_bits != after >> step_bits {
-            self.unannounced.insert((after.unsigned_abs(), hash));
+            self.unannounced.insert((after.unsigned_abs(), id));
         }
     }
 
-    pub(super) fn unsaved_len(&self) -> usize {
-        self.unsaved.len()
+    pub(super) fn record_clear(&mut self, id: PartId) {
+        self.changed.ids.insert(id);
+        self.unannounced.insert((u64::MAX, id));
     }
 
-    /// Returns whether a queue holds so many hashes of dropped parts that [`retain`](Self::retain) is due.
+    pub(super) fn assign(&mut self, duty: Duty) {
+        match duty {
+            Duty::Save(id) => drop(self.changed.ids.insert(id)),
+            Duty::TakeOver(id) => drop(self.orphaned.ids.insert(id)),
+            Duty::Release(id) => {
+                self.changed.ids.remove(&id);
+                self.orphaned.ids.remove(&id);
+                self.remove_from_page(id);
+            }
+        }
+    }
+
+    /// Returns how many parts of `queue` can be saved.
+    pub(super) fn len(&self, queue: Queue) -> usize {
+        match queue {
+            Queue::Changed => self.changed.ids.len(),
+            Queue::Orphaned => {
+                self.orphaned.ids.len().min(MAX_PARTS_FOR_TAKEOVER.saturating_sub(self.page_by_id.len()))
+            }
+        }
+    }
+
+    pub(super) fn lacks_room_for_takeover(&self) -> bool {
+        self.len(Queue::Orphaned) == 0 && !self.orphaned.ids.is_empty()
+    }
+
+    /// Returns whether a queue holds so many dropped parts that [`retain`](Self::retain) is due.
     pub(super) fn is_overgrown(&self) -> bool {
-        self.unsaved.len().max(self.unannounced.len()) > MAX_QUEUE_LEN
+        self.changed.ids.len().max(self.unannounced.len()) > MAX_QUEUE_LEN
     }
 
-    /// Returns the hashes for the next recent page. The largest parts go first, because they are nearest to a limit.
-    pub(super) fn take_recent(&mut self) -> Vec<u64> {
-        std::iter::from_fn(|| self.unannounced.pop_last()).take(MAX_ROWS).map(|(_, hash)| hash).collect()
+    /// Returns the parts for the next recent page. The largest go first, because they are nearest to a limit.
+    pub(super) fn take_recent(&mut self) -> Vec<PartId> {
+        std::iter::from_fn(|| self.unannounced.pop_last()).take(MAX_ROWS).map(|(_, id)| id).collect()
     }
 
-    /// Moves waiting hashes into the first page with room for all of them, or else into the emptiest. Returns the
-    /// page's number and all its hashes.
-    pub(super) fn take_saved(&mut self) -> (usize, Vec<u64>) {
-        let max_len = MAX_ROWS.saturating_sub(self.unsaved.len());
+    /// Moves the parts of `queue` into the first page with room for all of them, or else into the emptiest. Returns
+    /// the page's number and all its parts.
+    pub(super) fn take_saved(&mut self, queue: Queue) -> (usize, Vec<PartId>) {
+        let waiting = self.len(queue);
+        let max_len = MAX_ROWS.saturating_sub(waiting);
+        let page_count = (self.page_by_id.len() / MAX_ROWS * 5 / 4).clamp(MIN_SAVED_PAGES, MAX_SAVED_PAGES);
         let number =
-            (0..SAVED_PAGES).min_by_key(|&number| self.pages[number].len().max(max_len)).unwrap_or_default();
-        let waiting = self.unsaved.range(self.save_cursor..).chain(self.unsaved.range(..self.save_cursor));
-        let hashes: Vec<_> = waiting.take(MAX_ROWS - self.pages[number].len()).copied().collect();
-        for hash in hashes {
-            self.unsaved.remove(&hash);
-            self.save_cursor = hash.wrapping_add(1);
-            self.move_to_page(hash, number);
+            (0..page_count).min_by_key(|&number| self.pages[number].len().max(max_len)).unwrap_or_default();
+        for _ in 0..waiting.min(MAX_ROWS.saturating_sub(self.pages[number].len())) {
+            let id = match queue {
+                Queue::Changed => self.changed.pop(),
+                Queue::Orphaned => self.orphaned.pop(),
+            };
+            self.move_to_page(id.expect("the queue is long enough"), number);
         }
         (number, self.pages[number].clone())
     }
 
-    pub(super) fn save_again(&mut self, hashes: &[u64]) {
-        self.unsaved.extend(hashes);
+    pub(super) fn save_again(&mut self, ids: &[PartId]) {
+        self.changed.ids.extend(ids.iter().filter(|id| self.page_by_id.contains_key(id)));
     }
 
-    pub(super) fn move_to_page(&mut self, hash: u64, number: usize) {
-        if let Some(previous) = self.page_by_hash.insert(hash, number) {
-            self.pages[previous].retain(|other| *other != hash);
-        }
-        self.pages[number].push(hash);
+    pub(super) fn move_to_page(&mut self, id: PartId, number: usize) {
+        self.remove_from_page(id);
+        self.page_by_id.insert(id, number);
+        self.pages[number].push(id);
     }
 
-    /// Forgets the parts for which `own_count` returns `None`, because they have expired or been dropped.
-    pub(super) fn retain(&mut self, own_count: impl Fn(u64) -> Option<i64>) {
-        self.unannounced.retain(|&(size, hash)| own_count(hash).map(i64::unsigned_abs) == Some(size));
-        self.unsaved.retain(|&hash| own_count(hash).is_some());
-        self.page_by_hash.retain(|&hash, _| own_count(hash).is_some());
+    /// Forgets the parts that are not live, because they have expired, or were cancelled or dropped.
+    pub(super) fn retain(&mut self, is_live: impl Fn(PartId) -> bool) {
+        self.unannounced.retain(|&(_, id)| is_live(id));
+        self.changed.ids.retain(|&id| is_live(id));
+        self.orphaned.ids.retain(|&id| is_live(id));
+        self.page_by_id.retain(|&id, _| is_live(id));
         for page in &mut self.pages {
-            page.retain(|hash| self.page_by_hash.contains_key(hash));
+            page.retain(|id| self.page_by_id.contains_key(id));
+        }
+    }
+
+    fn remove_from_page(&mut self, id: PartId) {
+        if let Some(number) = self.page_by_id.remove(&id) {
+            self.pages[number].retain(|other| *other != id);
         }
     }
 }

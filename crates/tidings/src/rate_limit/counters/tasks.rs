@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use tidings_core::{Event, EventKind, Lifetime, Value};
+use tidings_core::{Event, EventKind, Lifetime, MemberState, NodeName};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::page::MAX_ROWS;
+use super::outbox::{MAX_PARTS_FOR_TAKEOVER, Queue};
+use super::page::{MAX_ROWS, Page};
 use super::parts::KEPT_PARTS;
-use super::{ExpiringCounters, RECENT_PREFIX, SAVED_PREFIX, Shared};
+use super::{ExpiringCounters, PREFIX, RECENT_PREFIX, SAVED_PREFIX, Shared};
 use crate::error::Error;
 use crate::node::{Node, WeakNode};
 use crate::readers::events::Notice;
@@ -28,45 +29,63 @@ pub(super) async fn run(ExpiringCounters(shared): ExpiringCounters, node: WeakNo
         receive_pages(&shared, &node, watch),
         announce_changes(&shared, &node),
         save_changes(&shared, &node),
+        take_over_parts(&shared, &node),
         sweep(&shared, &node),
     );
 }
 
 async fn receive_pages(shared: &Shared, node: &WeakNode, mut watch: Watch) -> Result<(), Error> {
     while let Some(notice) = watch.next().await {
-        // After a gap, the watch repeats all keys.
-        let Notice::Event(Event { node: owner, kind: EventKind::Set { key, .. }, .. }) = notice else {
-            continue;
-        };
         let node = upgrade(node)?;
-        // An event lacks the time to live.
-        if owner != *node.name()
-            && let Some((_, entry)) =
-                node.inspect_state(move |view| view.core.value(&owner, key.as_str())).await?
-        {
-            shared.merge(&entry.value, entry.lifetime.ttl);
+        match notice {
+            Notice::Event(Event { node: owner, .. }) if owner == *node.name() => {}
+            Notice::Event(Event { node: owner, kind: EventKind::Set { key, .. }, .. }) => {
+                // An event lacks the time to live.
+                let read = node.inspect_state(move |view| {
+                    let is_live = view.core.member_state(owner.id()) == Some(MemberState::Live);
+                    Some((view.core.value(&owner, key.as_str())?.1, is_live.then(|| owner.id())))
+                });
+                if let Some((entry, publisher)) = read.await? {
+                    shared.merge(&entry.value, entry.lifetime.ttl, publisher);
+                }
+            }
+            Notice::Event(Event {
+                kind: EventKind::Deleted { .. } | EventKind::StreamFailed { .. }, ..
+            }) => {}
+            Notice::Event(Event { node: owner, .. }) => review_publisher(shared, &node, owner).await?,
+            // The watch repeats all keys, but not the nodes that were forgotten.
+            Notice::Gap { .. } => shared.lose_publishers(|_| true),
         }
     }
     Err(Error::Stopped)
+}
+
+/// Finds out which parts `owner` still publishes after a change of its membership.
+async fn review_publisher(shared: &Shared, node: &Node, owner: NodeName) -> Result<(), Error> {
+    let id = owner.id();
+    let state =
+        node.inspect_state(move |view| view.core.state_with_prefix(&owner, PREFIX, view.now.moment)).await?;
+    shared.lose_publishers(|publisher| publisher == id);
+    if let Some(state) = state.filter(|state| state.member.standing == MemberState::Live) {
+        shared.merge_pages_of(&state);
+    }
+    Ok(())
 }
 
 async fn announce_changes(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
     let mut spent_until = Instant::now();
     let mut number = 0;
     loop {
-        let hashes = shared.lock().outbox.take_recent();
-        if hashes.is_empty() {
+        let ids = shared.lock().outbox.take_recent();
+        if ids.is_empty() {
             shared.has_recent_changes.notified().await;
-        } else if let Some((page, ttl)) = shared.build_page(&hashes) {
+            continue;
+        }
+        let page = shared.lock().publish(&ids);
+        if let Some((page, ttl)) = page {
             let lifetime = Lifetime { ttl: Some(ttl), is_ephemeral: true };
             // The saved pages make up for a failed write.
-            let _ = write_page(
-                &upgrade(node)?,
-                format!("{RECENT_PREFIX}{number:02}"),
-                page.encode().into(),
-                lifetime,
-            )
-            .await;
+            let _ = write_page(&upgrade(node)?, format!("{RECENT_PREFIX}{number:02}"), &page, lifetime).await;
             number = (number + 1) % RECENT_PAGES;
             spent_until = spent_until.max(Instant::now()) + RECENT_PAGE_SPACING;
             if let Some(next_write_at) = spent_until.checked_sub(RECENT_PAGE_SPACING * (RECENT_PAGES - 1)) {
@@ -80,58 +99,73 @@ async fn save_changes(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
     loop {
         shared.has_unsaved_changes.notified().await;
         let due_at = Instant::now() + SAVE_DELAY;
-        let mut is_done = shared.lock().outbox.unsaved_len() == 0;
+        let mut is_done = shared.lock().outbox.len(Queue::Changed) == 0;
         while !is_done {
             sleep(SAVED_PAGE_SPACING).await;
-            if Instant::now() >= due_at || shared.lock().outbox.unsaved_len() >= MAX_ROWS {
-                is_done = save_page(shared, &upgrade(node)?).await.is_ok_and(|is_last| is_last);
+            if Instant::now() >= due_at || shared.lock().outbox.len(Queue::Changed) >= MAX_ROWS {
+                is_done =
+                    save_page(shared, &upgrade(node)?, Queue::Changed).await.is_ok_and(|is_last| is_last);
             }
         }
     }
 }
 
-/// Saves one page, and returns whether it had room for all changes that were waiting.
-pub(super) async fn save_page(shared: &Shared, node: &Node) -> Result<bool, Error> {
-    let _turn = shared.save_turn.lock().await;
-    let ((number, hashes), is_last) = {
-        let outbox = &mut shared.lock().outbox;
-        if outbox.unsaved_len() == 0 {
-            return Ok(true);
+async fn take_over_parts(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
+    loop {
+        shared.has_orphaned_parts.notified().await;
+        // A publisher's pages may still be arriving. The random share lets one node go first.
+        let share = u32::from(upgrade(node)?.next_rng_seed().to_le_bytes()[0]);
+        sleep(SAVE_DELAY + SAVE_DELAY * share / u32::from(u8::MAX)).await;
+        while !save_page(shared, &upgrade(node)?, Queue::Orphaned).await.unwrap_or(true) {
+            sleep(SAVED_PAGE_SPACING).await;
         }
-        (outbox.take_saved(), outbox.unsaved_len() == 0)
-    };
-    if let Some((page, ttl)) = shared.build_page(&hashes) {
-        let result =
-            write_page(node, format!("{SAVED_PREFIX}{number:04}"), page.encode().into(), Lifetime::ttl(ttl))
-                .await;
-        result.inspect_err(|_| shared.lock().outbox.save_again(&hashes))?;
     }
-    Ok(is_last)
 }
 
-/// Publishes other origins' pages, each with its key and its time to live.
-pub(super) async fn relay_pages(node: WeakNode, pages: Vec<(String, Value, Option<Duration>)>) {
-    for (key, page, ttl) in pages {
-        let Some(node) = node.upgrade() else { return };
-        let _ = write_page(&node, key, page, Lifetime { ttl, is_ephemeral: true }).await;
+/// Saves one page, and returns whether it had room for all parts in `queue`.
+pub(super) async fn save_page(shared: &Shared, node: &Node, queue: Queue) -> Result<bool, Error> {
+    let _turn = shared.save_turn.lock().await;
+    let mut is_last = true;
+    let mut next_page = || {
+        let mut state = shared.lock();
+        if state.outbox.len(queue) == 0 {
+            return None;
+        }
+        let (number, ids) = state.outbox.take_saved(queue);
+        is_last = state.outbox.len(queue) == 0;
+        Some((number, state.publish(&ids)?, ids))
+    };
+    if let Some((number, (page, ttl), ids)) = next_page() {
+        let result = write_page(node, format!("{SAVED_PREFIX}{number:04}"), &page, Lifetime::ttl(ttl)).await;
+        result.inspect_err(|_| shared.update(|state| state.outbox.save_again(&ids)))?;
     }
+    Ok(is_last)
 }
 
 async fn sweep(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
     loop {
         sleep(SWEEP_INTERVAL).await;
-        let warning = shared.lock().sweep().then(|| {
-            format!(
+        let (has_dropped, lacks_room) =
+            shared.update(|state| (state.sweep(), state.outbox.lacks_room_for_takeover()));
+        let mut warnings = Vec::new();
+        if has_dropped {
+            warnings.push(format!(
                 "a node has more than {KEPT_PARTS} expiring counters, so the smallest counts are being dropped: count \
                  fewer keys, or let them expire sooner"
-            )
-        });
-        upgrade(node)?.set_warnings("expiring counters", warning.into_iter().collect()).await?;
+            ));
+        }
+        if lacks_room {
+            warnings.push(format!(
+                "this node saves {MAX_PARTS_FOR_TAKEOVER} counts, and has no room for more from nodes that are gone, so \
+                 a restart can lose those: run more counting nodes, or let the counters expire sooner"
+            ));
+        }
+        upgrade(node)?.set_warnings("expiring counters", warnings).await?;
     }
 }
 
-async fn write_page(node: &Node, key: String, page: Value, lifetime: Lifetime) -> Result<(), Error> {
-    let result = node.set_with_lifetime([(&key, page)], lifetime).await;
+async fn write_page(node: &Node, key: String, page: &Page, lifetime: Lifetime) -> Result<(), Error> {
+    let result = node.set_with_lifetime([(&key, page.encode())], lifetime).await;
     // The node's status reports the causes, such as a full disk.
     result.map(drop).inspect_err(|error| tracing::debug!(%key, %error, "cannot write a page of counters"))
 }

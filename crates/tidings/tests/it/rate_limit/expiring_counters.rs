@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tidings::rate_limit::ExpiringCounters;
 use tidings::testing::Network;
-use tidings::{Builder, Error, ErrorKind, Node};
+use tidings::{Builder, Error, ErrorKind, Lifetime, Node};
 use tokio::time::sleep;
+
+mod model;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -148,7 +150,7 @@ async fn counts_from_another_directory_reach_all_nodes_once() {
     let (nodes, counters) = start_cluster(&network, 3).await;
     for index in [0, 0, 1] {
         counters[index].merge_saved(&nodes[index], dir.path().to_owned()).await.unwrap();
-        sleep(SECOND).await;
+        sleep(3 * SECOND).await;
     }
     for counters in &counters {
         let count = counters.get("long").unwrap();
@@ -215,11 +217,122 @@ async fn only_a_bad_time_to_live_or_a_stopped_node_is_an_error() {
     let (nodes, counters) = start_cluster(&Network::new(), 2).await;
     nodes[1].set("_counters/saved/0000", "not a page").await.unwrap();
     sleep(SECOND).await;
-    for ttl in [Duration::ZERO, Duration::MAX] {
-        assert_eq!(counters[0].increment("client", 1, ttl).unwrap_err().kind(), ErrorKind::InvalidInput);
-    }
+    assert_eq!(
+        counters[0].increment("client", 1, Duration::ZERO).unwrap_err().kind(),
+        ErrorKind::InvalidInput
+    );
     assert_eq!(counters[0].increment("", u32::MAX, MINUTE).unwrap().value, u64::from(u32::MAX));
     nodes[0].stop().await;
     assert!(matches!(counters[0].get("client"), Err(Error::Stopped)));
     assert!(matches!(nodes[0].expiring_counters().await, Err(Error::Stopped)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_amount_or_window_turns_a_limit_off() {
+    let (_nodes, counters) = start_cluster(&Network::new(), 2).await;
+    let most = i64::MAX.cast_unsigned();
+    for (index, amount, value) in
+        [(0, -1, 0), (0, 5 << 30, 5 << 30), (1, -1 << 30, 4 << 30), (1, i64::MAX, most), (0, i64::MAX, most)]
+    {
+        assert_eq!(counters[index].increment("client", amount, Duration::MAX).unwrap().value, value);
+        sleep(2 * SECOND).await;
+        assert_eq!(values(&counters, "client"), [value; 2]);
+    }
+    assert_eq!(counters[1].get("client").unwrap().expires_in.as_secs() / 86_400, 3_649);
+    counters[1].clear("client").unwrap();
+    sleep(2 * SECOND).await;
+    assert_eq!(values(&counters, "client"), [0; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clear_starts_a_new_window_and_the_cleared_count_stays_away() {
+    let (_nodes, counters) = start_cluster(&Network::new(), 2).await;
+    counters[0].increment("ban", 1, 2 * SECOND).unwrap();
+    counters[0].clear("ban").unwrap();
+    assert_eq!(counters[0].increment("ban", 1, HOUR).unwrap().expires_in, HOUR);
+
+    counters[0].increment("client", 5, MINUTE).unwrap();
+    sleep(SECOND).await;
+    counters[1].increment("client", 1, 2 * SECOND).unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(values(&counters, "client"), [6; 2]);
+    counters[1].clear("client").unwrap();
+    counters[1].increment("client", 1, 2 * SECOND).unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(values(&counters, "client"), [0; 2]);
+    assert_eq!(values(&counters, "ban"), [1; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clear_holds_after_a_full_restart_without_the_node_that_made_it() {
+    let network = Network::new();
+    let dir = tempfile::tempdir().unwrap();
+    let (node, counters) = start_with_disk(&network, dir.path()).await;
+    counters.increment("client", 5, HOUR).unwrap();
+    let (operator, operator_counters) = start(builder(&network, 1)).await;
+    sleep(5 * SECOND).await;
+    operator_counters.clear("client").unwrap();
+    sleep(SECOND / 10).await;
+    operator.stop().await;
+    node.leave().await.unwrap();
+    let (_node, counters) = start_with_disk(&network, dir.path()).await;
+    assert_eq!(counters.get("client").unwrap().value, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_node_counts_separately_before_it_hears_of_its_lost_counts() {
+    let network = Network::new();
+    let [dir, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (_peer, peer_counters) = start(builder(&network, 1)).await;
+    for (run, amount) in [(&dir, 3), (&dir, 2), (&backup, 4)] {
+        let (node, counters) = start_with_disk(&network, run.path()).await;
+        counters.increment("client", amount, HOUR).unwrap();
+        sleep(15 * SECOND).await;
+        assert_eq!(counters.get("client").unwrap().value, peer_counters.get("client").unwrap().value);
+        node.stop_for_restart().await.unwrap();
+        if amount == 3 {
+            model::copy_dir(dir.path(), backup.path());
+        }
+    }
+    assert_eq!(peer_counters.get("client").unwrap().value, 9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_remaining_nodes_share_a_takeover() {
+    let network = Network::new();
+    let (nodes, counters) = start_cluster(&network, 4).await;
+    for client in 0..5_000 {
+        counters[3].increment(&client.to_string(), 3, HOUR).unwrap();
+    }
+    nodes[3].leave().await.unwrap();
+    sleep(15 * SECOND).await;
+    nodes[0].remove("node-3").await.unwrap();
+    let (newcomer, counters) = start(builder(&network, 4)).await;
+    sleep(15 * SECOND).await;
+    assert!((0..5_000).all(|client| counters.get(&client.to_string()).unwrap().value == 3));
+    let snapshot = newcomer.snapshot_with_prefix("_counters/saved/").await.unwrap();
+    let page_count: usize = snapshot.nodes.iter().map(|node| node.entries.len()).sum();
+    assert!(page_count < 5_000 / 64 * 3 / 2, "{page_count} pages");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_live_pages_of_0_1_5_count_and_are_taken_over() {
+    let network = Network::new();
+    let (node, counters) = start(builder(&network, 0)).await;
+    let old = builder(&network, 1).start().await.unwrap();
+    for (sequence, count) in [(1_u64, 4_u8), (2, 5)] {
+        // The counter is `a`.
+        let row = [0xca, 0x97, 0x81, 0x12, 0xca, 0x1b, 0xbd, 0xca, 2 * count, 0];
+        let page = [&[1][..], &42_u64.to_be_bytes(), &sequence.to_be_bytes(), &row].concat();
+        old.set_with_lifetime([("_counters/saved/0000", page)], Lifetime::ttl(HOUR)).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(counters.get("a").unwrap().value, u64::from(count));
+    }
+    assert_eq!(counters.increment("a", 1, MINUTE).unwrap().value, 6);
+    old.leave().await.unwrap();
+    sleep(2 * MINUTE).await;
+    node.remove("node-1").await.unwrap();
+    let (_newcomer, counters) = start(builder(&network, 2)).await;
+    sleep(5 * SECOND).await;
+    assert_eq!(counters.get("a").unwrap().value, 6);
 }

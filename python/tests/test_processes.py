@@ -1,6 +1,7 @@
 """Forks, signals and the interpreter's exit."""
 
 import os
+import shutil
 import signal
 from pathlib import Path
 
@@ -88,6 +89,20 @@ def test_counts_of_a_slot_without_a_process_survive(new_node):
     for node in nodes:
         node.close()
     assert new_node().counters.get("hits").value == 3
+
+
+def test_process_that_never_counts_keeps_the_counts_of_a_host_that_goes(new_node):
+    port = free_port()
+    settings = {"seeds": [f"127.0.0.1:{port}"], "key": KEY}
+    idle = new_node(data_dir="idle", listen=f"127.0.0.2:{port}", **settings)
+    with new_node(data_dir="old", listen=f"127.0.0.1:{port}", **settings) as old:
+        old.counters.increment("hits", 3600, 3)
+        idle.start()
+    # A node of the same name, without the saved pages, replaces the old state at its peers.
+    shutil.rmtree("old/shop/slot-0")
+    successor = new_node(data_dir="old", listen=f"127.0.0.1:{port}", **settings).start()
+    wait_until(lambda: successor.name in idle.members())
+    assert idle.counters.get("hits").value == 3
 
 
 def test_idle_host_gives_other_hosts_the_counts_of_its_vacant_slots(new_node):

@@ -6,7 +6,6 @@ It has these files:
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `key` is the generated encryption key.
 - `installation` has the fingerprints of the encryption keys that any slot has been used with.
-- `counters` exists once a process has used the counters.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node.
 """
@@ -94,9 +93,6 @@ class Directory:
 
     def data_dir(self, slot: int) -> Path:
         return self.path / f"slot-{slot}"
-
-    def counters_mark(self) -> Path:
-        return self.path / "counters"
 
     def last_address(self, slot: int) -> str:
         return _read(self.path / f"slot-{slot}.address")

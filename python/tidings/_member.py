@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from . import _native
 from ._directory import Directory, FileLock
-from ._native import Closed, Error, NotReady, PortInUse
+from ._native import Closed, NotReady, PortInUse
 from ._settings import PORTS_PER_SEED, Address, Settings, is_loopback, resolve_listen_host
 from ._waiting import now, wait
 
@@ -87,17 +87,10 @@ class Member:
         if self._slot_descriptor is not None:
             os.close(self._slot_descriptor)
 
-    def has_saved_counters(self) -> bool:
-        return os.path.exists(self._directory.counters_mark())
-
     def load_counters(self) -> _native.Counters:
         """Returns the counters with the counts of all slots, some of which may have no process since a reload."""
         assert self._node
-        try:
-            self._directory.counters_mark().touch()
-            data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot != self._slot]
-        except OSError as error:
-            raise Error(f"cannot use the saved counters in {self._directory.path} ({error})") from error
+        data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot != self._slot]
         counters, failures = wait(self._node.counters(data_dirs))
         for failure in failures:
             logger.warning("some counts may be missing: %s", failure)

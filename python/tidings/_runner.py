@@ -54,6 +54,7 @@ class Runner:
         self._on_joined = on_joined
         self._has_read_keys = has_read_keys
         self._member: Member | None = None
+        self._loaded_counters: _native.Counters | None = None
         self._review_at = self.created_at + SEARCH_SECONDS
         self._review_counts: dict[str, int] = {}
 
@@ -71,10 +72,10 @@ class Runner:
         return []
 
     def load_counters(self) -> _native.Counters:
-        if (member := self._member) is None:
+        if (counters := self._loaded_counters) is None:
             raise Closed("the node is closed")
-        self.counters = member.load_counters()
-        return self.counters
+        self.counters = counters
+        return counters
 
     def raise_unless_running(self) -> _native.Node:
         if node := self.node:
@@ -102,6 +103,8 @@ class Runner:
         try:
             self._member = Member(self._settings, lambda: self._sleep(_POLL_SECONDS))
             node = self._member.join()
+            # Even a process that never counts may have to take over the counts of those that go.
+            self._loaded_counters = self._member.load_counters()
         except OSError as error:
             raise Error(
                 f"cannot use {self._settings.directory()} ({error}): pass a data_dir in which this user may write"
@@ -109,10 +112,6 @@ class Runner:
         self.has_joined = True
         self._on_joined(self, node)
         self.settled.set()
-        # Other hosts get the counts of vacant slots only from here, even if this host has no requests.
-        if self._member.has_saved_counters():
-            with suppress(Error):
-                self.load_counters()
         self._review_at = 0
         try:
             while True:
@@ -147,7 +146,7 @@ class Runner:
 
     def _finish(self, failure: Exception) -> None:
         self.failure = failure if self.has_joined else None
-        self.node = self.counters = None
+        self.node = self.counters = self._loaded_counters = None
         try:
             if member := self._member:
                 self._member = None

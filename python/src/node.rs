@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use tidings::membership::NodeDescription;
 use tidings::shared::SharedReader;
-use tidings::{Error, MemberState, Value};
+use tidings::{Error, MemberState, NodeName, Value};
 
 use crate::counters;
 use crate::errors::{describe, reword, to_exception};
@@ -42,6 +43,7 @@ pub(crate) fn start(
         .seeds_are_hosts()
         .encryption_keys(key)
         .shared_keys(true)
+        .in_python()
         .remember_peers(false)
         .expect_others(true)
         .dedicated_thread(true);
@@ -131,7 +133,13 @@ impl Node {
 
     fn route(&self, key: Vec<u8>) -> PyResult<Future> {
         self.call(async move |node| {
-            node.ring().await?.owners(key, 1).first().map(ToString::to_string).ok_or(Error::Stopped)
+            let ring = node.ring().await?;
+            let descriptions = node.descriptions().await?;
+            let is_python = |name: &&NodeName| {
+                descriptions.get(*name).is_some_and(|description| is_python_process(name, description))
+            };
+            let owner = ring.owners(key, usize::MAX).into_iter().find(is_python);
+            owner.map(ToString::to_string).ok_or(Error::Stopped)
         })
     }
 
@@ -216,4 +224,13 @@ impl Node {
     fn stop_error(&self) -> PyResult<Option<String>> {
         Ok(self.node.get()?.stop_error().as_ref().map(describe))
     }
+}
+
+fn is_python_process(name: &NodeName, description: &NodeDescription) -> bool {
+    // In a reload from 0.1.5, only a name such as `web-1f0073-2` shows that an old worker is one.
+    let has_generated_name = || match name.as_str().rsplitn(3, '-').collect::<Vec<_>>()[..] {
+        [slot, id, _] => slot.parse::<u32>().is_ok() && id.len() == 6 && u32::from_str_radix(id, 16).is_ok(),
+        _ => false,
+    };
+    description.python || (description.release == "0.1.5" && has_generated_name())
 }

@@ -74,6 +74,10 @@ pub struct NodeDescription {
     /// a further seed there. Releases before 0.2.0 do not report this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seed_aliases: Vec<IpAddr>,
+    /// Whether the node runs in the Python package. Its name is then `HOST-SLOT`, and the nodes of one host share their
+    /// saved encryption keys. Releases before 0.2.0 do not report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub python: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

@@ -433,6 +433,7 @@ impl Driver {
         }
         self.persistence.peer_save_deadline = now + PEER_SAVE_INTERVAL;
         self.restore_vanished_files();
+        self.keyring_manager().restore_shared_key_file();
         self.republish_refused_description();
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();

@@ -204,8 +204,8 @@ fn wait_for_keyring_propagation(
             let message = format!(
                 "the encryption keys were changed, but these nodes {problem} to their key file: {pending_names}"
             );
-            let fix =
-                "make the key file writable for those agents, or update the file by hand before they restart";
+            let fix = "make the key file writable for those agents, or update the file by hand before they \
+                 restart; give a program without a key file the new keys in its settings";
             return Err(CliError::new(ExitKind::Failed, message, fix));
         }
         if Instant::now() >= deadline {

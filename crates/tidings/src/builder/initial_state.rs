@@ -205,6 +205,14 @@ impl Builder {
         self
     }
 
+    /// Tells peers that this node runs in the Python package.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_python(mut self) -> Self {
+        self.node_description.python = true;
+        self
+    }
+
     /// Stores `error` for `start` to return, unless an earlier error is already stored.
     fn record_first_initial_state_error(&mut self, error: InitialStateError) {
         self.initial_state_error.get_or_insert(error);

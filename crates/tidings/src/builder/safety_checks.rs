@@ -25,7 +25,8 @@ impl Builder {
             self.installation().filter(Installation::is_in_use).filter(|_| !self.has_piped_keys());
         let key_source = self.active_key_source().filter(|_| installation.is_some());
         let encryptor =
-            encryption::load_encryptor(key_source, &mut self.config.clone(), wall_clock_now()).await?;
+            encryption::load_encryptor(key_source.as_ref(), &mut self.config.clone(), wall_clock_now())
+                .await?;
         let check = |is_loopback_only| {
             self.require_key(is_loopback_only)?;
             let node = self.describe_keys(encryptor.as_ref(), is_loopback_only);

@@ -71,6 +71,7 @@ impl Builder {
     }
 
     /// Makes all data directories in `dir` belong to one installation, for nodes that merge each other's saved keys.
+    /// If the cluster changes encryption keys that came from memory, the nodes save the result there.
     #[doc(hidden)]
     #[must_use]
     pub fn installation_dir(mut self, dir: impl Into<PathBuf>) -> Self {

@@ -131,7 +131,8 @@ impl Builder {
         let mut config = self.core_config(listen, &sockets);
         let mut clock = Clock::for_network(self.network.as_ref());
         let encryption =
-            encryption::load_encryptor(self.active_key_source(), &mut config, clock.now().wall).await?;
+            encryption::load_encryptor(self.active_key_source().as_ref(), &mut config, clock.now().wall)
+                .await?;
         let installation = self.enter_installation(encryption.as_ref(), is_loopback_only)?;
         let RecoveredState { saved_state, peers, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
@@ -224,7 +225,7 @@ impl Builder {
         }
         let seeds = self.parse_seeds_or_neighbours()?;
         let settings = doctor::NodeSettings {
-            key_source: self.active_key_source().cloned(),
+            key_source: self.active_key_source(),
             name: NodeName::new(&self.name)?,
             former_name: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
             config: self.config.clone(),
@@ -277,8 +278,14 @@ impl Builder {
     }
 
     /// Returns where the encryption keys come from, unless encryption is turned off.
-    pub(super) fn active_key_source(&self) -> Option<&KeySource> {
-        self.key_source.as_ref().filter(|_| self.encryption != Encryption::Off)
+    pub(super) fn active_key_source(&self) -> Option<KeySource> {
+        let source = self.key_source.clone().filter(|_| self.encryption != Encryption::Off)?;
+        Some(match (source, &self.installation_dir) {
+            (KeySource::Memory(text), Some(dir)) => {
+                KeySource::SharedDir { initial_keys: text, dir: dir.clone(), node: self.name.clone() }
+            }
+            (source, _) => source,
+        })
     }
 
     fn core_config(&self, listen: SocketAddr, sockets: &Sockets) -> Config {

@@ -5,7 +5,7 @@
 //! description, and the other nodes adopt it if it is newer than their own. The same descriptions also
 //! announce address changes, so those are applied here too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -76,6 +76,12 @@ pub(super) fn publish_own_description(core: &mut Gossiper, now: Time, descriptio
             "cannot publish this node's description, such as its addresses and encryption keys; retrying"
         );
     }
+}
+
+/// Returns `HOST` if `name` has the form `HOST-SLOT`, as the names of Python processes do.
+fn python_host(name: &NodeName) -> Option<&str> {
+    let (host, slot) = name.as_str().rsplit_once('-')?;
+    slot.parse::<u32>().is_ok().then_some(host)
 }
 
 /// The part of the driver that reloads, changes and saves the encryption keys. It also adopts the keyrings
@@ -173,14 +179,32 @@ impl KeyringManager<'_> {
     }
 
     /// Returns the known nodes that could no longer communicate with the cluster after `change`. Departed
-    /// nodes are included, because a node also leaves when it reboots.
+    /// nodes are included, because a node also leaves when it reboots. A Python process that is down is not, if a live
+    /// one saves the keys for their host.
     fn nodes_locked_out_by(
         &self,
         change: &KeyChange,
         descriptions: &BTreeMap<NodeName, NodeDescription>,
         now: Moment,
     ) -> Vec<NodeName> {
-        let is_locked_out = |member: &Member| {
+        let members = self.core.members(now);
+        let saves_keys_for_host = |member: &&Member| {
+            member.standing == MemberState::Live
+                && descriptions
+                    .get(&member.name)
+                    .is_some_and(|description| description.python && !description.keys_unsaved)
+        };
+        let python_hosts: BTreeSet<_> = members
+            .iter()
+            .filter(saves_keys_for_host)
+            .filter_map(|member| python_host(&member.name))
+            .collect();
+        let is_locked_out = |member: &&Member| {
+            if member.standing != MemberState::Live
+                && python_host(&member.name).is_some_and(|host| python_hosts.contains(host))
+            {
+                return false;
+            }
             if member.standing != MemberState::Departed {
                 return descriptions
                     .get(&member.name)
@@ -191,7 +215,7 @@ impl KeyringManager<'_> {
                 None => change.may_lock_out_unknown_node(&self.stats.key_fingerprints),
             }
         };
-        self.core.members(now).into_iter().filter(is_locked_out).map(|member| member.name).collect()
+        members.iter().filter(is_locked_out).map(|member| member.name.clone()).collect()
     }
 
     /// Applies changes in the metadata that other nodes publish about themselves: the new address of a node
@@ -243,6 +267,17 @@ impl KeyringManager<'_> {
                 save_key_file().and(recorded)
             };
             *self.keyring_save_task = Some(tokio::task::spawn_blocking(save));
+        }
+    }
+
+    /// Starts writing a shared key file again if it has been deleted, or if the last attempt has failed.
+    pub(super) fn restore_shared_key_file(&mut self) {
+        let restore = self.encryptor.as_ref().and_then(Encryptor::restore_keys_job);
+        let (Some(restore), None) = (restore, &self.keyring_save_task) else { return };
+        if self.own_description.keys_unsaved {
+            self.save_keys();
+        } else {
+            *self.keyring_save_task = Some(tokio::task::spawn_blocking(restore));
         }
     }
 

@@ -12,7 +12,7 @@ use tidings_core::{Config, ConfigError, Envelope, Moment, WallClock};
 pub(crate) use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, StreamCipher};
 use tidings_encryption::{DatagramCipher, Keyring};
 
-use crate::encryption::key_file::{self, KeyChange, KeySource};
+use crate::encryption::key_file::{self, KeyChange, KeySource, SharedKeyFile};
 use crate::error::Error;
 use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
@@ -25,6 +25,8 @@ const KEY_FILE_RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Encryptor {
     /// `None` if the keys were passed from memory.
     key_file: Option<key_file::KeyFileReader>,
+    /// Where changes to keys from memory are saved, with the keys that the program has passed.
+    shared_file: Option<(SharedKeyFile, Keyring)>,
     datagram_cipher: DatagramCipher,
     cipher_factory: StreamCipherFactory,
     /// When the keys last changed, in milliseconds since the Unix epoch.
@@ -109,7 +111,7 @@ fn key_error(key_file: Option<&key_file::KeyFileReader>, reason: String) -> Erro
 impl Encryptor {
     /// Creates an encryptor with the keys from `source`, for a cluster with up to `max_nodes` nodes.
     async fn new(source: &KeySource, cluster: &str, max_nodes: usize, now: WallClock) -> Result<Self, Error> {
-        let (key_file, keys, changed_at_ms) = match source {
+        let (key_file, mut keys, mut changed_at_ms) = match source {
             KeySource::File(path) => {
                 let key_file = key_file::KeyFileReader::new(path);
                 // There is no timeout, because the file may be a pipe from a program that is slow to fetch the
@@ -117,16 +119,24 @@ impl Encryptor {
                 let (keys, changed_at_ms) = key_file.read(Duration::MAX).await?;
                 (Some(key_file), keys, changed_at_ms)
             }
-            KeySource::Memory(text) => {
+            KeySource::Memory(text) | KeySource::SharedDir { initial_keys: text, .. } => {
                 let keys = Keyring::parse(text).map_err(|error| key_error(None, error.to_string()))?;
                 (None, keys, Keyring::parse_file_timestamp(text).unwrap_or(now.0))
             }
         };
+        let mut shared_file = None;
+        if let KeySource::SharedDir { dir, node, .. } = source {
+            let file = SharedKeyFile::new(dir, &keys, node);
+            let saved = file.read()?;
+            shared_file = Some((file, keys.clone()));
+            (keys, changed_at_ms) = saved.unwrap_or((keys, changed_at_ms));
+        }
         let entropy = random_bytes().map_err(|error| key_error(key_file.as_ref(), error.to_string()))?;
         let datagram_cipher = DatagramCipher::new(cluster, &keys, entropy, max_nodes);
         let cipher_factory = StreamCipherFactory { keys, cluster: cluster.to_owned() };
         Ok(Self {
             key_file,
+            shared_file,
             datagram_cipher,
             cipher_factory,
             keys_changed_at_ms: changed_at_ms,
@@ -230,10 +240,22 @@ impl Encryptor {
     pub(crate) fn save_keys_job(&self) -> impl FnOnce() -> io::Result<()> + Send + 'static {
         let path = self.key_file.as_ref().map(|key_file| key_file.path().to_owned());
         let text = self.cipher_factory.keys.to_key_file(self.keys_changed_at_ms);
-        move || match path {
-            Some(path) => key_file::save(&path, &text),
-            None => Err(io::Error::other("no key file is set: the keys were passed in from memory")),
+        let shared_file = self.shared_file.as_ref().map(|(file, _)| file.clone());
+        move || match (path, shared_file) {
+            (Some(path), _) => key_file::save(&path, &text),
+            (None, Some(file)) => file.save(&text),
+            (None, None) => Err(io::Error::other("no key file is set: the keys were passed in from memory")),
         }
+    }
+
+    /// Returns a blocking closure that writes the shared key file if it is missing, or `None` if no start needs one.
+    pub(crate) fn restore_keys_job(&self) -> Option<impl FnOnce() -> io::Result<()> + Send + 'static> {
+        let (file, initial_keys) = self.shared_file.as_ref()?;
+        (*initial_keys != self.cipher_factory.keys).then(|| {
+            let file = file.clone();
+            let save = self.save_keys_job();
+            move || if file.is_missing() { save() } else { Ok(()) }
+        })
     }
 
     /// Returns the encrypted keyring from the latest key change command, if any, and the time at which the

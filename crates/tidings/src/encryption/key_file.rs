@@ -8,10 +8,12 @@ use std::path::PathBuf;
 #[cfg(feature = "encryption")]
 pub use file::{fingerprints, random_key};
 #[cfg(feature = "encryption")]
-pub(crate) use {file::save, reader::KeyFileReader};
+pub(crate) use {file::save, reader::KeyFileReader, shared_file::SharedKeyFile};
 
 #[cfg(feature = "encryption")]
 mod reader;
+#[cfg(feature = "encryption")]
+mod shared_file;
 
 /// Where a node gets its encryption keys from.
 #[derive(Clone)]
@@ -20,6 +22,12 @@ pub(crate) enum KeySource {
     File(PathBuf),
     /// Text in the format of a key file.
     Memory(String),
+    /// Like `Memory`, until the cluster changes the keys. The nodes that share `dir` then save them there.
+    SharedDir {
+        initial_keys: String,
+        dir: PathBuf,
+        node: String,
+    },
 }
 
 impl fmt::Debug for KeySource {
@@ -27,6 +35,9 @@ impl fmt::Debug for KeySource {
         match self {
             Self::File(path) => f.debug_tuple("File").field(path).finish(),
             Self::Memory(_) => f.debug_tuple("Memory").finish_non_exhaustive(),
+            Self::SharedDir { dir, .. } => {
+                f.debug_struct("SharedDir").field("dir", dir).finish_non_exhaustive()
+            }
         }
     }
 }
@@ -156,18 +167,21 @@ mod file {
     pub(crate) fn save(path: &Path, text: &str) -> io::Result<()> {
         // If the path is a symbolic link, its target is replaced and the link stays.
         let path = fs::canonicalize(path)?;
-        let dir = path.parent().unwrap_or(Path::new("/"));
         let mut temp_name = path.file_name().unwrap_or_default().to_owned();
         temp_name.push(".new");
-        let temp_path = dir.join(temp_name);
-        let mut file = permissions::private_file().truncate(true).open(&temp_path)?;
+        replace(&path, &path.with_file_name(temp_name), text)
+    }
+
+    /// Writes `text` to `temp_path`, and renames that file to `path`.
+    pub(super) fn replace(path: &Path, temp_path: &Path, text: &str) -> io::Result<()> {
+        let mut file = permissions::private_file().truncate(true).open(temp_path)?;
         // The private mode applies only to a new file, and the temporary file may be left over from an earlier
         // save.
         #[cfg(unix)]
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         file.write_all(text.as_bytes())?;
         fsync::sync_all(&file)?;
-        fs::rename(&temp_path, &path)?;
-        fsync::sync_dir(dir)
+        fs::rename(temp_path, path)?;
+        fsync::sync_dir(path.parent().unwrap_or(Path::new("/")))
     }
 }

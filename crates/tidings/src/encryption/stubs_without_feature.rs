@@ -83,6 +83,10 @@ impl Encryptor {
         match self.0 {}
     }
 
+    pub(crate) fn restore_keys_job(&self) -> Option<fn() -> std::io::Result<()>> {
+        match self.0 {}
+    }
+
     pub(crate) fn encrypted_keyring(&self) -> (Option<String>, u64) {
         match self.0 {}
     }

@@ -49,9 +49,9 @@ def test_members_agree_on_names_and_routes(new_node):
     nodes = [new_node().start() for _ in range(3)]
     names = sorted(node.name for node in nodes)
     wait_until(lambda: all(node.members() == names for node in nodes))
+    wait_until(lambda: all({node.route(str(key)) for key in range(60)} == set(names) for node in nodes))
     routes = [[node.route(str(key)) for key in range(60)] for node in nodes]
     assert routes[0] == routes[1] == routes[2]
-    assert set(routes[0]) == set(names)
     assert nodes[0].warnings() == []
     assert len(new_node("other").members()) == 1
 
@@ -87,7 +87,7 @@ def test_callback_outlives_what_is_no_exception(node, caplog):
             raise SystemExit
         values.put(message.value)
 
-    node.subscribe("news", callback)
+    node.start().subscribe("news", callback)
     node.publish("news", "exit")
     node.publish("news", "later")
     assert values.get(timeout=PATIENCE) == b"later"
@@ -96,7 +96,7 @@ def test_callback_outlives_what_is_no_exception(node, caplog):
 
 def test_callback_outlives_its_stream_object_and_its_exceptions(node, caplog):
     values = queue.Queue()
-    node.subscribe("numbers", lambda message: values.put(int(message.value)))
+    node.start().subscribe("numbers", lambda message: values.put(int(message.value)))
     gc.collect()
     node.publish("numbers", "one")
     node.publish("numbers", "2")
@@ -127,7 +127,7 @@ def test_use_after_close_raises_and_nothing_leaks():
             get_count = functools.partial(node.counters.get, "a")
             get_count()
         node.close()
-        for call in (node.members, node.watch, node.warnings, limit.acquire, lambda: node.get("a"), get_count):
+        for call in (node.members, node.watch().get, node.warnings, limit.acquire, lambda: node.get("a"), get_count):
             with pytest.raises(tidings.Closed):
                 call()
 
@@ -173,7 +173,7 @@ def test_closed_node_starts_again_with_its_streams_and_limits(node, monkeypatch,
             assert (node.get("color"), node.counters.increment("hits", 60).value, limit.acquire()) == (None, 1, True)
             node.set("color", "red")
             node.publish("news", "hello")
-            expected = [Gap(node.name, None)] * (run > 0) + [Message(node.name, b"hello")]
+            expected = [Gap(node.name, None), Message(node.name, b"hello")]
             assert [items.get(timeout=PATIENCE) for _ in expected] == expected
     assert items.empty()
 

@@ -1,11 +1,14 @@
 """The storage for `limits`, alone and under the manual's Flask-Limiter and slowapi applications."""
 
 import gc
+import math
 import os
 import signal
 import time
 from pathlib import Path
 
+import flask
+import flask_limiter
 import freezegun
 import limits
 import pytest
@@ -18,6 +21,7 @@ SERVERS = {
     "gunicorn": "gunicorn --workers {workers} --bind 127.0.0.1:{port} login:app",
     "uvicorn": "uvicorn --workers {workers} --port {port} --no-access-log login_api:app",
 }
+STRATEGIES = ["fixed-window", "sliding-window-counter"]
 # These workers start their nodes at boot, as the manual advises.
 HOOK = "def post_worker_init(worker): __import__('shop').node.start()"
 
@@ -49,10 +53,10 @@ def test_sliding_window(storage):
 
 
 def test_storages_without_a_node_share_one(cleanup, new_node):
-    first, second = storage_from_string("tidings://blog"), storage_from_string("tidings://blog/")
+    first, second = storage_from_string("tidings://diary"), storage_from_string("tidings://diary/")
     assert [first.incr("a", 60), second.incr("a", 60)] == [1, 2]
-    cleanup.callback(first._node.close)
-    assert len(new_node("blog").members()) == 2
+    cleanup.callback(first._lifecycle.close)
+    assert len(new_node("diary").members()) == 2
 
 
 def test_storage_uses_the_node_of_the_program(new_node):
@@ -69,11 +73,82 @@ def test_storage_keeps_a_dropped_node_and_follows_its_successor(new_node):
     tidings.Node("wiki", data_dir="first")
     gc.collect()
     assert storage.incr("a", 60) == 1 and Path("first/wiki").exists()
-    storage._node.close()
-    with pytest.raises(tidings.Closed):
-        storage.get("a")
+    storage._lifecycle.close()
     with new_node("wiki", data_dir="second"):
         assert storage.incr("a", 60) == 1
+
+
+def test_storage_turns_from_a_closed_node_to_an_open_one(new_node):
+    storage = storage_from_string("tidings://mail")
+    with new_node("mail"):
+        node = new_node("mail", data_dir="elsewhere")
+    assert storage.incr("a", 60) == node.counters.get("a").value == 1
+
+
+def test_storage_replaces_a_closed_node_by_one_with_its_arguments(cleanup, new_node):
+    storage = storage_from_string("tidings://chat")
+    with new_node("chat", data_dir="elsewhere") as node:
+        node.counters.increment("a", 3600)
+    assert storage.incr("a", 3600) == 2
+    cleanup.callback(storage._lifecycle.close)
+
+
+def test_storage_stays_with_the_running_node(new_node):
+    storage = storage_from_string("tidings://news")
+    node = new_node("news").start()
+    with new_node("news", data_dir="staging"):
+        assert storage.incr("a", 60) == node.counters.get("a").value == 1
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_costs_that_valkey_takes(storage, strategy):
+    limiter, limit = limits.strategies.STRATEGIES[strategy](storage), limits.parse("5/100 years")
+
+    def hit_thrice(cost):
+        return [limiter.hit(limit, repr(cost), cost=cost) for _ in range(3)]
+
+    for cost in (2, 2.0, 1.5, "2", b"2", " +02 ", "2.0", "0x2"):
+        assert hit_thrice(cost) == [True, True, False], cost
+    for cost in (5 << 30, 10**30, 1e30, "1e1", "9" * 5000, math.inf, math.nan):
+        assert hit_thrice(cost) == [False] * 3, cost
+    for cost in (0, -2, "-2", -(10**30), -math.inf):
+        assert hit_thrice(cost) == [True] * 3, cost
+    assert [limiter.hit(limit, "refund", cost=cost) for cost in (5, -1, 1, 1)] == [True, True, True, False]
+    with pytest.raises(ValueError, match="the cost must be a number"):
+        limiter.hit(limit, "a", cost="many")
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+@pytest.mark.parametrize("window", ["6 years", "20 years", "100 years", "1000000 years"])
+def test_long_windows(storage, strategy, window):
+    limiter, limit = limits.strategies.STRATEGIES[strategy](storage), limits.parse(f"9/{window}")
+    assert [limiter.hit(limit, "a") for _ in range(10)] == [True] * 9 + [False]
+    assert limiter.get_window_stats(limit, "a").remaining == 0
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+@pytest.mark.parametrize("convert", [int, str])
+@pytest.mark.parametrize("options", [{}, {"swallow_errors": True}, {"in_memory_fallback_enabled": True}], ids=str)
+def test_large_upload_turns_no_limit_off(node, strategy, convert, options):
+    app = flask.Flask(__name__)
+    storage = {"storage_uri": "tidings://shop", "storage_options": {"node": node}}
+    limiter = flask_limiter.Limiter(lambda: "client", app=app, strategy=strategy, **storage, **options)
+
+    @app.post("/upload")
+    @limiter.limit("1000000/year", cost=lambda: convert(flask.request.headers["Content-Length"]))
+    def upload():
+        return "saved"
+
+    @app.post("/login")
+    @limiter.limit("1/year")
+    def login():
+        return "welcome"
+
+    def post(path, length=0):
+        return app.test_client().post(path, environ_overrides={"CONTENT_LENGTH": str(length)}).status_code
+
+    assert [post("/login"), post("/login"), post("/upload", 1000)] == [200, 429, 200]
+    assert [post("/upload", 5 << 30), post("/upload", 5 << 30), post("/login")] == [429] * 3
 
 
 def test_check_follows_the_node(storage, node):

@@ -7,8 +7,10 @@ import os
 import sys
 import threading
 import weakref
-from contextlib import suppress
-from typing import Protocol
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple, Protocol
 
 from . import _native
 from ._native import Closed, Error
@@ -23,12 +25,23 @@ _CLOSE_TIMEOUT = 15.0
 # Nothing waits while it holds this lock, so that it also suits greenlets.
 _lock = threading.RLock()
 _launched: set[Lifecycle] = set()
+# Each cluster's nodes, of which the storage for `limits` uses the first open one.
+_by_cluster: dict[str, list[Lifecycle]] = {}
+_is_exiting = False
 
 
 class Resource(Protocol):
     """A stream or a limit, which exists before the node starts, and again in each forked child."""
 
     def _attach(self, runner: Runner, node: _native.Node) -> object: ...
+
+
+class Launch(NamedTuple):
+    """Identifies an attempt to start a node, and the thread that made it."""
+
+    number: int
+    pid: int
+    thread: int
 
 
 class Lifecycle:
@@ -41,13 +54,18 @@ class Lifecycle:
         self.pinned: set[Resource] = set()
         self.has_read_keys = False
         self.is_closed = False
+        # The latest launch, unless a caller has given up waiting for it.
+        self.prompt_launch: Launch | None = None
+        self._launch_count = 0
+        self._launch_directory: Path | None = None
+        self._register(is_starting=False)
 
     def node(self, timeout: float | None = None) -> _native.Node:
         """Returns this process's node, once it is ready."""
         runner = self.runner()
         if node := runner.node or self._node_for_first_callback(runner):
             return node
-        with suppress(TimeoutError):
+        with self._waiting_for(runner):
             wait(runner.settled.wait(), _start_timeout(runner, timeout))
         return runner.raise_unless_running()
 
@@ -55,7 +73,7 @@ class Lifecycle:
         runner = self.runner()
         if node := runner.node or self._node_for_first_callback(runner):
             return node
-        with suppress(TimeoutError):
+        with self._waiting_for(runner):
             await wait_async(runner.settled.wait(), _start_timeout(runner, timeout))
         return runner.raise_unless_running()
 
@@ -65,36 +83,50 @@ class Lifecycle:
         if runner and runner.node and runner.pid == os.getpid() and not self.is_closed:
             return runner
         with _lock:
-            self.check_open()
+            if self.is_closed:
+                raise Closed("the node is closed: close it later, or call start to open it again")
             runner = self._runner
             if runner and runner.pid == os.getpid() and (runner.has_joined or runner.failure is None):
                 return runner
             _check_not_uwsgi_master()
             _close_with_multiprocessing_child()
             runner = self._runner = Runner(self.settings, self._on_joined, lambda: self.has_read_keys)
+            self.prompt_launch = self.next_launch()
+            self._launch_count += 1
+            self._launch_directory = self._directory()
             _launched.add(self)
         runner.launch()
         return runner
 
+    def next_launch(self) -> Launch:
+        """Returns what the next launch would be, if the calling thread made it."""
+        return Launch(self._launch_count, os.getpid(), threading.get_ident())
+
+    def joined_runner(self) -> Runner | None:
+        joined = self._joined
+        return joined[0] if joined else None
+
+    def is_in_former_directory(self) -> bool:
+        """Returns whether the default directory has been redirected since the launch, as a test's fixture does."""
+        return self in _launched and self._launch_directory != self._directory()
+
     def reopen(self) -> None:
-        """Lets a closed node start again, with its streams and limits."""
+        """Prepares an explicit start, for which a closed node opens again with its streams and limits."""
         with _lock:
             if self.is_closed:
                 self._runner = self._joined = None
                 self.is_closed = False
-
-    def check_open(self) -> None:
-        if self.is_closed:
-            raise Closed("the node is closed: close it later, or call start to open it again")
+            self._register(is_starting=True)
 
     def add(self, resource: Resource) -> None:
         """Attaches `resource` now if the node is running, and otherwise when it starts."""
         with _lock:
-            self.check_open()
             self._resources.add(resource)
-            joined = self._joined
+            joined = None if self.is_closed else self._joined
         if joined and joined[0].pid == os.getpid():
-            resource._attach(*joined)
+            # Another thread may be closing the node.
+            with suppress(Closed):
+                resource._attach(*joined)
 
     def close(self) -> None:
         if runner := self._begin_close():
@@ -107,6 +139,30 @@ class Lifecycle:
             with suppress(TimeoutError):
                 await wait_async(runner.finished.wait(), _CLOSE_TIMEOUT)
             self._finish_close()
+
+    @contextmanager
+    def _waiting_for(self, runner: Runner) -> Iterator[None]:
+        try:
+            with suppress(TimeoutError):
+                yield
+        finally:
+            if runner.node is None:
+                self.prompt_launch = None
+
+    def _directory(self) -> Path | None:
+        with suppress(Error):
+            return self.settings.directory()
+        return None
+
+    def _register(self, is_starting: bool) -> None:
+        """Lists this node among its cluster's. A starting node goes before those that are idle or left over."""
+        with _lock:
+            nodes = [node for node in _by_cluster.get(self.settings.cluster, []) if not node.is_closed]
+            if self not in nodes:
+                nodes.append(self)
+            if is_starting and (nodes[0] not in _launched or nodes[0].is_in_former_directory()):
+                nodes.sort(key=lambda node: node is not self)
+            _by_cluster[self.settings.cluster] = nodes
 
     def _node_for_first_callback(self, runner: Runner) -> _native.Node | None:
         """Lets a callback use the node while the start is waiting for that callback."""
@@ -135,6 +191,18 @@ class Lifecycle:
         for resource in resources:
             resource._attach(runner, node)
         runner.node = node
+
+
+def find_or_create(cluster: str) -> Lifecycle:
+    """Returns the program's open node of `cluster`. Without one, creates a node, like the last one if there was any."""
+    if (nodes := _by_cluster.get(cluster)) and not nodes[0].is_closed:
+        return nodes[0]
+    with _lock:
+        nodes = _by_cluster.get(cluster, [])
+        for node in nodes:
+            if not node.is_closed or _is_exiting:
+                return node
+        return Lifecycle(nodes[0].settings if nodes else Settings(cluster, None, None, (), None))
 
 
 def _start_timeout(runner: Runner, timeout: float | None) -> float:
@@ -182,6 +250,8 @@ def _forget_parents_nodes() -> None:
 
 
 def _close_all() -> None:
+    global _is_exiting
+    _is_exiting = True
     lifecycles = _launched.copy()
     for lifecycle in lifecycles:
         lifecycle._begin_close()

@@ -22,9 +22,6 @@ T = TypeVar("T")
 _READ_TIMEOUT = 2.0
 _UNCONFIRMED = "no other process has confirmed the write yet, but it stays in effect and spreads when it can"
 
-# The node that the storage for `limits` uses for each cluster. It is the program's first, until that has been closed.
-main_nodes: dict[str, Node] = {}
-
 
 @final
 class Node:
@@ -40,7 +37,8 @@ class Node:
         listen: This host's address and first port, as `HOST:PORT`. Further processes take the following ports. By
             default, the node listens only on loopback.
         seeds: The `listen` addresses of some or all hosts, or the gossip addresses of agents.
-        key: The cluster's encryption key, as 32 random bytes in base64. `listen` requires one.
+        key: The cluster's encryption key, as 32 random bytes in base64. `listen` requires one. If an agent
+            rotates it, the directory saves the new key, and uses that in place of this one.
         adopt_key: The fingerprint of a new `key`, under which the directory keeps its contents. A directory otherwise
             refuses a key that it has never been used with. The default is `$TIDINGS_ADOPT_KEY`.
     """
@@ -58,35 +56,37 @@ class Node:
         self._lifecycle = Lifecycle(Settings(cluster, data_dir, listen, seeds, key, adopt_key))
         self._rate_limits = RateLimits(self._lifecycle)
         self._counters = Counters(self._lifecycle)
-        self._offer_as_main_node()
 
     def start(self, timeout: float | None = START_TIMEOUT) -> Node:
         """Starts the node unless it is running, and returns it once its keys are readable.
 
-        A closed node starts again, with its limits and its open streams. Subscriptions then begin with a `Gap`.
+        A closed node starts again, with its limits and its open streams. Subscriptions then begin with a `Gap`. If the
+        default directory has changed since the node started, as in a test, the node starts again in the new one.
 
         Raises:
             NotReady: The node does not have the keys after `timeout` seconds. It keeps trying.
             Error: The node cannot use its directory or its port.
         """
         seconds = _arguments.timeout(timeout)
+        if self._lifecycle.is_in_former_directory():
+            self.close()
         self._lifecycle.reopen()
-        self._offer_as_main_node()
         self._lifecycle.node(seconds)
         return self
 
     async def start_async(self, timeout: float | None = START_TIMEOUT) -> Node:
         """Like `start`."""
         seconds = _arguments.timeout(timeout)
+        if self._lifecycle.is_in_former_directory():
+            await self.close_async()
         self._lifecycle.reopen()
-        self._offer_as_main_node()
         await self._lifecycle.node_async(seconds)
         return self
 
     def close(self) -> None:
         """Delivers this node's pending messages, and leaves the cluster. It also runs at exit.
 
-        Afterwards, every use raises `Closed`, until `start` or `with` opens the node again.
+        Afterwards, whatever needs a running node raises `Closed`, until `start` or `with` opens the node again.
         """
         self._lifecycle.close()
 
@@ -179,7 +179,9 @@ class Node:
     def subscribe(self, topic: str, callback: Callable[[Message | Gap], object] | None = None) -> Stream[Message | Gap]:
         """Yields each publisher's messages in order, and a `Gap` in place of lost ones.
 
-        The subscription begins now if the node is running, and otherwise when it starts. `callback` is as in `watch`.
+        The subscription begins now if the node is running, and otherwise when it starts. In the latter case, it
+        begins with a `Gap`, because the program may have filled a cache in the meantime. A stream without a callback
+        gets none if the calling thread goes on to start the node, and succeeds at once. `callback` is as in `watch`.
         """
         _native.validate_topic(_arguments.text("topic", topic))
         return _streams.subscribe(self._lifecycle, topic, callback)
@@ -210,7 +212,7 @@ class Node:
         return sorted(name for name, _, is_live in wait(self._lifecycle.node().members()) if is_live)
 
     def route(self, key: str | bytes) -> str:
-        """Returns the name of the member that is responsible for `key`. Nodes with the same members agree."""
+        """Returns the name of the Python process that is responsible for `key`. Nodes with the same members agree."""
         data = _arguments.data("key", key)
         return wait(self._lifecycle.node().route(data))
 
@@ -221,11 +223,6 @@ class Node:
         except NotReady as error:
             return [str(error)]
         return self._lifecycle.runner().warnings()
-
-    def _offer_as_main_node(self) -> None:
-        cluster = self._lifecycle.settings.cluster
-        if main_nodes.setdefault(cluster, self)._lifecycle.is_closed:
-            main_nodes[cluster] = self
 
     def _read(self, read: Callable[[_native.Node, str], T], key: str) -> T:
         node = self._lifecycle.node()

@@ -71,7 +71,8 @@ class Stream(Generic[T]):
         self._starts_with_item = starts_with_item
         self._readers: dict[Runner, _Reader[T]] = {}
         self._is_closed = False
-        self._pid = os.getpid()
+        self._first_runner = lifecycle.joined_runner()
+        self._own_launch = lifecycle.next_launch()
         lifecycle.add(self)
         if callback is not None:
             lifecycle.pinned.add(self)
@@ -127,8 +128,9 @@ class Stream(Generic[T]):
         if reader := self._readers.get(runner):
             return reader
         earlier_runners = self._readers.keys() - {runner}
-        first_items = self._items_after_pause(node.name) if earlier_runners or runner.pid != self._pid else []
-        new_reader = _Reader(wait(self._open_native(node)), first_items)
+        native = wait(self._open_native(node))
+        first_items = self._items_after_pause(node.name) if self._begins_late(runner) else []
+        new_reader = _Reader(native, first_items)
         # Another thread may have attached or closed the stream in the meantime.
         reader = self._readers.setdefault(runner, new_reader)
         for earlier_runner in earlier_runners:
@@ -145,6 +147,13 @@ class Stream(Generic[T]):
                 with suppress(TimeoutError):
                     wait(called.wait(), _FIRST_CALL_SECONDS)
         return reader
+
+    def _begins_late(self, runner: Runner) -> bool:
+        """Returns whether the program may have relied on this stream before `runner` had a node."""
+        if runner is self._first_runner:
+            return False
+        # A thread that subscribes and then waits for the start, as `for` does, has not carried on without the stream.
+        return self._callback is not None or self._lifecycle.prompt_launch != self._own_launch
 
     def _run_callback(self, runner: Runner, reader: _Reader[T], callback: Callable[[T], object], called: Event) -> None:
         thread = threading.current_thread()
@@ -176,7 +185,7 @@ def subscribe(
         return Message(node, content) if isinstance(content, bytes) else Gap(node, content)
 
     def items_after_pause(name: str) -> list[Message | Gap]:
-        # The program has missed whatever was published since its process was forked, or since its node was closed.
+        # The program has missed whatever was published while this process had no node.
         return [Gap(name, None)]
 
     return Stream(

@@ -14,22 +14,25 @@ import time
 from contextlib import suppress
 
 from limits.storage import SlidingWindowCounterSupport, Storage
-from limits.storage.base import TimestampedSlidingWindow
 
+from ._counters import Counters
+from ._lifecycle import Lifecycle, find_or_create
 from ._native import Error
-from ._node import Node, main_nodes
+from ._node import Node
 from ._settings import Settings
 
 __all__ = ["TidingsStorage"]
 
+_MAX_COST = 2**63 - 1
 
-class TidingsStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWindow):
+
+class TidingsStorage(Storage, SlidingWindowCounterSupport):
     """Keeps fixed windows and sliding-window counters in `Node.counters`. Moving windows are not supported.
 
     Args:
         uri: `tidings://` and the name of the cluster.
         wrap_exceptions: Whether to raise `limits.errors.StorageError` in place of `tidings.Error`.
-        node: The node to use. By default, it is the program's `Node` of that cluster, or else a new one.
+        node: The node to use. By default, it is the program's open `Node` of that cluster, or else a new one.
     """
 
     STORAGE_SCHEME = ["tidings"]  # noqa: RUF012 (the base class declares it as an instance variable)
@@ -51,30 +54,30 @@ class TidingsStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
         self._given_node = node
 
     @property
-    def _node(self) -> Node:
+    def _lifecycle(self) -> Lifecycle:
         # The program may create its node after the storage, and tests may replace it.
-        return self._given_node or main_nodes.get(self._cluster) or Node(self._cluster)
+        return self._given_node._lifecycle if self._given_node else find_or_create(self._cluster)
 
     @property
     def base_exceptions(self) -> type[Exception]:
         return Error
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._node.counters.increment(key, expiry, amount).value
+        return Counters(self._lifecycle).increment(key, expiry, _whole_cost(amount)).value
 
     def get(self, key: str) -> int:
-        return self._node.counters.get(key).value
+        return Counters(self._lifecycle).get(key).value
 
     def get_expiry(self, key: str) -> float:
-        return self._node.counters.get(key).expires_in + time.time()
+        return Counters(self._lifecycle).get(key).expires_in + time.time()
 
     def clear(self, key: str) -> None:
-        self._node.counters.clear(key)
+        Counters(self._lifecycle).clear(key)
 
     def check(self) -> bool:
         """Returns whether the node runs. One that does not is started in the background."""
         with suppress(Error):
-            return self._node._lifecycle.runner().node is not None
+            return self._lifecycle.runner().node is not None
         return False
 
     def reset(self) -> int | None:
@@ -83,6 +86,7 @@ class TidingsStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
         )
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        amount = _whole_cost(amount)
         previous_key, current_key, seconds_left = self._periods(key, expiry)
         available = limit - math.floor(self.get(previous_key) * seconds_left / expiry)
         # Another thread may increment the counter between the two calls.
@@ -100,5 +104,17 @@ class TidingsStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
 
     def _periods(self, key: str, length: int) -> tuple[str, str, float]:
         """Returns the counters of the previous and the current period of the wall clock, and the seconds left."""
-        now = time.time()
-        return (*self.sliding_window_keys(key, length, now), length - now % length)
+        period, elapsed = divmod(time.time(), length)
+        return f"{key}/{int(period) - 1}", f"{key}/{int(period)}", length - elapsed
+
+
+def _whole_cost(cost: float | str | bytes) -> int:
+    """Rounds up any cost that Valkey takes, such as the text of a header. An exception could turn the limiter off."""
+    if isinstance(cost, int):
+        return cost
+    try:
+        text = bytes(cost).decode() if isinstance(cost, bytes | memoryview) else str(cost)
+        number = float.fromhex(text) if "x" in text.lower() else float(text)
+    except ValueError:
+        raise ValueError(f"the cost must be a number, not {cost!r:.40}: return an int from the cost function") from None
+    return _MAX_COST if math.isnan(number) else math.ceil(max(-_MAX_COST, min(number, _MAX_COST)))

@@ -28,6 +28,19 @@ class FlagTest(django.test.SimpleTestCase):
     def test_flag(self):
         shop.node.set("flags/new-cart", "on")
 """
+LOGIN_TEST = """
+import pytest, tidings, login
+
+@pytest.fixture
+def client(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    with tidings.Node("shop"):
+        yield login.app.test_client()
+
+@pytest.mark.parametrize("run", range(3))
+def test_login(client, run):
+    assert [client.get("/login").status_code for _ in range(6)] == [200] * 5 + [429]
+"""
 
 
 @pytest.fixture
@@ -95,6 +108,22 @@ def test_limit_for_each_client(cleanup, node, marker):
 def test_pytest_fixture(directory):
     run("pytest -q test_shop.py test_api.py")
     assert not directory.exists()
+
+
+@pytest.mark.parametrize(
+    "earlier_use",
+    ["import shop", "import shop; shop.node.start()", "import login; login.app.test_client().get('/login')"],
+)
+def test_earlier_node_does_not_carry_counts_between_tests(earlier_use):
+    Path("test_login.py").write_text(earlier_use + LOGIN_TEST)
+    run("pytest -q test_login.py")
+
+
+def test_fixture_moves_a_node_that_started_at_import(node):
+    with open("shop.py", "a") as shop:
+        shop.write("node.get('flags/new-cart')\n")
+    run("pytest -q test_shop.py")
+    assert node.get_prefix() == {}
 
 
 def test_django_test_runner(directory):

@@ -1,5 +1,6 @@
 """The manual's recipes for workers that skip `atexit`, under real RQ, Celery, uvicorn and gunicorn."""
 
+import ast
 import os
 import shlex
 import signal
@@ -11,6 +12,7 @@ import pytest
 import redis
 import rq
 from harness import (
+    KEY,
     PATIENCE,
     commands,
     free_port,
@@ -34,6 +36,9 @@ def publish(number):
 
 def acquire(timeout):
     return node.rate_limit("partner", 2 / 60).acquire(timeout=timeout)
+
+def acquire_beside_parent(timeout):
+    return acquire(timeout), len(node.members())
 """
 
 
@@ -59,7 +64,8 @@ def stream(node):
 
 
 def start(cleanup, command, **environment):
-    process = start_group(shlex.split(command), env={"PYTHONPATH": os.getcwd(), **environment})
+    path = os.pathsep.join([os.getcwd(), os.environ.get("PYTHONPATH", "")])
+    process = start_group(shlex.split(command), env={"PYTHONPATH": path, **environment})
     cleanup.callback(kill_group, process)
     return process
 
@@ -103,15 +109,53 @@ def test_rq_job_that_waits_is_admitted(cleanup, redis_url, node):
     assert run_rq_jobs(cleanup, redis_url, "jobs.acquire", [None]) == [True]
 
 
-def test_celery(cleanup, redis_url, node, stream):
+def run_celery_tasks(cleanup, redis_url, function, arguments, concurrency=1):
     with open("tasks.py", "a") as tasks:
-        tasks.write("import jobs\npublish = app.task(jobs.publish)\n")
+        tasks.write(f"import jobs\ntask = app.task(jobs.{function})\n")
     environment = {"CELERY_BROKER_URL": redis_url, "CELERY_RESULT_BACKEND": redis_url, "C_FORCE_ROOT": "1"}
-    worker = start(cleanup, "celery --app tasks worker --concurrency 2 --max-tasks-per-child 1", **environment)
-    script = f"import celery, tasks; celery.group(map(tasks.publish.s, range({JOB_COUNT})))().get()"
+    command = f"celery --app tasks worker --concurrency {concurrency} --max-tasks-per-child 1"
+    worker = start(cleanup, command, **environment)
+    script = f"import celery, tasks; print(celery.group(map(tasks.task.s, {arguments}))().get(), file=open('out', 'w'))"
     assert start(cleanup, shlex.join([sys.executable, "-c", script]), **environment).wait(2 * PATIENCE) == 0
     worker.terminate()
     worker.wait(PATIENCE)
+    return ast.literal_eval(Path("out").read_text())
+
+
+def listen_in(program, **settings):
+    """Gives the node of one of the manual's programs the settings of a host in a network."""
+    path = Path(program)
+    path.write_text(path.read_text().replace('Node("shop")', f'Node("shop", key={KEY!r}, **{settings})'))
+
+
+@pytest.mark.parametrize("is_on_network", [False, True])
+def test_celery_parent_keeps_the_limit_for_its_children(cleanup, redis_url, is_on_network):
+    if is_on_network:
+        listen_in("shop.py", listen=f"127.0.0.1:{free_port()}")
+    results = run_celery_tasks(cleanup, redis_url, "acquire_beside_parent", [0] * 8)
+    assert [member_count for _, member_count in results] == [2] * 8
+    assert sum(is_admitted for is_admitted, _ in results) <= 1
+
+
+def test_fastapi_outlasts_a_late_host(cleanup, new_node):
+    gossip_port, port = free_port(), free_port()
+    seeds = [f"127.0.0.1:{gossip_port}"]
+    listen_in("api.py", listen=f"127.0.0.2:{gossip_port}", seeds=seeds)
+    server = start(cleanup, f"uvicorn --workers 2 --port {port} login_api:app")
+    # A worker serves only once its start has failed.
+    wait_until(lambda: server.poll() is not None or http_status(port, "/openapi.json") == 200)
+    assert server.poll() is None
+    seed = new_node(data_dir="seed", listen=seeds[0], seeds=seeds, key=KEY).start()
+    wait_until(lambda: len(seed.members()) == 3)
+    wait_until(lambda: http_status(port, "/login") == 200)
+    wait_until(lambda: http_status(port, "/login") == 429)
+    server.terminate()
+    server.wait(PATIENCE)
+    assert seed.members() == [seed.name]
+
+
+def test_celery(cleanup, redis_url, node, stream):
+    run_celery_tasks(cleanup, redis_url, "publish", range(JOB_COUNT), concurrency=2)
     assert_nothing_is_lost(node, stream)
 
 

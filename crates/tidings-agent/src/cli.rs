@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use tidings::services::BalancingStrategy;
 use tidings_cli::client::ClientArgs;
+use tidings_cli::commands::counter::CounterCommand;
 use tidings_cli::commands::join::JoinArgs;
 use tidings_cli::commands::keyring::KeyringCommand;
 use tidings_cli::commands::kv::{KeyLifetimeArgs, StateArgs, WriteArgs};
@@ -176,6 +177,9 @@ pub(crate) enum Command {
     /// Read and write keys that belong to the cluster, such as feature flags
     #[command(subcommand)]
     Shared(SharedCommand),
+    /// Count across the cluster, for example to limit or unblock a client
+    #[command(subcommand)]
+    Counter(CounterCommand),
     /// Manage the encryption keys that protect gossip traffic
     #[command(subcommand)]
     Keyring(KeyringCommand),

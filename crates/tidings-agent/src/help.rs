@@ -23,7 +23,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "restart",
         ],
     ),
-    ("Keys", &["get", "set", "delete", "state", "watch", "shared"]),
+    ("Keys", &["get", "set", "delete", "state", "watch", "shared", "counter"]),
     ("Services", &["service", "services", "maintenance", "pick", "route"]),
     ("Messages", &["topics", "publish", "subscribe", "query"]),
     ("Troubleshooting", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
@@ -73,6 +73,15 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
         ],
     ),
     ("shared import", ["tidings shared import backup.json", "tidings shared import flags.json --wait 1m"]),
+    (
+        "counter increment",
+        [
+            "tidings counter increment login/192.0.2.7 --ttl 60s --limit 5",
+            "tidings counter increment bytes/alice --ttl 1d --amount 4096",
+        ],
+    ),
+    ("counter get", ["tidings counter get login/192.0.2.7", "tidings counter get bytes/alice -o wide"]),
+    ("counter clear", ["tidings counter clear login/192.0.2.7", "tidings counter clear bytes/alice -o json"]),
     ("keyring generate", ["tidings keyring generate > keys", "tidings keyring generate >> keys"]),
     ("keyring list", ["tidings keyring list", "tidings keyring list -o json"]),
     (

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
 use tidings_cli::commands::{
-    join, keyring, kv, leave, maintenance, members, pubsub, reload, restart, services, shared, status,
-    timeline, trace, views, wait, watch, why,
+    counter, join, keyring, kv, leave, maintenance, members, pubsub, reload, restart, services, shared,
+    status, timeline, trace, views, wait, watch, why,
 };
 use tidings_daemon::process;
 
@@ -77,6 +77,7 @@ fn run_command(command: Command) -> ExitCode {
         Command::Query(args) => pubsub::run_query(args),
         Command::Status { check, verbose, client_args } => status::run_status(check, verbose, &client_args),
         Command::Shared(command) => shared::run(command),
+        Command::Counter(command) => counter::run(&command),
         Command::Keyring(command) => keyring::run(&command),
         Command::Service(command) => services::run_service(&command),
         Command::Services(args) => services::run_services(&args),

@@ -5,6 +5,7 @@
 
 pub mod agent_control;
 pub mod cluster_views;
+pub mod counters;
 pub mod event;
 pub mod health_check;
 pub mod instance_drain;

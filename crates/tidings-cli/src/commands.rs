@@ -7,6 +7,7 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::client::{AgentClient, ClientArgs};
 
+pub mod counter;
 mod drain;
 pub mod join;
 pub mod keyring;

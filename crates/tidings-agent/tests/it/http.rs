@@ -4,6 +4,7 @@ mod access_control;
 mod basic_routes;
 mod body_limits;
 mod change_timeline;
+mod counters;
 mod departed_publishers;
 pub(crate) mod event_stream;
 mod key_reads;

@@ -1,6 +1,7 @@
 //! The handlers of the routes, one module per resource.
 
 pub(super) mod agent;
+pub(super) mod counters;
 pub(super) mod event_stream;
 pub(super) mod fallback;
 pub mod gossip_exchanges;

@@ -11,11 +11,13 @@ use axum::response::{IntoResponse, Response};
 use clap::ValueEnum;
 use rustix::io::Errno;
 use tidings::membership::RemoveError;
+use tidings::rate_limit::Count;
 use tidings::requests::RequestError;
 use tidings::shared::SharedError;
 use tidings::topics::PublishError;
 use tidings::{Error, WriteError};
 use tidings_api::bodies::ProblemBody;
+use tidings_api::text_format::format_duration;
 
 use crate::services::catalog::NotReadyError;
 
@@ -88,6 +90,8 @@ pub enum ProblemKind {
     /// There are too many writes, messages, queries or change requests. Retry after the time in the
     /// `Retry-After` header.
     RateLimited,
+    /// The counter exceeds the `limit` of the request. It expires after the time in the `Retry-After` header.
+    OverLimit,
     /// The node is leaving the cluster.
     NodeLeaving,
     /// The node has not joined its cluster yet. Only `/readyz` returns this.
@@ -162,6 +166,7 @@ impl ProblemKind {
                 (StatusCode::INSUFFICIENT_STORAGE, "no-room", "Insufficient storage")
             }
             Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
+            Self::OverLimit => (StatusCode::TOO_MANY_REQUESTS, "over-limit", "Counter is over its limit"),
             Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Node is leaving"),
             Self::NotJoined => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Node has not joined"),
             Self::SharedKeysUnknown => {
@@ -241,6 +246,16 @@ impl Problem {
              and blocking queries"
         );
         Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Overloaded, detail, fix) }
+    }
+
+    /// Creates the error response for an increment that has left a counter above `limit`.
+    pub(crate) fn over_limit(count: Count, limit: u64) -> Self {
+        // This is the last moment of the window, so a window of 60 s gets `Retry-After: 60`.
+        let delay = count.expires_in.saturating_sub(Duration::from_nanos(1));
+        let detail = format!("the counter is at {}, above the limit of {limit}", count.value);
+        let rounded_delay = format_duration(delay + Duration::from_secs(1));
+        let fix = format!("wait {rounded_delay} until the counter expires, or clear it");
+        Self { retry_after: Some(delay), ..Self::new(ProblemKind::OverLimit, detail, fix) }
     }
 
     /// Returns the category of this error response, which determines its HTTP status.

@@ -4,6 +4,7 @@
 
 pub(crate) mod cluster_join_logging;
 pub(super) mod cluster_views_cache;
+pub(crate) mod counter_access;
 pub(super) mod one_way_link_detection;
 pub mod propagation_settings;
 mod publish_refusals;
@@ -13,10 +14,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidings::Node;
+use tidings::rate_limit::ExpiringCounters;
 use tidings_api::bodies::LoopbackNotice;
 use tidings_api::listen_address::ApiAddress;
 use tidings_api::timestamps;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{OnceCell, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::config::ConsulDefinitions;
@@ -40,6 +42,8 @@ pub struct AppState {
     pub(super) remote_check_cache: RemoteCheckCache,
     pub(crate) registry: Arc<ServiceRegistry>,
     pub(crate) catalog: Arc<ServiceCatalog>,
+    /// Empty until the first request for a counter after the node has joined.
+    counters: OnceCell<ExpiringCounters>,
     /// The zone for instances that are registered without one.
     pub(super) default_zone: Option<String>,
     /// The gossip settings, used to estimate how long a write takes to spread.
@@ -119,6 +123,7 @@ impl AppState {
             remote_check_cache: RemoteCheckCache::default(),
             registry,
             catalog,
+            counters: OnceCell::new(),
             default_zone,
             gossip_timing,
             api_address,

@@ -131,6 +131,7 @@ fn responses_of_every_route_match_the_openapi_document() {
     bob.wait_for_live_members(2);
     let mut client = OpenApiValidatingClient::new(&ann);
     exercise_key_routes(&mut client, &ann);
+    exercise_counter_routes(&mut client, &ann);
     exercise_topic_routes(&mut client, &ann);
     exercise_service_routes(&mut client, &ann);
     exercise_keyring_routes(&mut client, &ann, &keys[1]);
@@ -195,6 +196,18 @@ fn exercise_key_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     client.request(ann, 404, "GET /v1/kv?owner=nobody", b"");
     client.request(ann, 200, "DELETE /v1/kv/@self/raw", b"");
     client.request(ann, 404, "DELETE /v1/kv/@self/raw", b"");
+}
+
+fn exercise_counter_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
+    client.request(ann, 200, "POST /v1/counters/a%2Fb?ttl=1h&amount=5&limit=5", b"");
+    client.request(ann, 429, "POST /v1/counters/a%2Fb?ttl=1h&limit=5", b"");
+    client.request(ann, 400, "POST /v1/counters/a%2Fb", b"");
+    client.request(ann, 200, "GET /v1/counters/a%2Fb", b"");
+    client.request(ann, 200, "DELETE /v1/counters/a%2Fb", b"");
+    for parameter in client.document.operation("POST", "/v1/counters/a")["parameters"].as_array().unwrap() {
+        let is_required = parameter["name"] == "key" || parameter["name"] == "ttl";
+        assert_eq!(parameter["required"] == true, is_required, "{parameter}");
+    }
 }
 
 fn exercise_topic_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {

@@ -11,7 +11,7 @@ use crate::harness::{Agent, http_request};
 /// The parameters of all routes, and some that people guess. No value names what the paths below name.
 const PARAMS: &str = "again all answer by=random checks ephemeral force health=failing id=9 key=other live n=1 \
     node=bob owner=bob prefix=other raw reason=other service=other since=1m state=live tag=a=b topic=other \
-    ttl=1h wait=1ms zone=west partial passing cas=1 recurse after=0 flags=1 index=0 unknown=1 _=1";
+    ttl=1h wait=1ms zone=west partial passing cas=1 recurse after=0 flags=1 index=0 amount=1 limit=1 unknown=1 _=1";
 /// What `FILTERS` stands for in [`ROUTES`].
 const FILTERS: &str = "health id key live node owner passing prefix service since state tag topic zone";
 
@@ -46,17 +46,20 @@ const ROUTES: &str = "
     GET /v1/shared/{key} | after wait raw | node owner key prefix recurse index
     PUT /v1/shared/{key} | wait flags | ALL
     DELETE /v1/shared/{key} | wait | ALL
+    POST /v1/counters/{key} | ttl amount limit | ALL
+    GET /v1/counters/{key} | | node owner key prefix raw recurse ttl wait cas after flags index amount limit unknown
+    DELETE /v1/counters/{key} | | ALL
     GET /v1/events | partial prefix key node owner | FILTERS
     GET /v1/topics | node owner prefix topic | FILTERS
-    GET /v1/topics/{topic} | since answer | FILTERS cas after flags index unknown
+    GET /v1/topics/{topic} | since answer | FILTERS cas after flags index amount limit unknown
     POST /v1/topics/{topic} | | node owner topic service tag zone cas
     POST /v1/topics/{topic}/query | wait | ALL
     POST /v1/topics/{topic}/answers/{query} | | node owner topic cas
-    GET /v1/services | live passing health state service id tag node owner zone wait | FILTERS checks cas after flags index unknown
-    GET /v1/services/{name} | live passing health state id tag node owner zone wait checks | FILTERS cas after flags index unknown
-    GET /v1/route/{key} | n service live passing tag node owner zone | FILTERS cas after flags index unknown
+    GET /v1/services | live passing health state service id tag node owner zone wait | FILTERS checks cas after flags index amount limit unknown
+    GET /v1/services/{name} | live passing health state id tag node owner zone wait checks | FILTERS cas after flags index amount limit unknown
+    GET /v1/route/{key} | n service live passing tag node owner zone | FILTERS cas after flags index amount limit unknown
     GET /v1/sd/prometheus | service live passing health state id tag node owner zone | FILTERS
-    GET /v1/services/{name}/pick | by live passing tag node owner zone | FILTERS cas after flags index unknown
+    GET /v1/services/{name}/pick | by live passing tag node owner zone | FILTERS cas after flags index amount limit unknown
     GET /v1/services/{name}/{id} | | node owner service id
     PUT /v1/services/{name}/{id} | | node owner service id cas
     DELETE /v1/services/{name}/{id} | | node owner service id cas live passing state health tag zone

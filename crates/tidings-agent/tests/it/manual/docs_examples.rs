@@ -44,6 +44,7 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/command-line.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
     ("docs/command-line.md", "tidings wait", &["api-1"], "tidings set color green"),
     ("docs/configuration.md", "", &["api-1"], "echo 'cluster = \"shop\"' >tidings.toml"),
+    ("docs/counters.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/dns.md", "", &["api-1"], "export TIDINGS_DNS=127.0.0.1:8600"),
     ("docs/dns.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/dns.md", "", &["api-1"], REGISTER_WEB_SERVICE),
@@ -326,6 +327,7 @@ page_tests! {
     command_line_examples_work "docs/command-line.md"
     configuration_examples_work "docs/configuration.md"
     consul_examples_work "docs/consul.md"
+    counter_examples_work "docs/counters.md"
     dns_examples_work "docs/dns.md"
     draining_examples_work "docs/draining.md"
     experiment_examples_work "docs/experiments.md"

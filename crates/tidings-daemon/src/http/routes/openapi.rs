@@ -121,8 +121,12 @@ impl OpenApiBuilder {
         for (name, schema) in route.query_fields(&query_schema) {
             let mut schema = schema.clone();
             let description = schema.as_object_mut().and_then(|schema| schema.remove("description"));
-            parameters
-                .push(json!({"name": name, "in": "query", "description": description, "schema": schema}));
+            let mut parameter =
+                json!({"name": name, "in": "query", "description": description, "schema": schema});
+            if query_schema["required"].as_array().is_some_and(|names| names.contains(&json!(name))) {
+                parameter["required"] = json!(true);
+            }
+            parameters.push(parameter);
         }
         if route.supports_preconditions && route.method != "get" {
             parameters.push(header_parameter(

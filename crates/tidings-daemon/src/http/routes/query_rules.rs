@@ -243,10 +243,12 @@ impl QueryRules {
             }
             _ => false,
         };
-        // On other routes, the `index` and `after` of shared keys would look as if they had waited or resumed.
-        let is_unknown = !RULES
-            .iter()
-            .any(|rules| !rules.route.path.starts_with("/v1/shared") && rules.params.contains_key(name));
+        // On other routes, the `index` and `after` of shared keys would look as if they had waited or resumed,
+        // and the `limit` of counters as if it had shortened a list.
+        let is_unknown = !RULES.iter().any(|rules| {
+            rules.params.contains_key(name)
+                && !matches!(rules.route.path.split('/').nth(2), Some("shared" | "counters"))
+        });
         let matters = refused_params.contains(&meaning)
             || self.is_strict_write()
             || is_strict && is_unknown && !value.is_empty()
@@ -256,6 +258,13 @@ impl QueryRules {
             let supported: Vec<_> = self.params.keys().map(|param| format!("`{param}`")).collect();
             let supported = if supported.is_empty() { "none".to_owned() } else { supported.join(", ") };
             let detail = format!("this route cannot apply the query parameter `{name}`");
+            let is_for_post = |Self { route, params }: &Self| {
+                route.path == self.route.path && route.method == "post" && params.contains_key(name)
+            };
+            // Clients send GET unless they are told otherwise.
+            if self.is_read() && RULES.iter().any(is_for_post) {
+                return refuse(detail, &format!("use the method POST, or remove `{name}`"));
+            }
             return refuse(detail, &format!("remove `{name}`; the route's parameters are: {supported}"));
         }
         Ok(())

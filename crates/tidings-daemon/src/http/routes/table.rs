@@ -9,6 +9,7 @@ use axum::Router;
 use axum::middleware::map_request;
 use tidings_api::bodies::agent_control::{JoinBody, JoinRequestBody, ReloadBody, RestartBody};
 use tidings_api::bodies::cluster_views::ClusterViewsBody;
+use tidings_api::bodies::counters::{ClearedCounterBody, CounterBody};
 use tidings_api::bodies::event::EventBody;
 use tidings_api::bodies::health_check::InstanceWithHealthCheck;
 use tidings_api::bodies::instance_drain::DrainResultBody;
@@ -30,15 +31,15 @@ use crate::http::handlers::agent::{KeyFilter, OkBody, get_status, leave_cluster,
 use crate::http::handlers::gossip_exchanges::{self, ExchangeBody};
 use crate::http::handlers::kv::{read, write};
 use crate::http::handlers::{
-    event_stream, instance_drain, join, key_routing, keyring, member_diagnostics, members, metrics,
+    counters, event_stream, instance_drain, join, key_routing, keyring, member_diagnostics, members, metrics,
     node_maintenance, prometheus_discovery, propagation_trace, reload, restart, services, shared, timeline,
     topics, ui,
 };
 use crate::http::problem_details::ProblemKind::{
     self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey,
-    NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
-    QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict, SharedKeysUnknown,
-    WouldLockOutNodes, WriteRefused,
+    NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, OverLimit, Overloaded,
+    OwnerTimeout, QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict,
+    SharedKeysUnknown, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::request_body::limit_ignored_body;
 use crate::http::routes::builder::{Route, Scope, delete, documentation_only_route, get, post, put};
@@ -77,6 +78,7 @@ pub(super) fn all_routes() -> Vec<Route> {
         member_routes(),
         kv_routes(),
         shared_routes(),
+        counter_routes(),
         topic_routes(),
         service_routes(),
         instance_routes(),
@@ -307,6 +309,35 @@ fn shared_routes() -> Vec<Route> {
         write(delete("/v1/shared/{key}", shared::delete_shared_key, "Deletes a shared key"))
             .restrict_query_params(&["wait"]),
     ]
+}
+
+fn counter_routes() -> Vec<Route> {
+    let routes = [
+        post(
+            "/v1/counters/{key}",
+            counters::increment_counter,
+            "Adds to an expiring counter, and returns its new value",
+        )
+        .query_params::<counters::IncrementParams>()
+        .returns_json::<CounterBody>()
+        .may_fail_with(&[OverLimit]),
+        get(
+            "/v1/counters/{key}",
+            counters::get_counter,
+            "Returns a counter, which is zero if it does not exist",
+        )
+        .refuses_params(&["keys", "prefix", "raw", "recurse", "recursive", "ttl", "wait"])
+        .returns_json::<CounterBody>(),
+        delete("/v1/counters/{key}", counters::clear_counter, "Sets a counter to zero on all nodes")
+            .returns_json::<ClearedCounterBody>(),
+    ];
+    let complete = |route: Route| {
+        route
+            .mounted_at(&["/v1/counters/", "/v1/counters/{*key}"])
+            .strict()
+            .may_fail_with(&[InvalidKey, NodeLeaving])
+    };
+    routes.map(complete).into()
 }
 
 fn topic_routes() -> Vec<Route> {

@@ -30,11 +30,20 @@ fn reads_need_a_token_and_a_read_token_changes_nothing() {
     let machine = machine_with_secrets();
     let agent = machine.start(&[&WITH_TOKEN[..], &["--api-read-token-file", "read-token"]].concat());
     let api = agent.api_address;
-    for read in ["GET /v1/status", "GET /v1/members", "GET /metrics", "GET /v1/sd/prometheus"] {
+    for read in
+        ["GET /v1/status", "GET /v1/members", "GET /metrics", "GET /v1/sd/prometheus", "GET /v1/counters/a"]
+    {
         request(api, read, "").assert_problem_json(401, "no-token");
         assert_eq!([TOKEN, READ_TOKEN].map(|token| request(api, read, token).status), [200; 2], "{read}");
     }
-    for write in ["PUT /v1/kv/@self/color", "PUT /v1/shared/a", "POST /v1/leave", "POST /v1/restart"] {
+    for write in [
+        "PUT /v1/kv/@self/color",
+        "PUT /v1/shared/a",
+        "POST /v1/counters/a?ttl=1h",
+        "DELETE /v1/counters/a",
+        "POST /v1/leave",
+        "POST /v1/restart",
+    ] {
         request(api, write, READ_TOKEN).assert_problem_json(403, "read-only-token");
     }
     assert_eq!(request(api, "PUT /v1/kv/@self/color", TOKEN).status / 100, 2);

@@ -78,8 +78,13 @@ impl Gossiper {
         }
         if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
             self.refuse_implausible_generation(received, &body);
+            // Nodes that shared a wrong clock refuse each other. The clock reading is valid all the same.
+            if let Body::Refusal(refusal) = body {
+                return self.receive_generation_refusal(received, refusal);
+            }
             return Err(RejectedMessageError::Unbelievable);
         }
+        self.forget_implausible_incarnation(now, sender);
         self.address_tracker().record_source_address(sender, from);
         self.detection_handler(now).on_any_message();
         self.exchange_congestion_notices(received, &body, transfer);
@@ -206,7 +211,7 @@ impl Gossiper {
         // A node that knows no peer and has never had a response cannot tell whether no node is running or
         // none accepts its generation (rule G3: a clock that is ahead).
         let is_alone =
-            self.cluster.live_members().is_empty() && !self.local.is_generation_accepted(&self.cluster);
+            self.cluster.live_members().is_empty() && !self.local.is_generation_accepted(&self.cluster, now);
         // If this node may send a SYN of its own, the ACK must leave part of the allowance for it.
         let may_send_syn = syn.is_pull || is_alone;
         let syn_allowance = if may_send_syn { reply_allowance / 3 } else { 0 };

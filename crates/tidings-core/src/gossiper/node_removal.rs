@@ -18,8 +18,8 @@ use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{ForgottenNode, MemberState};
 use crate::types::time::{Moment, Time};
-use crate::types::version::{Heartbeat, HeartbeatState};
-use crate::wire::message::{Body, Evidence, Push};
+use crate::types::version::{Generation, Heartbeat, HeartbeatState};
+use crate::wire::message::{Body, Evidence, Push, Sender};
 
 /// For how many gossip intervals before it forgets a node this node asks its peers for a later heartbeat.
 const HEARTBEAT_REQUEST_INTERVALS: u32 = 10;
@@ -152,6 +152,21 @@ impl Gossiper {
         self.paths.forget_node(id);
         let local_id = self.cluster.local_id();
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
+    }
+
+    /// Forgets the known incarnation of `sender` if it is no longer live and has an implausible generation, which only
+    /// a wrong clock can have let in. It would hide the plausible generation to which `sender` has fallen back (G3).
+    pub(super) fn forget_implausible_incarnation(&mut self, now: Time, sender: Sender) {
+        let max_plausible = counter_plausibility::max_plausible_generation(now.wall);
+        if self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.generation() > max_plausible)
+            && self.cluster.member_state(sender.id) != Some(MemberState::Live)
+            && let Some(certificate) = self.retention_rules().new_death_certificate(sender.id, now.moment)
+        {
+            // The certificate must not cover the sender's current generation.
+            let generation = Generation(sender.head.generation.0.saturating_sub(1).max(1));
+            let head = HeartbeatState { generation, heartbeat: Heartbeat(0) };
+            self.forget_node(now, sender.id, DeathCertificate { head, ..certificate });
+        }
     }
 
     /// Handles a peer's death certificate for a node that this node believes to be running. If the

@@ -133,7 +133,7 @@ impl Gossiper {
     fn gossip_with_address(&mut self, now: Time, address: SocketAddr, peer_id: Option<NodeId>) {
         // A push gets no response, but only a response shows whether the peer has joined or holds updates
         // that others reject.
-        let needs_response = !self.local.is_generation_accepted(&self.cluster)
+        let needs_response = !self.local.is_generation_accepted(&self.cluster, now)
             || !self.has_joined()
             || self.transfers.needs.has_rejections();
         match self.config.mode {

@@ -368,8 +368,8 @@ impl LocalOwner {
     /// ahead of `peer_clock`.
     ///
     /// Returns a lower generation to fall back to if the local clock must have been wrong at startup. That is
-    /// assumed if no peer has ever accepted the generation, and either `required_peers` peers have refused it
-    /// or there were eight refusals in total.
+    /// assumed if the local clock now agrees with the peer. It is also assumed if no peer has ever accepted the
+    /// generation, and either `required_peers` peers have refused it or there were eight refusals in total.
     pub(crate) fn on_generation_refused(
         &mut self,
         peer: SocketAddr,
@@ -379,12 +379,21 @@ impl LocalOwner {
         now: Time,
     ) -> Option<Generation> {
         // A new generation that is waiting to be saved already deals with refusals of the current one.
-        if self.accepted_generation >= own_generation || self.persistence.pending_generation().is_some() {
+        if self.persistence.pending_generation().is_some() {
+            return None;
+        }
+        let max_plausible = counter_plausibility::max_plausible_generation(now.wall.max(peer_clock));
+        if self.accepted_generation > max_plausible {
+            // Only a peer that shared the wrong clock can have accepted that generation.
+            self.accepted_generation = Generation(0);
+        }
+        if self.accepted_generation >= own_generation {
             return None;
         }
         self.clocks_of_refusing_peers.insert(peer, peer_clock);
         self.generation_refusal_count += 1;
-        if self.clocks_of_refusing_peers.len() < required_peers
+        if own_generation <= max_plausible
+            && self.clocks_of_refusing_peers.len() < required_peers
             && self.generation_refusal_count < MAX_REFUSALS_FROM_ONE_PEER
         {
             return None;

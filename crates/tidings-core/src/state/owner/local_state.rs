@@ -27,10 +27,11 @@ impl LocalState {
         }
     }
 
-    /// Returns whether any peer has responded to this incarnation. Until one has, peers may be refusing this
-    /// node's generation, and push-only gossip would never reveal that.
-    pub(crate) fn is_generation_accepted(&self, cluster: &Cluster) -> bool {
-        self.owner.accepted_generation >= cluster.own_endpoint().generation()
+    /// Returns whether any peer has responded to this incarnation, and its generation is still plausible.
+    /// Otherwise peers may be refusing the generation, and push-only gossip would never reveal that.
+    pub(crate) fn is_generation_accepted(&self, cluster: &Cluster, now: Time) -> bool {
+        let max_plausible = counter_plausibility::max_plausible_generation(now.wall);
+        cluster.own_endpoint().generation() <= self.owner.accepted_generation.min(max_plausible)
     }
 
     /// Tells the tombstone collector whether this node has tombstones, so that the grace period of new

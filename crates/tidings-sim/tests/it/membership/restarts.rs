@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
+use tidings_core::{Config, EventKind, Generation, MemberState, Mode, NodeName, Rng};
 use tidings_sim::checker::Violation;
 use tidings_sim::{
     DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast,
@@ -427,6 +427,100 @@ fn node_recovers_from_a_saved_far_future_generation() {
     }
     println!("seen by all {:.1} intervals after its start at most", slowest.as_secs_f64());
     assert!(slowest <= 2 * expected_spread_time(8), "{slowest:?}");
+}
+
+/// Starts nodes that share a clock, as those of one host do, and restarts them while it is two days ahead.
+fn start_cluster_two_days_ahead(sim: &mut Simulation, count: usize, config: &Config) -> Vec<NodeIndex> {
+    let nodes = start_cluster(sim, count, config);
+    restart_together(sim, &nodes, 2 * DAY_MILLIS);
+    for &node in &nodes {
+        sim.set(node, "ahead", "1");
+    }
+    run_until_converged(sim, &nodes, MINUTE);
+    nodes
+}
+
+fn restart_together(sim: &mut Simulation, nodes: &[NodeIndex], skew_millis: i64) {
+    for &node in nodes {
+        sim.crash(node);
+        sim.set_clock_skew(node, skew_millis);
+    }
+    sim.run(SECOND);
+    for &node in nodes {
+        sim.restart(node, DiskAfterCrash::Kept);
+    }
+    run_until_converged(sim, nodes, MINUTE);
+}
+
+/// Nodes accept each other's generations while their common clock is ahead. Once it is corrected, they give those
+/// generations up and keep their keys, whether none, one or all of them restart.
+#[test]
+fn nodes_that_accepted_each_other_recover_once_their_clock_is_corrected() {
+    for (count, mode) in [(2, Mode::PushPull), (5, Mode::PushPull), (3, Mode::Push)] {
+        for (seed, restart_count) in [0, 1, count].into_iter().enumerate() {
+            let mut sim = Simulation::new(600 + seed as u64);
+            // A node that keeps running sees its peers' generations decrease, which is an exception to S2 and S5.
+            if restart_count == count {
+                sim.enable_checker();
+            }
+            let nodes = start_cluster_two_days_ahead(&mut sim, count, &Config { mode, ..durable_config() });
+            let generation_ahead = sim.core(nodes[0]).generation();
+            for &node in &nodes {
+                sim.set_clock_skew(node, 0);
+            }
+            for &node in &nodes[count - restart_count..] {
+                sim.crash(node);
+                sim.restart(node, DiskAfterCrash::Kept);
+            }
+            sim.run(SECOND * 3);
+            for &node in &nodes {
+                sim.set(node, "corrected", "1");
+            }
+            run_until_converged(&mut sim, &nodes, MINUTE);
+            restart_together(&mut sim, &nodes, 0);
+            for &owner in &nodes {
+                assert!(sim.core(owner).generation().0 < generation_ahead.0 - DAY_MILLIS.unsigned_abs());
+                for key in ["ahead", "corrected"] {
+                    assert!(nodes.iter().all(|&viewer| value_text(&sim, viewer, owner, key).is_some()));
+                }
+            }
+        }
+    }
+}
+
+/// Neither a node's own clock nor a peer's is enough to give up an accepted generation.
+#[test]
+fn one_clock_that_is_behind_changes_no_generation() {
+    let mut sim = simulation_with_invariant_checks(610);
+    let nodes = start_cluster(&mut sim, 2, &durable_config());
+    sim.run(5 * SECOND);
+    let generations = |sim: &Simulation| [0, 1].map(|index| sim.core(nodes[index]).generation());
+    let before = generations(&sim);
+    sim.set_clock_skew(nodes[0], -2 * DAY_MILLIS);
+    sim.run(MINUTE);
+    sim.set_clock_skew(nodes[0], 0);
+    run_until_converged(&mut sim, &nodes, MINUTE);
+    assert_eq!(generations(&sim), before);
+}
+
+/// If all clocks go back by mistake, the nodes give up generations that were right. They lose no key, and move
+/// above those generations once the clocks are corrected.
+#[test]
+fn nodes_recover_after_their_common_clock_was_behind() {
+    let mut sim = Simulation::new(620);
+    let nodes = start_cluster(&mut sim, 4, &durable_config());
+    sim.run(5 * SECOND);
+    let (host, observer) = (&nodes[1..], nodes[0]);
+    for &node in host {
+        sim.set_clock_skew(node, -2 * DAY_MILLIS);
+    }
+    sim.run(MINUTE);
+    for &node in host {
+        sim.set(node, "behind", "1");
+        sim.set_clock_skew(node, 0);
+    }
+    run_until_converged(&mut sim, &nodes, 2 * MINUTE);
+    assert!(host.iter().all(|&owner| value_text(&sim, observer, owner, "behind").is_some()));
 }
 
 /// All wall clocks advance by four hundred days, and the nodes then restart one by one. No generation is

@@ -1,6 +1,7 @@
 //! A running node.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +23,13 @@ use crate::stream::{Source, Stream, values_by_name};
 pub(crate) struct Node {
     node: ProcessLocal<tidings::Node>,
     keys: ProcessLocal<SharedReader>,
+    /// Is false if the disk was full when the node started.
+    #[pyo3(get)]
+    has_data_dir: bool,
 }
+
+const FULL_DISK_PROBLEM: &str = "the disk was full when this process started, so it saves nothing and cannot write \
+    keys: free some space, and then restart the process";
 
 #[pyfunction]
 pub(crate) fn start(
@@ -37,7 +44,6 @@ pub(crate) fn start(
     let mut builder = tidings::Node::builder(name)
         .cluster(cluster)
         .installation_dir(data_dir.parent().unwrap_or(&data_dir))
-        .data_dir(data_dir)
         .listen(listen.parse::<SocketAddr>()?)
         .seeds(seeds)
         .seeds_are_hosts()
@@ -51,12 +57,24 @@ pub(crate) fn start(
         builder = builder.adopt_key(fingerprint);
     }
     let started = async move {
-        let node = match builder.clone().start().await {
+        let with_data_dir = builder.clone().data_dir(data_dir);
+        let result = match with_data_dir.clone().start().await {
             // The host has been renamed since this slot was last used.
-            Err(Error::DataDirOfAnother { owner, .. }) => builder.renamed_from(owner).start().await?,
-            result => result?,
+            Err(Error::DataDirOfAnother { owner, .. }) => {
+                with_data_dir.clone().renamed_from(owner).start().await
+            }
+            result => result,
         };
-        Ok(Node { keys: ProcessLocal::new(node.shared()?.reader()?), node: ProcessLocal::new(node) })
+        let (node, has_data_dir) = match result {
+            Err(Error::DataDir { source, .. }) if matches!(source.kind(), StorageFull | QuotaExceeded) => {
+                // The node still merges the saved keys, which must be those of its installation.
+                with_data_dir.check_safety().await?;
+                (builder.start().await?, false)
+            }
+            result => (result?, true),
+        };
+        let keys = ProcessLocal::new(node.shared()?.reader()?);
+        Ok(Node { keys, node: ProcessLocal::new(node), has_data_dir })
     };
     Ok(Future::new(async { started.await.map_err(|error: Error| to_exception(error)) }))
 }
@@ -95,6 +113,9 @@ impl Node {
     }
 
     fn write(&self, key: String, value: Option<&[u8]>) -> PyResult<Future> {
+        if !self.has_data_dir {
+            return Err(crate::errors::Error::new_err(FULL_DISK_PROBLEM));
+        }
         let value = value.map(Value::from);
         self.call(async move |node| {
             let write = match value {
@@ -155,8 +176,10 @@ impl Node {
     }
 
     fn warnings(&self) -> PyResult<Future> {
-        self.call(async |node| {
-            Ok(node.status().await?.warnings.iter().map(|text| reword(text)).collect::<Vec<_>>())
+        let disk_problem = (!self.has_data_dir).then(|| FULL_DISK_PROBLEM.to_owned());
+        self.call(async move |node| {
+            let warnings = node.status().await?.warnings;
+            Ok(warnings.iter().map(|text| reword(text)).chain(disk_problem).collect::<Vec<_>>())
         })
     }
 

@@ -224,3 +224,26 @@ def test_each_run_of_a_lone_script_does_not_get_a_new_burst(ending):
         {ending}
     """
     assert [int(run_script(script)[0]) for _ in range(3)] == [5, 0, 0]
+
+
+def test_start_does_not_wait_for_the_answer_of_a_process_that_has_gone(new_node, monkeypatch):
+    def start_without_answer(*arguments):
+        monkeypatch.setattr(tidings._native, "start", start)
+        seed.close()
+        return tidings._native.Event().wait()
+
+    seed, start = new_node(), tidings._native.start
+    seed.set("color", "red")
+    monkeypatch.setattr(tidings._native, "start", start_without_answer)
+    assert new_node().get("color") == b"red"
+
+
+def test_first_process_gets_the_last_counts_of_one_that_is_closing(new_worker, node):
+    closing = new_worker()
+    closing.run("import signal; leave = tidings._native.Node.leave")
+    closing.run("tidings._native.Node.leave = lambda node: signal.raise_signal(signal.SIGSTOP) or leave(node)")
+    closing.send("(node.counters.increment('hits', 3600).value, node.close())")
+    os.waitpid(closing.process.pid, os.WUNTRACED)
+    wait_until(lambda: "is still closing" in start_error(node))
+    closing.process.send_signal(signal.SIGCONT)
+    assert node.counters.get("hits").value == 1

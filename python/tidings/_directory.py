@@ -7,19 +7,22 @@ It has these files:
 - `key` is the generated encryption key.
 - `installation` has the fingerprints of the encryption keys that any slot has been used with.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
-- `slot-N.address` has the node's last address, and is locked while newcomers may join that node.
+- `slot-N.address` has the node's last address, and is locked while newcomers may join that node. The lock is a shared
+  one while the node leaves. If the disk has no room for the address, the empty file `slot-N@ADDRESS` is locked instead.
+
+Each process with a slot also has a shared lock on the directory itself, which outlasts a deletion of the files.
 """
 
 from __future__ import annotations
 
+import errno
 import fcntl
-import itertools
 import os
 import re
 import socket
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from . import _native
@@ -42,17 +45,21 @@ os.register_at_fork(after_in_child=_close_inherited_locks)
 class FileLock:
     """An open file to lock, whose lock a forked child does not keep alive."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, flags: int = os.O_RDWR | os.O_CREAT) -> None:
+        self.path = path
         self._pid = os.getpid()
-        self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        self._descriptor = os.open(path, flags, 0o600)
         _descriptors.add(self._descriptor)
 
     def try_lock(self, mode: int = fcntl.LOCK_EX) -> bool:
         return _try_lock(self._descriptor, mode)
 
+    def is_current(self) -> bool:
+        return _is_current(self._descriptor, self.path)
+
     def write(self, text: str) -> None:
-        os.ftruncate(self._descriptor, 0)
-        os.pwrite(self._descriptor, text.encode(), 0)
+        # Truncating first would give up space that a full disk does not grant again.
+        os.ftruncate(self._descriptor, os.pwrite(self._descriptor, text.encode(), 0))
 
     def close(self) -> None:
         # Under gevent, the code that owns the lock also runs on in a forked child.
@@ -65,7 +72,7 @@ class FileLock:
 class Directory:
     def __init__(self, path: Path) -> None:
         self.path = path
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.create()
         status = path.stat()
         if status.st_uid != os.geteuid():
             raise Error(
@@ -75,6 +82,9 @@ class Directory:
             )
         if stat.S_IMODE(status.st_mode) & 0o077:
             path.chmod(0o700)
+
+    def create(self) -> None:
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     @contextmanager
     def start_lock(self, pause: Callable[[], None]) -> Iterator[FileLock]:
@@ -99,31 +109,25 @@ class Directory:
 
     def announced_addresses(self) -> dict[int, str]:
         """Returns the addresses of the nodes that newcomers may join, by slot."""
-        return {slot: self.last_address(slot) for slot in self.slots() if self._is_locked(f"slot-{slot}.address")}
+        locked = sorted((int(file[1]), file[2] or "") for file in self._address_files() if self._is_locked(file[0]))
+        # A file may be deleted at any moment.
+        return {slot: text for slot, address in locked if (text := address or self.last_address(slot))}
 
-    def announce(self, slot: int, address: str, pause: Callable[[], None]) -> FileLock:
-        lock = FileLock(self.path / f"slot-{slot}.address")
-        try:
-            lock.write(address)
-            # Another process may be testing the lock just now.
-            while not lock.try_lock():
-                pause()
-        except BaseException:
-            lock.close()
-            raise
-        return lock
+    def has_leaving_node(self) -> bool:
+        """Needs the start lock, and no announced node."""
+        return any(self._is_locked(file[0], fcntl.LOCK_EX) for file in self._address_files())
 
-    def claim_slot(self) -> tuple[int, int]:
-        """Returns the lowest free slot, and the descriptor that holds it. Needs the start lock.
+    def is_slot_taken(self, slot: int) -> bool:
+        return self._is_locked(f"slot-{slot}.lock")
 
-        A forked child keeps this lock, because it also keeps the node's port and data directory open.
-        """
-        for slot in itertools.count():
-            descriptor = os.open(self.path / f"slot-{slot}.lock", os.O_RDWR | os.O_CREAT, 0o600)
-            if _try_lock(descriptor, fcntl.LOCK_EX):
-                break
-            os.close(descriptor)
-        return slot, descriptor
+    def lacks_files_of_running_processes(self, needs_key: bool) -> bool:
+        """Returns whether processes run here that have yet to write their deleted files again. Needs the start lock."""
+        with closing(FileLock(self.path, os.O_RDONLY)) as lock:
+            # An exclusive lock is another program's.
+            if lock.try_lock() or not lock.try_lock(fcntl.LOCK_SH):
+                return False
+        names = ["host", "key"] if needs_key else ["host"]
+        return not all((self.path / name).exists() for name in names) or not any(map(self.is_slot_taken, self.slots()))
 
     def claim_for_this_host(self) -> str:
         """Returns the prefix of this host's node names. Needs the start lock."""
@@ -131,7 +135,7 @@ class Directory:
         network = _network_identity(hostname)
         saved = _read(self.path / "host").splitlines()
         saved_hostname, prefix, saved_network = saved if len(saved) == 3 else (hostname, "", network)
-        is_in_use = any(self._is_locked(f"slot-{slot}.lock") for slot in self.slots())
+        is_in_use = any(map(self.is_slot_taken, self.slots()))
         if is_in_use and not _is_same_network(saved_network, network, saved_hostname == hostname):
             raise Error(
                 f"{self.path} is in use by {saved_hostname}, on another host or in another container: give each its "
@@ -145,8 +149,20 @@ class Directory:
             # This process may be able to read less about the network than an earlier one.
             network = max(saved_network, network, key=lambda identity: (" " in identity, len(identity)))
         if saved != [saved_hostname, prefix, network]:
-            _replace(self.path / "host", f"{saved_hostname}\n{prefix}\n{network}\n")
+            with unless_disk_is_full():
+                self._save_host(saved_hostname, prefix, network)
         return prefix
+
+    def host_prefix(self) -> str:
+        return "".join(_read(self.path / "host").splitlines()[1:2])
+
+    def restore_host(self, prefix: str) -> None:
+        hostname = socket.gethostname()
+        self._save_host(hostname, prefix, _network_identity(hostname))
+
+    def restore_key(self, key: str) -> None:
+        if not self.is_generated_key(key):
+            _replace(self.path / "key", key.strip() + "\n")
 
     def key(self) -> str:
         """Returns the host's own encryption key. Needs the start lock."""
@@ -173,9 +189,109 @@ class Directory:
             return False
         return not (self.path / "key").exists() or not all(text.startswith("127.0.0.1:") for text in addresses)
 
-    def _is_locked(self, name: str) -> bool:
-        with closing(FileLock(self.path / name)) as lock:
-            return not lock.try_lock(fcntl.LOCK_SH)
+    def _save_host(self, hostname: str, prefix: str, network: str) -> None:
+        text = f"{hostname}\n{prefix}\n{network}\n"
+        with unless_disk_is_full():
+            return _replace(self.path / "host", text)
+        with closing(FileLock(self.path / "host")) as file:
+            file.write(text)
+
+    def _address_files(self) -> Iterator[re.Match[str]]:
+        return filter(None, (re.fullmatch(r"slot-(\d+)(?:\.address|@(.+))", name) for name in os.listdir(self.path)))
+
+    def _is_locked(self, name: str, against: int = fcntl.LOCK_SH) -> bool:
+        with suppress(FileNotFoundError), closing(FileLock(self.path / name, os.O_RDWR)) as lock:
+            return not lock.try_lock(against)
+        return False
+
+
+class Slot:
+    """One process's place in the directory, with the locks that show it to the others."""
+
+    def __init__(self, directory: Directory) -> None:
+        """Claims the lowest free slot, or the first whose lock file has no room on the disk. Needs the start lock."""
+        self._directory = directory
+        # A forked child keeps this lock, because it also keeps the node's port and data directory open.
+        self._descriptor: int | None = None
+        self._directory_lock: FileLock | None = None
+        self._announcement: FileLock | None = None
+        self.number = 0
+        with unless_disk_is_full():
+            while not self.hold():
+                self.number += 1
+
+    @property
+    def is_held(self) -> bool:
+        return self._descriptor is not None
+
+    def hold(self) -> bool:
+        """Takes the slot's locks, or takes them again after a deletion. Returns false if another process has it."""
+        path = self._directory.path / f"slot-{self.number}.lock"
+        if self._descriptor is None or not _is_current(self._descriptor, path):
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+            if not _try_lock(descriptor, fcntl.LOCK_EX):
+                os.close(descriptor)
+                return False
+            if self._descriptor is not None:
+                os.close(self._descriptor)
+            self._descriptor = descriptor
+        if self._directory_lock and not self._directory_lock.is_current():
+            self._directory_lock.close()
+            self._directory_lock = None
+        self._directory_lock = self._directory_lock or FileLock(self._directory.path, os.O_RDONLY)
+        self._directory_lock.try_lock(fcntl.LOCK_SH)
+        return True
+
+    def announce(self, address: str) -> bool:
+        """Lets newcomers join `address`. Returns false if another process is testing the lock just now."""
+        if self._announcement and not self._announcement.is_current():
+            self._announcement.close()
+            self._announcement = None
+        self._announcement = self._announcement or self._write_address(address)
+        return self._announcement.try_lock()
+
+    def mark_as_leaving(self) -> None:
+        if self._announcement:
+            self._announcement.try_lock(fcntl.LOCK_SH)
+
+    def close(self) -> None:
+        if self._announcement:
+            self._announcement.close()
+            if "@" in self._announcement.path.name:
+                with suppress(OSError):
+                    self._announcement.path.unlink()
+        if self._directory_lock:
+            self._directory_lock.close()
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+
+    def _write_address(self, address: str) -> FileLock:
+        for left_by_crash in self._directory.path.glob(f"slot-{self.number}@*"):
+            left_by_crash.unlink(missing_ok=True)
+        with unless_disk_is_full(), ExitStack() as on_failure:
+            file = on_failure.enter_context(closing(FileLock(self._directory.path / f"slot-{self.number}.address")))
+            file.write(address)
+            on_failure.pop_all()
+            return file
+        return FileLock(self._directory.path / f"slot-{self.number}@{address}")
+
+
+class unless_disk_is_full:
+    """Skips the rest of a block once the disk has no room for a write."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def _is_current(descriptor: int, path: Path) -> bool:
+    """Returns whether `path` still names the open file."""
+    try:
+        return os.path.samestat(os.fstat(descriptor), path.stat())
+    except FileNotFoundError:
+        return False
 
 
 def _try_lock(descriptor: int, mode: int) -> bool:
@@ -213,9 +329,16 @@ def _read(path: Path) -> str:
 
 
 def _replace(path: Path, text: str) -> None:
-    temporary = path.with_suffix(".new")
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
+    # Several processes may restore a file at once.
+    temporary = path.with_suffix(f".{os.urandom(4).hex()}.new")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT, 0o600)
+    try:
+        with open(descriptor, "w", encoding="utf-8") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(descriptor)
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise

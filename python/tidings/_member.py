@@ -2,18 +2,20 @@
 
 A process joins the nodes that are announced in the application's directory, and announces its own once it has the keys
 and is in contact with one of them. If none is announced, it is the first on its host. Both decisions are made under
-the start lock, so a host's processes never form two clusters.
+the start lock, so a host's processes never form two clusters. The first process waits for the nodes that are still
+leaving, so that it finds all that they save.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Callable
 from contextlib import suppress
 
 from . import _native
-from ._directory import Directory, FileLock
+from ._directory import Directory, FileLock, Slot, unless_disk_is_full
 from ._native import Closed, NotReady, PortInUse
 from ._settings import PORTS_PER_SEED, Address, Settings, is_loopback, resolve_listen_host
 from ._waiting import now, wait
@@ -22,6 +24,7 @@ logger = logging.getLogger("tidings")
 
 # How long the first process of a host looks for other hosts before it may found a cluster.
 SEARCH_SECONDS = 5.0
+POLL_SECONDS = 0.02
 # The library's warnings about these assume that every seed is a node, and that a silent peer means a broken network.
 _REPLACED_WARNINGS = ("seed", "no other node is responding")
 
@@ -34,9 +37,9 @@ class Member:
         self._directory = Directory(settings.directory())
         self._node: _native.Node | None = None
         self._host_prefix = ""
-        self._slot = 0
-        self._slot_descriptor: int | None = None
-        self._announcement: FileLock | None = None
+        self._slot: Slot | None = None
+        self._generated_key: str | None = None
+        self._has_joined = False
         self._seeds: list[str] = []
         self._damage: list[str] = []
         self._seed_call: _native.Future[object] | None = None
@@ -45,24 +48,41 @@ class Member:
         first_seeds: set[str] = set()
         while True:
             with self._directory.start_lock(self._pause) as lock:
-                peers = self._directory.announced_addresses()
+                if self._slot is None:
+                    self._claim_slot(lock)
+                while not (peers := self._directory.announced_addresses()) and self._directory.has_leaving_node():
+                    self._pause_because(lock, f"another process in {self._directory.path} is still closing")
                 node = self._node
-                if node and _is_ready(node) and _live_addresses(node) & set(peers.values()):
+                if node and _can_be_announced(node, peers):
                     return self._announce(node)
                 # A node whose seeds have all gone starts over, instead of waiting until it notices that itself.
                 if node is None or first_seeds.isdisjoint(peers.values()):
                     first_seeds = set(peers.values())
-                    node = self._node = self._start_node(peers)
+                    if (node := self._start_node(peers)) is None:
+                        continue
+                    self._node = node
                     self._merge_saved_keys(node, peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)
                     return self._announce(node)
                 self._set_seeds(node, peers)
+                # A join usually takes a moment, whereas the peers may have gone by the next turn with the lock.
+                with suppress(TimeoutError):
+                    wait(node.ready(), POLL_SECONDS)
+                # No other process can found a cluster meanwhile, so a peer that has begun to leave still counts.
+                if _can_be_announced(node, peers):
+                    return self._announce(node)
             self._pause()
 
     def stay_connected(self) -> None:
         """Mends and prevents splits. Call it every few seconds."""
-        if not (node := self._node) or not self._announcement:
+        if not (node := self._node):
+            return
+        with suppress(OSError):
+            self._directory.create()
+            if self._restore_own_files(node):
+                self._restore_host_file(node)
+        if not self._has_joined:
             return
         # The only node that linked this one to the host's others may have crashed.
         peers = self._directory.announced_addresses()
@@ -70,27 +90,31 @@ class Member:
         # A restarted seed may know no other host, and has to hear from one during its search. Gossip alone would
         # rarely pick the seed's first port in time, so one process of each host keeps calling it.
         self._seed_call = None
-        if self._slot == min(peers, default=self._slot):
+        if not peers or peers[min(peers)] == node.address:
             live_hosts = {Address.parse(address).host for address in _live_addresses(node)}
             if absent := [seed for seed, hosts in self._other_seeds(node).items() if not hosts or hosts - live_hosts]:
                 self._seed_call = node.join(absent)
                 self._seed_call.poll()
 
     def leave(self) -> None:
-        if self._announcement:
-            self._announcement.close()
-        if self._node:
+        if self._slot is None:
+            return
+        if node := self._node:
+            # The node saves its keys again as it stops. A directory that is gone altogether stays so.
+            with suppress(Closed, OSError):
+                self._restore_own_files(node)
+            self._slot.mark_as_leaving()
             with suppress(Closed):
                 # A lone node would wait for silent seeds to confirm its departure, and one without seeds would found.
-                wait(self._node.set_seeds([self._node.address]))
-                wait(self._node.leave())
-        if self._slot_descriptor is not None:
-            os.close(self._slot_descriptor)
+                wait(node.set_seeds([node.address]))
+                wait(node.leave())
+        self._slot.close()
 
     def load_counters(self) -> _native.Counters:
         """Returns the counters with the counts of all slots, some of which may have no process since a reload."""
-        assert self._node
-        data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot != self._slot]
+        assert self._node and self._slot
+        loaded_slot = self._slot.number if self._node.has_data_dir else None
+        data_dirs = [self._directory.data_dir(slot) for slot in self._directory.slots() if slot != loaded_slot]
         counters, failures = wait(self._node.counters(data_dirs))
         for failure in failures:
             logger.warning("some counts may be missing: %s", failure)
@@ -107,42 +131,110 @@ class Member:
                 "no key has ever been written, so every read finds nothing: set a key, or if there were keys, check "
                 f"that {self._directory.path} is on a persistent volume"
             )
-        reason = None if self._announcement else wait(node.not_ready_reason())
+        reason = None if self._has_joined else wait(node.not_ready_reason())
         return [*warnings, reason] if reason else warnings
 
+    def _pause_because(self, lock: FileLock, reasons: str) -> None:
+        with suppress(OSError):
+            lock.write(reasons)
+        self._pause()
+
+    def _claim_slot(self, lock: FileLock) -> None:
+        # Running processes that were given a key have no file to restore.
+        key_due_at = 0 if self._settings.key else now() + SEARCH_SECONDS
+        while self._directory.lacks_files_of_running_processes(needs_key=now() < key_due_at):
+            self._pause_because(
+                lock,
+                f"files were deleted from {self._directory.path}, and its running processes have not written them "
+                "again yet: check that none of them is suspended",
+            )
+        self._host_prefix = self._directory.claim_for_this_host()
+        self._slot = Slot(self._directory)
+
     def _announce(self, node: _native.Node) -> _native.Node:
-        self._announcement = self._directory.announce(self._slot, node.address, self._pause)
+        assert self._slot
+        # If even an empty file has no room, this node finds the newcomers in `stay_connected`.
+        with unless_disk_is_full():
+            while self._slot.hold() and not self._slot.announce(node.address):
+                self._pause()
+        self._has_joined = True
         return node
 
-    def _start_node(self, peers: dict[int, str]) -> _native.Node:
+    def _restore_own_files(self, node: _native.Node) -> bool:
+        """Undoes a deletion of the slot's files and the key. Returns false if another cluster has moved in since."""
+        assert self._slot
+        if not self._slot.hold():
+            return False
+        if self._has_joined:
+            self._slot.announce(node.address)
+        # The node writes its own files again, but does not create their directory.
+        if node.has_data_dir:
+            self._directory.data_dir(self._slot.number).mkdir(mode=0o700, exist_ok=True)
+        announced = set(self._directory.announced_addresses().values())
+        if not announced <= {address for _, address, _ in wait(node.members())}:
+            return False
+        if self._generated_key:
+            self._directory.restore_key(self._generated_key)
+        return True
+
+    def _restore_host_file(self, node: _native.Node) -> None:
+        """Newcomers wait for this file, so it comes back only once they cannot take the slot of a running process."""
+        if self._directory.host_prefix() == self._host_prefix:
+            return
+        names = (name for name, _, is_live in wait(node.members()) if is_live)
+        matches = (re.fullmatch(rf"{re.escape(self._host_prefix)}-(\d+)", name) for name in names)
+        if all(self._directory.is_slot_taken(int(match[1])) for match in matches if match):
+            self._directory.restore_host(self._host_prefix)
+
+    def _start_node(self, peers: dict[int, str]) -> _native.Node | None:
+        """Returns `None` if one of the `peers` goes meanwhile, because the start would wait a second for its answer."""
+        assert self._slot
         settings = self._settings
+        slot = self._slot
         if previous := self._node:
             self._node = None
             wait(previous.stop())
-        else:
-            self._host_prefix = self._directory.claim_for_this_host()
-            self._slot, self._slot_descriptor = self._directory.claim_slot()
-        self._seeds = [*peers.values(), *settings.seed_ports()]
-        name = f"{self._host_prefix}-{self._slot}"
-        data_dir = self._directory.data_dir(self._slot)
+        # Most ports of the other seeds are silent too, so they are added after the start.
+        self._seeds = [*peers.values()] or settings.seed_ports()
+        # Without its lock, the slot does not make the name unique.
+        prefix = self._host_prefix if slot.is_held else f"{self._host_prefix}-{os.urandom(3).hex()}"
         key = settings.key or self._directory.key()
+        self._generated_key = None if settings.key else key
         adopted_key = settings.adopted_key()
         # Whoever passes this directory's own key is extending its cluster to other hosts.
         if settings.key and self._directory.is_generated_key(key):
             adopted_key = _native.fingerprints(key)[0]
 
-        def start(address: Address) -> _native.Node:
-            return wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key))
+        def start(address: Address) -> _native.Node | None:
+            name = f"{prefix}-{slot.number}"
+            data_dir = self._directory.data_dir(slot.number)
+            future = _native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key)
+            return self._wait_while_announced(future, peers) if peers else wait(future)
 
-        if settings.listen:
-            return start(Address(resolve_listen_host(settings.listen.host), settings.listen.port + self._slot))
+        while settings.listen:
+            try:
+                return start(Address(resolve_listen_host(settings.listen.host), settings.listen.port + slot.number))
+            except PortInUse:
+                if slot.is_held:
+                    raise
+                slot.number += 1
         # Peers recognise a restart sooner at the previous port.
         with suppress(ValueError, PortInUse):
-            return start(Address("127.0.0.1", Address.parse(self._directory.last_address(self._slot)).port))
+            return start(Address("127.0.0.1", Address.parse(self._directory.last_address(slot.number)).port))
         return start(Address("127.0.0.1", 0))
 
+    def _wait_while_announced(self, start: _native.Future[_native.Node], peers: dict[int, str]) -> _native.Node | None:
+        try:
+            while (result := start.poll()) is None:
+                if not peers.items() <= self._directory.announced_addresses().items():
+                    return None
+                self._pause()
+            return result[0]
+        finally:
+            start.cancel()
+
     def _set_seeds(self, node: _native.Node, peers: dict[int, str]) -> None:
-        seeds = [address for slot, address in peers.items() if slot != self._slot] + self._settings.seed_ports()
+        seeds = [address for address in peers.values() if address != node.address] + self._settings.seed_ports()
         if seeds != self._seeds:
             self._seeds = seeds
             wait(node.set_seeds(seeds))
@@ -160,9 +252,7 @@ class Member:
     def _found_or_join_other_hosts(self, node: _native.Node, lock: FileLock) -> None:
         # The lock stays held, or this host's processes could start a new, empty cluster among themselves.
         def pause() -> None:
-            with suppress(OSError):
-                lock.write("\n".join(self.warnings()))
-            self._pause()
+            self._pause_because(lock, "\n".join(self.warnings()))
 
         search_ends_at = now() + SEARCH_SECONDS
         while self._settings.listen and not _is_ready(node):
@@ -183,8 +273,9 @@ class Member:
 
     def _other_seeds(self, node: _native.Node) -> dict[str, set[str]]:
         """Returns the seeds that may be other hosts, with the IP addresses to which they resolve."""
+        assert self._slot
         own = Address.parse(node.address)
-        first_port = own.port - self._slot
+        first_port = own.port - self._slot.number
 
         def is_own(seed: Address) -> bool:
             # Many hosts resolve their own name to a loopback address.
@@ -225,6 +316,10 @@ class Member:
 
 def _is_ready(node: _native.Node) -> bool:
     return wait(node.not_ready_reason()) is None
+
+
+def _can_be_announced(node: _native.Node, peers: dict[int, str]) -> bool:
+    return _is_ready(node) and not _live_addresses(node).isdisjoint(peers.values())
 
 
 def _live_addresses(node: _native.Node) -> set[str]:

@@ -12,12 +12,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from . import _native
-from ._member import SEARCH_SECONDS, Member, logger
+from ._member import POLL_SECONDS, SEARCH_SECONDS, Member, logger
 from ._native import Closed, Error, Event, NotReady
 from ._settings import Settings
 from ._waiting import now, wait
 
-_POLL_SECONDS = 0.02
 _REVIEW_SECONDS = 2.0
 # How long a closing node waits for running callbacks. One that still writes to stderr at exit aborts the interpreter.
 _CALLBACK_GRACE_SECONDS = 2.0
@@ -101,7 +100,7 @@ class Runner:
 
     def _join_and_watch(self) -> None:
         try:
-            self._member = Member(self._settings, lambda: self._sleep(_POLL_SECONDS))
+            self._member = Member(self._settings, lambda: self._sleep(POLL_SECONDS))
             node = self._member.join()
             # Even a process that never counts may have to take over the counts of those that go.
             self._loaded_counters = self._member.load_counters()

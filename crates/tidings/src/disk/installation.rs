@@ -104,7 +104,7 @@ impl Installation {
 
     /// Returns whether the directory exists, so that a node may depend on it.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.data_dir.exists()
+        self.root.exists()
     }
 
     /// Fails if `node` may not use the directory, and otherwise returns what the file should hold. Changes nothing.

@@ -165,24 +165,35 @@ impl Gossiper {
         );
     }
 
+    /// Applies `delta` to the cluster state, and lets the topics remember the incarnation that it replaces.
+    fn merge_into_cluster(&mut self, now: Time, delta: &Delta) -> MergeResult {
+        if self.retention_rules().introduces_expired_node(delta) {
+            return MergeResult::Rejected("forgotten");
+        }
+        let id = delta.owner;
+        let was_forgotten = self.cluster.death_certificates().get(id).is_some();
+        let publishers = self.programs.topics.view(&self.config, &self.cluster, now);
+        let replaced = publishers.remains_if_replaced(id, delta.generation);
+        let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
+        let result = self.cluster.apply_delta(
+            &self.retention_rules().cap_death_certificate_lifetime(delta),
+            now.moment,
+            expected_interval,
+        );
+        match (&result, replaced) {
+            (MergeResult::NewNode(_), _) if was_forgotten => self.programs.topics.on_return_after_removal(id),
+            (MergeResult::Restarted(_), Some(remains)) => {
+                self.programs.topics.on_incarnation_replaced(id, &remains);
+            }
+            _ => {}
+        }
+        result
+    }
+
     fn apply_remote_delta(&mut self, now: Time, from: NodeId, delta: &Delta, summary: &mut MergeSummary) {
         let id = delta.owner;
         let previous_digest_entry = self.cluster.digest_entry(id);
-        let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
-        let replaced = self
-            .programs
-            .topics
-            .view(&self.config, &self.cluster, now)
-            .remains_if_replaced(id, delta.generation);
-        let result = if self.retention_rules().introduces_expired_node(delta) {
-            MergeResult::Rejected("forgotten")
-        } else {
-            self.cluster.apply_delta(
-                &self.retention_rules().cap_death_certificate_lifetime(delta),
-                now.moment,
-                expected_interval,
-            )
-        };
+        let result = self.merge_into_cluster(now, delta);
         let is_unreachable =
             delta.introduction.as_ref().is_some_and(|introduction| introduction.is_unreachable);
         let changes = match result {
@@ -206,18 +217,12 @@ impl Gossiper {
                 self.emit_event(now, id, EventKind::Joined);
                 self.detection_handler(now).decide_initial_member_state(id, is_unreachable);
                 self.address_tracker().update_routability(id);
-                if previous_digest_entry.certificate_heartbeat().is_some() {
-                    self.programs.topics.on_return_after_removal(id);
-                }
                 self.notify_programs_of_incarnation(id, delta.max);
                 changes
             }
             MergeResult::Restarted(changes) => {
                 if !planted!(OmitsRestartEvent) {
                     self.emit_event(now, id, EventKind::Restarted);
-                }
-                if let Some(remains) = &replaced {
-                    self.programs.topics.on_incarnation_replaced(id, remains);
                 }
                 self.address_tracker().reset_addresses_on_restart(id);
                 if let Some(address) = self.routes().stream_address(id) {

@@ -6,6 +6,8 @@ import signal
 import socket
 import stat
 import sys
+import threading
+import types
 from pathlib import Path
 
 import pytest
@@ -226,16 +228,22 @@ def test_each_run_of_a_lone_script_does_not_get_a_new_burst(ending):
     assert [int(run_script(script)[0]) for _ in range(3)] == [5, 0, 0]
 
 
-def test_start_does_not_wait_for_the_answer_of_a_process_that_has_gone(new_node, monkeypatch):
-    def start_without_answer(*arguments):
+def test_closing_process_still_answers_one_that_has_chosen_it_as_a_seed(new_node, directory, monkeypatch):
+    def start_while_seed_closes(*arguments, start=tidings._native.start):
+        closing.start()
+        wait_until(lambda: not tidings._directory.Directory(directory).announced_addresses())
+        node = tidings._waiting.wait(start(*arguments))
+        tidings._waiting.wait(node.ready(), 10)
         monkeypatch.setattr(tidings._native, "start", start)
-        seed.close()
-        return tidings._native.Event().wait()
+        return types.SimpleNamespace(poll=lambda: (node,), cancel=lambda: None)
 
-    seed, start = new_node(), tidings._native.start
+    seed = new_node()
     seed.set("color", "red")
-    monkeypatch.setattr(tidings._native, "start", start_without_answer)
+    closing = threading.Thread(target=seed.close)
+    monkeypatch.setattr("tidings._member._SEED_TIMEOUT_SECONDS", PATIENCE, raising=False)
+    monkeypatch.setattr(tidings._native, "start", start_while_seed_closes)
     assert new_node().get("color") == b"red"
+    closing.join()
 
 
 def test_first_process_gets_the_last_counts_of_one_that_is_closing(new_worker, node):

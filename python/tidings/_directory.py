@@ -97,6 +97,10 @@ class Directory:
     def reasons_of_starting_process(self) -> list[str]:
         return _read(self.path / "start.lock").splitlines()
 
+    def has_busy_starting_process(self) -> bool:
+        """Returns whether a process has the start lock, and is not waiting for a reason that it has given."""
+        return self._is_locked("start.lock") and not self.reasons_of_starting_process()
+
     def slots(self) -> list[int]:
         matches = (re.fullmatch(r"slot-(\d+)(\.lock)?", name) for name in os.listdir(self.path))
         return sorted({int(match[1]) for match in matches if match})

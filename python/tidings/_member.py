@@ -25,6 +25,8 @@ logger = logging.getLogger("tidings")
 # How long the first process of a host looks for other hosts before it may found a cluster.
 SEARCH_SECONDS = 5.0
 POLL_SECONDS = 0.02
+# How long a starting node waits for a silent seed, while its process holds the start lock.
+_SEED_TIMEOUT_SECONDS = 1.0
 # The library's warnings about these assume that every seed is a node, and that a silent peer means a broken network.
 _REPLACED_WARNINGS = ("seed", "no other node is responding")
 
@@ -58,9 +60,7 @@ class Member:
                 # A node whose seeds have all gone starts over, instead of waiting until it notices that itself.
                 if node is None or first_seeds.isdisjoint(peers.values()):
                     first_seeds = set(peers.values())
-                    if (node := self._start_node(peers)) is None:
-                        continue
-                    self._node = node
+                    node = self._node = self._start_node(peers)
                     self._merge_saved_keys(node, peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)
@@ -104,6 +104,9 @@ class Member:
             with suppress(Closed, OSError):
                 self._restore_own_files(node)
             self._slot.mark_as_leaving()
+            if self._has_joined:
+                with suppress(OSError):
+                    self._answer_starting_process()
             with suppress(Closed):
                 # A lone node would wait for silent seeds to confirm its departure, and one without seeds would found.
                 wait(node.set_seeds([node.address]))
@@ -186,8 +189,7 @@ class Member:
         if all(self._directory.is_slot_taken(int(match[1])) for match in matches if match):
             self._directory.restore_host(self._host_prefix)
 
-    def _start_node(self, peers: dict[int, str]) -> _native.Node | None:
-        """Returns `None` if one of the `peers` goes meanwhile, because the start would wait a second for its answer."""
+    def _start_node(self, peers: dict[int, str]) -> _native.Node:
         assert self._slot
         settings = self._settings
         slot = self._slot
@@ -205,11 +207,10 @@ class Member:
         if settings.key and self._directory.is_generated_key(key):
             adopted_key = _native.fingerprints(key)[0]
 
-        def start(address: Address) -> _native.Node | None:
+        def start(address: Address) -> _native.Node:
             name = f"{prefix}-{slot.number}"
             data_dir = self._directory.data_dir(slot.number)
-            future = _native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key)
-            return self._wait_while_announced(future, peers) if peers else wait(future)
+            return wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key))
 
         while settings.listen:
             try:
@@ -223,15 +224,12 @@ class Member:
             return start(Address("127.0.0.1", Address.parse(self._directory.last_address(slot.number)).port))
         return start(Address("127.0.0.1", 0))
 
-    def _wait_while_announced(self, start: _native.Future[_native.Node], peers: dict[int, str]) -> _native.Node | None:
-        try:
-            while (result := start.poll()) is None:
-                if not peers.items() <= self._directory.announced_addresses().items():
-                    return None
-                self._pause()
-            return result[0]
-        finally:
-            start.cancel()
+    def _answer_starting_process(self) -> None:
+        """Waits for a process that may have just chosen this node as a seed, and would wait for it in turn."""
+        deadline = now() + _SEED_TIMEOUT_SECONDS
+        while self._directory.has_busy_starting_process() and now() < deadline:
+            with suppress(TimeoutError):
+                wait(_native.Event().wait(), POLL_SECONDS)
 
     def _set_seeds(self, node: _native.Node, peers: dict[int, str]) -> None:
         seeds = [address for address in peers.values() if address != node.address] + self._settings.seed_ports()

@@ -5,6 +5,7 @@ It has these files:
 - `start.lock` is held while a process decides whom to join. It contains that process's reasons for waiting.
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `key` is the generated encryption key.
+- `keyring-FINGERPRINT` has the encryption keys to which the cluster has rotated from the key with that fingerprint.
 - `installation` has the fingerprints of the encryption keys that any slot has been used with.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node. The lock is a shared

@@ -98,7 +98,8 @@ pub(crate) fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> 
     let extract::Query(params) = extract::Query::try_from_uri(uri).map_err(|error| {
         let text = error.body_text();
         let reason = text.split_once(": ").map_or(text.as_str(), |(_, reason)| reason);
-        let fix = "correct the value; a duration needs a unit, as in 30s";
+        let fix =
+            "correct the value; a number must be whole and in range, and a duration needs a unit, as in 30s";
         Problem::new(ProblemKind::BadRequest, format!("invalid query parameter {reason}"), fix)
     })?;
     Ok(params)

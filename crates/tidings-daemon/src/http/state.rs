@@ -44,6 +44,7 @@ pub struct AppState {
     pub(crate) catalog: Arc<ServiceCatalog>,
     /// Empty until the first request for a counter after the node has joined.
     counters: OnceCell<ExpiringCounters>,
+    joined_at: std::sync::OnceLock<tokio::time::Instant>,
     /// The zone for instances that are registered without one.
     pub(super) default_zone: Option<String>,
     /// The gossip settings, used to estimate how long a write takes to spread.
@@ -124,6 +125,7 @@ impl AppState {
             registry,
             catalog,
             counters: OnceCell::new(),
+            joined_at: std::sync::OnceLock::new(),
             default_zone,
             gossip_timing,
             api_address,

@@ -26,6 +26,7 @@ mod outbox;
 mod page;
 mod part_count;
 mod parts;
+mod standby;
 mod tasks;
 #[cfg(test)]
 mod tests;

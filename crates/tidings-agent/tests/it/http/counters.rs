@@ -190,3 +190,32 @@ fn after_a_restart_only_an_agent_that_has_counted_takes_over() {
     newcomer.wait_for_live_members(3);
     wait_for_value(&newcomer, "bob", 1);
 }
+
+#[test]
+fn an_agent_that_has_not_counted_keeps_the_counts_of_the_last_one_that_has() {
+    let ann = Agent::start("ann", &[]);
+    increment(&ann, "a?ttl=1h&amount=6");
+    let idle = Agent::start_with_seed("idle", &ann, &[]);
+    wait_until("the idle agent has ann's page", || {
+        idle.request("GET", "/v1/kv/ann/_counters/saved/0000", b"").status == 200
+    });
+    ann.signal("TERM");
+    wait_until("the idle agent has taken over", || has_pages(&idle, "idle", "saved/"));
+    idle.run_cli_ok(&["remove", "ann"]);
+    assert_eq!(idle.get_json("/v1/counters/a")["value"], 6);
+}
+
+#[test]
+fn a_blocked_client_stays_blocked_after_a_restart_without_a_disk() {
+    let peer = Agent::start("peer", &[]);
+    assert_eq!(peer.get_json("/v1/counters/a")["value"], 0);
+    let listen = reserve_address().to_string();
+    for (amount, value) in [(9, 9), (1, 10)] {
+        let mut ann = Agent::start_with_seed("ann", &peer, &["--listen", &listen]);
+        ann.run_cli_ok(&["wait", "--ready"]);
+        assert_eq!(increment(&ann, &format!("a?ttl=1h&amount={amount}")), value);
+        wait_for_value(&peer, "a", value);
+        ann.signal("TERM");
+        ann.wait_for_exit();
+    }
+}

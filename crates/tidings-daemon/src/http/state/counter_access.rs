@@ -1,13 +1,13 @@
 //! When the agent starts its expiring counters, and when it refuses to use them.
 
+use std::sync::Arc;
+
+use tidings::Error;
 use tidings::rate_limit::ExpiringCounters;
-use tidings::{Error, Node};
+use tokio::time::{Instant, sleep_until};
 
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::state::AppState;
-
-/// The prefix of the keys in which a node publishes its counts.
-const PAGE_PREFIX: &str = "_counters/";
 
 impl AppState {
     /// Returns the counters, unless the agent is starting or stopping. Only the first use waits for the driver.
@@ -22,25 +22,27 @@ impl AppState {
 
     async fn start_counters(&self) -> Result<ExpiringCounters, Problem> {
         self.wait_for_initial_join().await;
-        if !self.node.membership().await?.has_joined() {
+        let membership = self.node.membership().await?;
+        if !membership.has_joined() {
             return Err(Problem::new(
                 ProblemKind::AgentStarting,
                 "this node has not joined its cluster yet, so it does not know the counts",
                 "try again shortly, or run `tidings status` to find out why it has not joined",
             ));
         }
+        // The agent may have lost its counts in a restart, and would then admit blocked clients.
+        if membership.nodes().len() > 1 && !ExpiringCounters::has_pages(&self.node).await? {
+            sleep_until(*self.joined_at.get_or_init(Instant::now) + ExpiringCounters::MAX_TAKEOVER_DELAY)
+                .await;
+        }
         Ok(self.node.expiring_counters().await?)
     }
 }
 
-/// Starts the counters without a request if `node` has saved counts, so that it goes on taking over those of nodes
-/// that disappear. Fails only if the node stops.
-pub(crate) async fn resume_counters(node: Node) -> Result<(), Error> {
-    let own_state = node.state_with_prefix(node.name().as_str(), PAGE_PREFIX).await?;
-    if own_state.is_some_and(|state| !state.entries.is_empty()) {
-        // Counters that started before the join could still be merging its pages when the first request arrives.
-        node.joined().await?;
-        node.expiring_counters().await?;
-    }
-    Ok(())
+/// Starts the counters without a request, if counts would otherwise be lost. Fails only if the node stops.
+pub(crate) async fn keep_counts(state: Arc<AppState>) -> Result<(), Error> {
+    // Counters that started before the join could still be merging its pages when the first request arrives.
+    state.node.joined().await?;
+    state.joined_at.get_or_init(Instant::now);
+    ExpiringCounters::stand_by(&state.node).await
 }

@@ -7,6 +7,10 @@ impl PartCount {
         self.all_runs().sum
     }
 
+    pub(super) fn has_room_for(self, amount: i64) -> bool {
+        self.sum().checked_add(amount).and(self.latest.sum.checked_add(amount)).is_some()
+    }
+
     /// Returns the count after the origin has added `amount` in its run `run`.
     pub(super) fn added(mut self, amount: i64, run: u64) -> Self {
         if self.run != run {

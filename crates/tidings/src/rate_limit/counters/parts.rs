@@ -89,17 +89,20 @@ impl Parts {
         if value == sum.max(0) {
             return None;
         }
-        let ends_at = if last_end > now.moment { last_end } else { now.moment + ttl };
-        let own = self.live_parts(hash, now.moment).find(|(id, _)| id.origin == self.own_id.0);
+        let amount = value.saturating_sub(sum);
+        let own_parts = || self.live_parts(hash, now.moment).filter(|(id, _)| id.origin == self.own_id.0);
+        // Other nodes' refunds can leave a part too full for `amount`, although the counter is not.
+        let own = own_parts().find(|(_, part)| part.count.has_room_for(amount));
         let (id, part) = own.unwrap_or_else(|| {
             let cleared_at = self.live_clear(hash, now.moment).map_or(0, |clear| clear.started_at);
-            let id = PartId { hash, origin: self.own_id.0, started_at: now.wall.0.max(cleared_at) };
-            (id, Part { ends_at, ..Part::default() })
+            let unused_from = own_parts().last().map_or(0, |(id, _)| id.started_at.saturating_add(1));
+            let started_at = now.wall.0.max(cleared_at).max(unused_from);
+            let ends_at = if last_end > now.moment { last_end } else { now.moment + ttl };
+            (PartId { hash, origin: self.own_id.0, started_at }, Part { ends_at, ..Part::default() })
         });
-        let count = part.count.added(value.saturating_sub(sum), self.own_run);
+        let count = part.count.added(amount, self.own_run);
         self.insert(id, Part { count, ..part }, now.moment);
-        let total = Count { value: value.cast_unsigned(), expires_in: ends_at.since(now.moment) };
-        Some(Change { id, before: part.count.sum(), after: count.sum(), total })
+        Some(Change { id, before: part.count.sum(), after: count.sum(), total: self.total(hash, now.moment) })
     }
 
     /// Cancels all parts of a counter, and returns the clear that says so. Returns `None` if there is nothing to cancel.
@@ -108,7 +111,9 @@ impl Parts {
         let last_start = self.live_parts(hash, now.moment).map(|(id, _)| id.started_at).max()?;
         let id =
             PartId { hash, origin: CLEAR_ORIGIN, started_at: now.wall.0.max(last_start.saturating_add(1)) };
-        self.insert(id, Part { ends_at: now.moment + CLEAR_MARGIN, ..Part::default() }, now.moment);
+        // The size decides which clears a full origin keeps.
+        let count = PartCount::default().added(self.sum_and_last_end(hash, now.moment).0, 0);
+        self.insert(id, Part { count, ends_at: now.moment + CLEAR_MARGIN, ..Part::default() }, now.moment);
         self.cancel_parts_before(id, now.moment);
         Some(id)
     }

@@ -206,3 +206,17 @@ fn a_full_takeover_leaves_room_for_the_nodes_own_parts() {
     }
     assert_eq!(saved_count, MAX_PARTS_FOR_TAKEOVER + 50_000);
 }
+
+#[test]
+fn a_flood_of_clears_does_not_revive_a_large_count() {
+    let mut parts = Parts::new(OWN, 1);
+    let blocked = row(id(0, 1), 9, 9);
+    parts.merge(&blocked, MINUTE, None, at(0));
+    parts.clear(0, time(0));
+    for hash in 1..60_000 {
+        parts.add(hash, 1, 2 * MINUTE, time(1));
+        parts.clear(hash, time(1));
+    }
+    parts.merge(&blocked, MINUTE / 2, None, at(30));
+    assert_eq!(parts.total(0, at(30)).value, 0);
+}

@@ -336,3 +336,38 @@ async fn the_live_pages_of_0_1_5_count_and_are_taken_over() {
     sleep(5 * SECOND).await;
     assert_eq!(counters.get("a").unwrap().value, 6);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refund_at_another_node_leaves_room_to_count() {
+    let (_nodes, counters) = start_cluster(&Network::new(), 2).await;
+    for (index, amount, value) in [(0, i64::MAX, i64::MAX), (1, -i64::MAX, 0), (0, 1, 1), (0, 1, 2)] {
+        assert_eq!(counters[index].increment("client", amount, HOUR).unwrap().value, value.cast_unsigned());
+        sleep(SECOND).await;
+    }
+    assert_eq!(values(&counters, "client"), [2; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_on_standby_steps_in_only_for_the_last_counting_node() {
+    let network = Network::new();
+    let idle = builder(&network, 0).start().await.unwrap();
+    let node = idle.clone();
+    let standby = tokio::spawn(async move { ExpiringCounters::stand_by(&node).await });
+    let (first, counters) = start(builder(&network, 1)).await;
+    counters.increment("brief", 1, 3 * SECOND).unwrap();
+    sleep(10 * SECOND).await;
+    let (second, second_counters) = start(builder(&network, 2)).await;
+    for counters in [counters, second_counters] {
+        counters.increment("client", 3, HOUR).unwrap();
+    }
+    sleep(5 * SECOND).await;
+    first.leave().await.unwrap();
+    sleep(5 * SECOND).await;
+    idle.remove("node-1").await.unwrap();
+    assert!(!standby.is_finished());
+
+    second.stop().await;
+    let _without_its_pages = builder(&network, 2).start().await.unwrap();
+    standby.await.unwrap().unwrap();
+    assert_eq!(idle.expiring_counters().await.unwrap().get("client").unwrap().value, 6);
+}

@@ -110,6 +110,25 @@ def test_saved_keys_stand_in_for_the_old_key_only(agent, settings, new_node, dir
         new_node(**settings | {"key": OTHER_KEY}).start()
 
 
+@pytest.mark.parametrize("is_restart", [False, True], ids=["newcomer", "restart"])
+def test_rotated_keys_outlast_a_deletion(agent, settings, new_node, directory, is_restart):
+    with new_node(**settings) as node:
+        wait_until(lambda: agent.workers() == {node.name})
+        new_key = agent.rotate_key()
+    running = new_node(**settings).start()
+    # The node has then just looked for deleted files, so it writes them again as late as possible.
+    [saved] = directory.glob("keyring-*")
+    saved.unlink()
+    wait_until(saved.exists)
+    subprocess.run(["rm", "-rf", *directory.iterdir()], check=True)
+    if is_restart:
+        running.close()
+    for run, key in enumerate([KEY, new_key]):
+        with new_node(**settings | {"key": key}) as node:
+            agent.run(f"tidings shared set run {run}")
+            wait_until(lambda node=node, run=run: node.get("run") == b"%d" % run)
+
+
 def test_host_without_a_live_worker_blocks_a_rotation(agent, settings, new_node):
     with new_node(**settings) as node:
         name = node.name

@@ -9,6 +9,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -125,6 +126,45 @@ def test_removed_directory_comes_back(new_node, directory):
         with new_node() as second:
             assert (second.get("flag"), second.members()) == (b"on", [first.name, second.name])
     assert new_node().get("flag") == b"on"
+
+
+def test_closing_process_restores_a_removed_directory(new_node, directory):
+    with new_node() as node:
+        node.set("flag", "on")
+        node.counters.increment("hits", 3600)
+        delete(directory.parent, "*")
+    node = new_node()
+    assert (node.get("flag"), node.counters.get("hits").value) == (b"on", 1)
+
+
+def suspend(worker):
+    worker.process.send_signal(signal.SIGSTOP)
+    os.waitpid(worker.process.pid, os.WUNTRACED)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs locks on bytes of a directory")
+def test_newcomer_waits_for_the_processes_of_a_removed_directory(new_worker, new_node, directory):
+    worker = new_worker()
+    worker.run("node.set('flag', 'on')")
+    suspend(worker)
+    delete(directory.parent, "*")
+    node = new_node()
+    with pytest.raises(tidings.NotReady):
+        node.start(1)
+    new_node("another-application").start()
+    worker.process.send_signal(signal.SIGCONT)
+    assert node.get("flag") == b"on"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs locks on bytes of a directory")
+def test_newcomer_skips_a_slot_whose_files_are_not_back_yet(new_worker, new_node, directory):
+    slow = new_worker()
+    slow.run("node.set('flag', 'on')")
+    new_node().start()
+    suspend(slow)
+    delete(directory, "slot-0*")
+    node = new_node()
+    assert (node.name[-2:], node.get("flag")) == ("-2", b"on")
 
 
 def test_replaced_files_are_restored(new_node, directory):

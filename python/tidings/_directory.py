@@ -11,7 +11,8 @@ It has these files:
 - `slot-N.address` has the node's last address, and is locked while newcomers may join that node. The lock is a shared
   one while the node leaves. If the disk has no room for the address, the empty file `slot-N@ADDRESS` is locked instead.
 
-Each process with a slot also has a shared lock on the directory itself, which outlasts a deletion of the files.
+Each process with a slot also has a shared lock on the directory itself, which outlasts a deletion of the files. On
+Linux, it also locks one byte of the parent directory, which shows its slot and outlasts a removal of the directory.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ import os
 import re
 import socket
 import stat
+import struct
+import sys
+import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -29,6 +33,8 @@ from pathlib import Path
 from . import _native
 from ._native import Error
 
+# The number of bytes of a parent directory that stand for the slots of one application.
+_MAX_SLOTS = 2**16
 # The descriptors of this process's `FileLock`s.
 _descriptors: set[int] = set()
 
@@ -54,6 +60,19 @@ class FileLock:
 
     def try_lock(self, mode: int = fcntl.LOCK_EX) -> bool:
         return _try_lock(self._descriptor, mode)
+
+    def share_byte(self, offset: int) -> None:
+        """Takes a shared lock on one byte, until the file is closed."""
+        if sys.platform == "linux":
+            fcntl.fcntl(self._descriptor, fcntl.F_OFD_SETLK, _flock_struct(fcntl.F_RDLCK, offset, 1))
+
+    def has_shared_byte(self, offset: int, length: int) -> bool:
+        """Returns whether another open file has locked a byte in this range."""
+        kind = fcntl.F_UNLCK
+        if sys.platform == "linux":
+            reply = fcntl.fcntl(self._descriptor, fcntl.F_OFD_GETLK, _flock_struct(fcntl.F_WRLCK, offset, length))
+            [kind] = struct.unpack_from("h", reply)
+        return int(kind) != fcntl.F_UNLCK
 
     def is_current(self) -> bool:
         return _is_current(self._descriptor, self.path)
@@ -84,8 +103,8 @@ class Directory:
         if stat.S_IMODE(status.st_mode) & 0o077:
             path.chmod(0o700)
 
-    def create(self) -> None:
-        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    def create(self, parents: bool = True) -> None:
+        self.path.mkdir(mode=0o700, parents=parents, exist_ok=True)
 
     @contextmanager
     def start_lock(self, pause: Callable[[], None]) -> Iterator[FileLock]:
@@ -125,12 +144,24 @@ class Directory:
     def is_slot_taken(self, slot: int) -> bool:
         return self._is_locked(f"slot-{slot}.lock")
 
+    def first_byte_in_parent(self) -> int:
+        return zlib.crc32(os.fsencode(self.path.name)) * _MAX_SLOTS
+
+    def has_running_process(self, slot: int | None = None) -> bool:
+        """Returns whether the parent directory shows a process in `slot`, or in any slot."""
+        offset, length = (0, _MAX_SLOTS) if slot is None else (slot, 1)
+        # The parent may be unreadable, or its file system may lack these locks.
+        with suppress(OSError), closing(FileLock(self.path.parent, os.O_RDONLY)) as parent:
+            return parent.has_shared_byte(self.first_byte_in_parent() + offset, length)
+        return False
+
     def lacks_files_of_running_processes(self, needs_key: bool) -> bool:
         """Returns whether processes run here that have yet to write their deleted files again. Needs the start lock."""
         with closing(FileLock(self.path, os.O_RDONLY)) as lock:
             # An exclusive lock is another program's.
-            if lock.try_lock() or not lock.try_lock(fcntl.LOCK_SH):
-                return False
+            is_shared = not lock.try_lock() and lock.try_lock(fcntl.LOCK_SH)
+        if not is_shared and not self.has_running_process():
+            return False
         names = ["host", "key"] if needs_key else ["host"]
         return not all((self.path / name).exists() for name in names) or not any(map(self.is_slot_taken, self.slots()))
 
@@ -184,6 +215,11 @@ class Directory:
             raise Error(f"{path} is damaged ({error}): stop the program, and delete that file") from None
         return key
 
+    def has_rotated_keys(self, key: str) -> bool:
+        """Returns whether the files exist that a start with `key` needs after a rotation."""
+        names = ["keyring-" + "-".join(_native.fingerprints(key)), "installation"]
+        return all((self.path / name).exists() for name in names)
+
     def is_generated_key(self, key: str) -> bool:
         return key.strip() == _read(self.path / "key").strip()
 
@@ -219,10 +255,11 @@ class Slot:
         # A forked child keeps this lock, because it also keeps the node's port and data directory open.
         self._descriptor: int | None = None
         self._directory_lock: FileLock | None = None
+        self._parent_lock: FileLock | None = None
         self._announcement: FileLock | None = None
         self.number = 0
         with unless_disk_is_full():
-            while not self.hold():
+            while directory.has_running_process(self.number) or not self.hold():
                 self.number += 1
 
     @property
@@ -240,11 +277,11 @@ class Slot:
             if self._descriptor is not None:
                 os.close(self._descriptor)
             self._descriptor = descriptor
-        if self._directory_lock and not self._directory_lock.is_current():
-            self._directory_lock.close()
-            self._directory_lock = None
-        self._directory_lock = self._directory_lock or FileLock(self._directory.path, os.O_RDONLY)
+        self._directory_lock = _open_directory(self._directory.path, self._directory_lock)
         self._directory_lock.try_lock(fcntl.LOCK_SH)
+        with suppress(OSError):
+            self._parent_lock = _open_directory(self._directory.path.parent, self._parent_lock)
+            self._parent_lock.share_byte(self._directory.first_byte_in_parent() + self.number)
         return True
 
     def announce(self, address: str) -> bool:
@@ -265,8 +302,8 @@ class Slot:
             if "@" in self._announcement.path.name:
                 with suppress(OSError):
                     self._announcement.path.unlink()
-        if self._directory_lock:
-            self._directory_lock.close()
+        for lock in filter(None, (self._parent_lock, self._directory_lock)):
+            lock.close()
         if self._descriptor is not None:
             os.close(self._descriptor)
 
@@ -289,6 +326,21 @@ class unless_disk_is_full:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def _open_directory(path: Path, previous: FileLock | None) -> FileLock:
+    """Returns `previous`, unless the directory has been replaced since that was opened."""
+    if previous and previous.is_current():
+        return previous
+    current = FileLock(path, os.O_RDONLY)
+    if previous:
+        previous.close()
+    return current
+
+
+def _flock_struct(kind: int, offset: int, length: int) -> bytes:
+    """Packs Linux's `struct flock`."""
+    return struct.pack("hhqqi4x", kind, os.SEEK_SET, offset, length, 0)
 
 
 def _is_current(descriptor: int, path: Path) -> bool:

@@ -9,6 +9,7 @@ leaving, so that it finds all that they save.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
 from collections.abc import Callable
@@ -27,6 +28,8 @@ SEARCH_SECONDS = 5.0
 POLL_SECONDS = 0.02
 # How long a starting node waits for a silent seed, while its process holds the start lock.
 _SEED_TIMEOUT_SECONDS = 1.0
+# The node writes deleted files again every five seconds, and may need a moment for that.
+_RESTORE_SECONDS = 7.0
 # The library's warnings about these assume that every seed is a node, and that a silent peer means a broken network.
 _REPLACED_WARNINGS = ("seed", "no other node is responding")
 
@@ -41,6 +44,8 @@ class Member:
         self._host_prefix = ""
         self._slot: Slot | None = None
         self._generated_key: str | None = None
+        # Until when to wait for the node to restore its rotated keys. It is infinite while their files exist.
+        self._keyring_due_at = 0.0
         self._has_joined = False
         self._seeds: list[str] = []
         self._damage: list[str] = []
@@ -80,7 +85,7 @@ class Member:
             return
         with suppress(OSError):
             self._directory.create()
-            if self._restore_own_files(node):
+            if self._restore_own_files(node) and not self._awaits_keyring():
                 self._restore_host_file(node)
         if not self._has_joined:
             return
@@ -100,9 +105,11 @@ class Member:
         if self._slot is None:
             return
         if node := self._node:
-            # The node saves its keys again as it stops. A directory that is gone altogether stays so.
+            # The node saves its keys again as it stops. A temporary `data_dir` that has been removed stays so.
             with suppress(Closed, OSError):
-                self._restore_own_files(node)
+                self._directory.create(parents=False)
+                while self._restore_own_files(node) and self._awaits_keyring():
+                    _sleep_briefly()
             self._slot.mark_as_leaving()
             if self._has_joined:
                 with suppress(OSError):
@@ -161,6 +168,8 @@ class Member:
             while self._slot.hold() and not self._slot.announce(node.address):
                 self._pause()
         self._has_joined = True
+        # This notes the files of an earlier rotation, before anything can delete them.
+        self._awaits_keyring()
         return node
 
     def _restore_own_files(self, node: _native.Node) -> bool:
@@ -179,6 +188,15 @@ class Member:
         if self._generated_key:
             self._directory.restore_key(self._generated_key)
         return True
+
+    def _awaits_keyring(self) -> bool:
+        """Returns whether rotated encryption keys were deleted, which only a running node can write again."""
+        if (key := self._settings.key or self._generated_key) and self._directory.has_rotated_keys(key):
+            self._keyring_due_at = math.inf
+            return False
+        # The file never comes back if the cluster has returned to its first keys, or if the disk is full.
+        self._keyring_due_at = min(self._keyring_due_at, now() + _RESTORE_SECONDS)
+        return now() < self._keyring_due_at
 
     def _restore_host_file(self, node: _native.Node) -> None:
         """Newcomers wait for this file, so it comes back only once they cannot take the slot of a running process."""
@@ -228,8 +246,7 @@ class Member:
         """Waits for a process that may have just chosen this node as a seed, and would wait for it in turn."""
         deadline = now() + _SEED_TIMEOUT_SECONDS
         while self._directory.has_busy_starting_process() and now() < deadline:
-            with suppress(TimeoutError):
-                wait(_native.Event().wait(), POLL_SECONDS)
+            _sleep_briefly()
 
     def _set_seeds(self, node: _native.Node, peers: dict[int, str]) -> None:
         seeds = [address for address in peers.values() if address != node.address] + self._settings.seed_ports()
@@ -310,6 +327,12 @@ class Member:
                 "there, and check the names, the cluster name, and that the ports are open for UDP and TCP"
             )
         return warnings
+
+
+def _sleep_briefly() -> None:
+    """Unlike `pause`, this also works while the node is closing."""
+    with suppress(TimeoutError):
+        wait(_native.Event().wait(), POLL_SECONDS)
 
 
 def _is_ready(node: _native.Node) -> bool:

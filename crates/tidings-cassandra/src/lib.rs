@@ -10,7 +10,6 @@
 //! their peers tables.
 
 mod codec;
-mod compat;
 mod frames;
 mod handshake;
 mod member;
@@ -24,9 +23,6 @@ pub use handshake::{Accept, Framing, Initiate, MAX_MESSAGING_VERSION, MIN_MESSAG
 pub use member::{Member, ReplicaLag, Status, value};
 pub use message::{Body, Digest, Message, State};
 pub use observer::{Change, DISCONNECT_AFTER, Event, Identity, MAX_MEMBERS, Observer, SILENCE_TIMEOUT};
-
-#[doc(hidden)]
-pub use compat::*;
 
 /// An error in decoding a handshake, a frame or a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

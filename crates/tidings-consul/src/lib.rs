@@ -8,7 +8,6 @@
 
 mod check_options;
 mod check_parser;
-mod compat;
 mod error;
 mod filter;
 mod health_check;
@@ -34,6 +33,3 @@ pub use service_instance::definition_file::{
     DefinitionError, DefinitionOptions, Definitions, parse_definition_files,
 };
 pub use service_instance::{Instance, parse_check_service_id};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -86,7 +86,6 @@
 
 #[macro_use]
 mod planted;
-mod compat;
 mod gossiper;
 mod programs;
 mod protocol;
@@ -219,6 +218,3 @@ pub use {
     state::replica::shadow::{Assembly, ShadowReplica},
     types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk},
 };
-
-#[doc(hidden)]
-pub use compat::*;

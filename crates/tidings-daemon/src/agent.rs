@@ -365,7 +365,7 @@ fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         .mode(config.gossip_mode)
         .interval(config.gossip_interval)
         .fanout(config.fanout)
-        .mongering(config.rumor_spread)
+        .rumors(config.rumor_spread)
         .hold(config.write_batch_delay)
         .push_budget(config.push_datagrams_per_second)
         .rumor_budget(config.rumor_datagrams_per_second, config.rumor_bytes_per_second)

@@ -22,7 +22,6 @@
 //! The cipher is AES-256-GCM-SIV, which tolerates a repeated nonce. The nonce consists of half of the
 //! sender's session id and the packet number.
 
-mod compat;
 mod datagram_cipher;
 mod handshake_queues;
 mod keyring;
@@ -33,8 +32,6 @@ pub use datagram_cipher::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
 pub use keyring::{Fingerprint, Key, KeyError, Keyring, KeyringError};
 pub use stream_cipher::StreamCipher;
 
-#[doc(hidden)]
-pub use compat::*;
 use tidings_core::wire::WireError;
 
 /// The reason why a received datagram or stream was rejected.

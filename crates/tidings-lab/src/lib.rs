@@ -16,7 +16,6 @@
 //! assert!(findings.rows.iter().all(|row| row.measured.is_finite()));
 //! ```
 
-mod compat;
 mod experiment;
 mod findings;
 mod models;
@@ -32,6 +31,3 @@ pub use report::figure::{Axis, Figure, Series, SeriesStyle};
 pub use report::html::render_html_report;
 pub use report::markdown::{render_markdown_page, render_page_figures};
 pub use runner::{Lab, Progress};
-
-#[doc(hidden)]
-pub use compat::*;

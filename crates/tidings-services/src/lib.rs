@@ -15,7 +15,6 @@
 
 mod address_reuse;
 mod bounded_load_ring;
-mod compat;
 mod dns_label;
 mod instance_drain;
 mod instance_index;
@@ -51,6 +50,3 @@ pub use service_instance::{Instance, Load, collect_instances};
 pub use service_name::ServiceName;
 pub use zone_aware_balancer::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -31,9 +31,6 @@ mod strict;
 mod token_bucket;
 
 pub use strict::Membership;
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use {MIN_PUBLISH_INTERVAL as APART, PeerLedger as Other, fair_shares as shares, validate_rate as check};
 
 #[cfg(test)]
 mod tests;

@@ -248,7 +248,3 @@ fn ring_neighbours(nodes: usize, node: usize) -> Vec<usize> {
     }
     neighbours
 }
-
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use {SpreadEstimate as Expected, SpreadModel as Wave};

@@ -22,18 +22,12 @@
 //! assert!(elapsed.is_some());
 //! ```
 
-mod compat;
 pub mod swarm;
 
 pub use tidings_lab as lab;
 pub use tidings_services::spread_model;
-#[doc(hidden)]
-pub use tidings_services::wave;
 pub use tidings_world::{
     CapturedDatagram, DiskAfterCrash, Host, HostId, LinkFault, Links, Network, NodeIndex, PausedDelivery,
     PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, ballast,
     checker, model, scenario,
 };
-
-#[doc(hidden)]
-pub use compat::*;

@@ -19,7 +19,3 @@ mod uneven_link_faults;
 pub use campaign::{Campaign, FailingSeed, Report, Shard};
 pub use scenario_generator::{generate_scenario, generate_scenario_file};
 pub use shrink::shrink;
-
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use {FailingSeed as Found, generate_scenario as draw};

@@ -299,7 +299,3 @@ impl Checker {
         }
     }
 }
-
-// Aliases that keep code written against the earlier names compiling.
-#[doc(hidden)]
-pub use {FaultAssumptions as Expectation, Violation as Broken};

@@ -11,7 +11,6 @@ pub mod model;
 pub mod scenario;
 
 mod ballast;
-mod compat;
 mod core_driver;
 mod event_queue;
 mod host_cpu_scheduler;
@@ -35,6 +34,3 @@ pub use pubsub::SubscriberId;
 pub use sim_node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
 pub use simulation::{CapturedDatagram, Simulation};
 pub use traffic_counts::TrafficCounts;
-
-#[doc(hidden)]
-pub use compat::*;

@@ -406,9 +406,3 @@ mod serde_rumor_spread {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
-
-// Aliases that keep code written against the earlier names compiling.
-#[doc(hidden)]
-pub use {
-    LossDirection as Way, StreamFaultKind as Streams, Topology as Shape, WritePrecondition as Expected,
-};

@@ -73,7 +73,6 @@ pub mod topics;
 pub mod transport;
 
 mod builder;
-mod compat;
 mod disk;
 mod driver;
 mod encryption;
@@ -95,8 +94,6 @@ pub use tidings_core::{
 pub use builder::Builder;
 #[doc(hidden)]
 pub use builder::starting_node::StartingNode;
-#[doc(hidden)]
-pub use compat::*;
 #[doc(hidden)]
 pub use disk::{fsync, installation::is_from_earlier_release, permissions, secret_file};
 pub use error::{Error, ErrorKind};

@@ -17,7 +17,7 @@ const MAX_FILES_PER_FOLDER: usize = 24;
 /// The top-level modules of `tidings-core`, from the lowest layer up. Each string lists the modules of one
 /// layer.
 const CORE_LAYERS: &[&str] =
-    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "compat serde_impls"];
+    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "serde_impls"];
 
 /// The top-level modules of `tidings-daemon`, from the lowest layer up. Each string lists the modules of one
 /// layer.
@@ -37,7 +37,7 @@ const DAEMON_LAYERS: &[&str] = &[
 const LIBRARY_LAYERS: &[&str] = &[
     "disk encryption error net runtime seeds transport",
     "builder config diagnostics driver membership node rate_limit readers requests routing services shared testing topics",
-    "compat serde_impls",
+    "serde_impls",
 ];
 
 /// The path of a module within its crate.

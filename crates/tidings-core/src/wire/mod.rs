@@ -805,7 +805,3 @@ impl<'a> SectionReader<'a> {
 fn read_section_content<'a>(reader: &mut Reader<'a>) -> Result<Reader<'a>, WireError> {
     Ok(Reader::new(reader.read_length_prefixed()?))
 }
-
-// Earlier names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use {BARE_SAVED_BYTES as BARE, FrameDecoder as Frames, MessageCodec as Seal};

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
+use tidings::diagnostics::DiskHealth;
 use tidings::shared::SharedScope;
-use tidings::{DiskHealth, Member, MemberState, Node};
+use tidings::{Member, MemberState, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
 

@@ -164,10 +164,3 @@ impl fmt::Display for Invariant {
         })
     }
 }
-
-// Aliases that keep code written against the earlier names compiling.
-#[doc(hidden)]
-pub use {
-    Counterexample as Broken, GcRaisePolicy as Raises, Invariant as Promise, SearchResult as Explored,
-    SearchStats as Tally,
-};

@@ -113,18 +113,10 @@ impl Builder {
     ///
     /// By default, the nodes form a ring ordered by node ID, and pass rumors along that ring. Nodes of one
     /// cluster may use different settings.
-    #[doc(alias = "mongering")]
     #[must_use]
     pub fn rumors(mut self, spread: RumorSpread) -> Self {
         self.config.mongering = spread;
         self
-    }
-
-    /// Former name of [`rumors`](Self::rumors).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn mongering(self, mongering: RumorSpread) -> Self {
-        self.rumors(mongering)
     }
 
     /// Sets whether this node detects the death of another node's process within milliseconds. The default is

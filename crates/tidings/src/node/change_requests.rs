@@ -112,7 +112,6 @@ impl Node {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the request, but the owner may still apply the change.
-    #[doc(alias = "request_within")]
     pub async fn request_change(
         &self,
         owner: &str,
@@ -131,16 +130,5 @@ impl Node {
         }
         let build_command = |reply| Command::RequestChange(owner.clone(), request.clone(), timeout, reply);
         self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT.min(timeout), build_command).await
-    }
-
-    /// Former name of [`request_change`](Self::request_change), with the timeout as the first argument.
-    #[doc(hidden)]
-    pub async fn request_within(
-        &self,
-        timeout: Duration,
-        owner: &str,
-        request: Request,
-    ) -> Result<RequestOutcome, Error> {
-        self.request_change(owner, request, timeout).await
     }
 }

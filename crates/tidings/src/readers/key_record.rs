@@ -18,16 +18,8 @@ pub struct KeyRecord {
 impl KeyRecord {
     /// Returns the revision (generation and version) of the write. Pass it to
     /// [`Request::expecting`](crate::requests::Request::expecting) for a compare-and-swap.
-    #[doc(alias = "stamp")]
     #[must_use]
     pub fn revision(&self) -> Revision {
         (self.generation, self.version)
-    }
-
-    /// Former name of [`revision`](Self::revision).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stamp(&self) -> Revision {
-        self.revision()
     }
 }

@@ -150,7 +150,7 @@ pub(super) fn check_preconditions(
     key: &Key,
     record: Option<&KeyRecord>,
 ) -> Result<Revision, tidings::Error> {
-    let current = record.map_or(ABSENT_REVISION, KeyRecord::stamp);
+    let current = record.map_or(ABSENT_REVISION, KeyRecord::revision);
     if preconditions.are_satisfied_by(current) {
         return Ok(current);
     }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use tidings::membership::{JoinAttempt, JoinOutcome};
-use tidings::{Node, NodeName, Registration};
+use tidings::{Node, NodeName, services::Registration};
 
 use super::{Caught, gives, tries};
 

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tidings::{
-    ConfigError, Error, InvalidRegistration, Key, KeyError, LabelError, MongeringError, NameError, NodeName,
-    PublishError, RemoveError, RequestError, RumorSpreadError, Stamp, TopicError, UnknownBy,
-    UnknownEncryption, WriteError,
+    Error, Key, KeyError, NameError, NodeName, Revision as Stamp, WriteError, config::ConfigError,
+    config::RumorSpreadError as MongeringError, config::RumorSpreadError, diagnostics::UnknownEncryption,
+    membership::RemoveError, requests::RequestError, services::InvalidRegistration, services::LabelError,
+    services::ParseStrategyError as UnknownBy, topics::PublishError, topics::TopicError,
 };
 
 use super::{Caught, gives};
@@ -107,7 +108,7 @@ released! {
 }
 
 fn what_to_do(error: &Error, of_mongering: MongeringError) {
-    gives::<Option<String>>(error.fix());
-    gives::<Option<Duration>>(error.wait());
+    gives::<Option<String>>(error.suggested_fix());
+    gives::<Option<Duration>>(error.retry_after());
     gives::<RumorSpreadError>(of_mongering);
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tidings::{
-    Cause, Event, EventKind, Events, Generation, Key, Live, LiveNode, LiveNodes, Node, NodeName, Notice,
-    StreamEnd, Value, Version, WallClock, Watch,
+    Event, EventKind, Events, Generation, Key, Node, NodeName, Notice, Value, Version, Watch,
+    diagnostics::StreamEnd, membership::LiveNode, membership::LiveNodes,
+    membership::LiveNodesWatcher as Live, membership::UnreachableCause as Cause, topics::WallClock,
 };
 
 use super::{Caught, Stored, awaits, gives, lists, tries};
@@ -65,7 +66,7 @@ fn follow(node: &Node, mut events: Events, mut watch: Watch) {
 }
 
 fn live(node: &Node, mut live: Live) {
-    tries::<Live>(node.live());
+    tries::<Live>(node.live_nodes());
     gives::<LiveNodes>(live.nodes());
     tries::<LiveNodes>(live.changed());
     let mut most = 0;
@@ -84,6 +85,6 @@ fn live_nodes(nodes: &LiveNodes, one: &LiveNode) {
         gives::<&LiveNode>(node);
     }
     gives::<Option<&Value>>(one.get("color"));
-    lists::<(&Key, &Value)>(one.under("service/"));
+    lists::<(&Key, &Value)>(one.keys_with_prefix("service/"));
     lists::<(&Key, &Value)>(one.keys());
 }

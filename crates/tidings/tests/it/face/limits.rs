@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::{Error, InvalidLimit, Limit, Node};
+use tidings::{Error, Node, rate_limit::InvalidLimit, rate_limit::RateLimit as Limit};
 
 use super::{Caught, awaits, gives, tries};
 
@@ -15,10 +15,10 @@ released! {
 }
 
 fn share(node: &Node, limit: Limit) {
-    tries::<Limit>(node.limit("api", 500.0));
-    gives::<Result<(), Duration>>(limit.take(1_u32));
-    awaits::<Result<(), Duration>>(limit.take_within(1_u32, Duration::from_secs(1)));
+    tries::<Limit>(node.rate_limit("api", 500.0));
+    gives::<Result<(), Duration>>(limit.try_acquire(1_u32));
+    awaits::<Result<(), Duration>>(limit.acquire_timeout(1_u32, Duration::from_secs(1)));
     gives::<f64>(limit.share());
-    gives::<Limit>(limit.clone().keeping(Duration::from_secs(1)));
+    gives::<Limit>(limit.clone().with_unreachable_share_ttl(Duration::from_secs(1)));
     gives::<Limit>(limit.strict());
 }

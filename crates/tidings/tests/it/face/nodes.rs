@@ -10,9 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::{
-    Builder, ByteStream, Diagnosis, Encryption, Error, Lifetime, Mode, Mongering, MongeringError, Network,
-    Node, NodeName, Paused, Question, Registration, RumorSpread, Stop, Transport, Trouble, UnknownEncryption,
-    Value, read_address,
+    Builder, Error, Lifetime, Node, NodeName, Value, config::Mode, config::RumorSpread as Mongering,
+    config::RumorSpread, config::RumorSpreadError as MongeringError, config::RumorStopRule as Stop,
+    config::parse_address as read_address, diagnostics::Diagnosis, diagnostics::Encryption,
+    diagnostics::UnknownEncryption, requests::IncomingRequest as Question, services::Registration,
+    testing::Network, testing::NetworkFaults as Trouble, testing::PauseGuard as Paused,
+    transport::ByteStream, transport::Transport,
 };
 
 use tokio::net::TcpStream;
@@ -69,7 +72,7 @@ fn gossip(builder: Builder, mode: Mode, mongering: Mongering) -> Builder {
         .mode(mode)
         .interval(Duration::from_secs(1))
         .fanout(1_usize)
-        .mongering(mongering)
+        .rumors(mongering)
         .hold(Duration::ZERO)
         .rumor_budget(4_u32, 4_096_u32)
         .retention(Duration::from_secs(60))
@@ -79,11 +82,11 @@ fn gossip(builder: Builder, mode: Mode, mongering: Mongering) -> Builder {
         .patience(3_u32)
         .threshold(8.0_f64)
         .datagram(1_400_usize)
-        .limits(64_usize, 65_536_usize)
+        .state_limits(64_usize, 65_536_usize)
         .grace(Duration::from_secs(60))
         .forget_after(Duration::from_secs(60))
         .rng_seed(7_u64)
-        .loss(0.1_f64)
+        .packet_loss(0.1_f64)
 }
 
 fn publish(builder: Builder, address: SocketAddr, web: Registration) -> Result<Builder, Error> {
@@ -94,18 +97,18 @@ fn publish(builder: Builder, address: SocketAddr, web: Registration) -> Result<B
         .zone("a")
         .zone(String::new())
         .weight(2_u16)
-        .api(address)
-        .api(([0, 0, 0, 0], 8080))
-        .service("web", "1", web)?
-        .with::<&str, &str>([], Lifetime::default())?
-        .with([(String::new(), Value::from("green"))], Lifetime::default())
+        .api_address(address)
+        .api_address(([0, 0, 0, 0], 8080))
+        .try_register("web", "1", web)?
+        .try_set_with_lifetime::<&str, &str>([], Lifetime::default())?
+        .try_set_with_lifetime([(String::new(), Value::from("green"))], Lifetime::default())
 }
 
 fn begin(builder: Builder, web: Registration) -> Builder {
     builder
         .register("web", "1", web)
         .set("color", "green")
-        .set_for([(String::new(), Value::from("green"))], Lifetime::default())
+        .set_with_lifetime([(String::new(), Value::from("green"))], Lifetime::default())
 }
 
 fn start(builder: Builder, network: &Network, encryption: Encryption) {
@@ -113,7 +116,7 @@ fn start(builder: Builder, network: &Network, encryption: Encryption) {
     gives::<Builder>(Node::builder(String::new()));
     let builder = builder.data_dir("data").data_dir(PathBuf::new()).encryption(encryption).network(network);
     #[cfg(feature = "encryption")]
-    let builder = builder.keys("keys").keys(PathBuf::new());
+    let builder = builder.key_file("keys").key_file(PathBuf::new());
     tries::<Diagnosis>(builder.clone().diagnose());
     tries::<Node>(builder.start());
 }
@@ -160,14 +163,14 @@ fn run(node: &Node) {
     tries::<()>(node.leave());
     awaits::<()>(node.stop());
     awaits::<()>(node.stopped());
-    gives::<Option<Error>>(node.conflict());
+    gives::<Option<Error>>(node.name_conflict_error());
     awaits::<()>(node.ended());
 }
 
 fn encrypt(node: &Node) {
     tries::<bool>(node.reload_keys());
-    tries::<()>(node.demand_encryption(true));
-    tries::<()>(node.keys_settled(Duration::from_secs(30)));
+    tries::<()>(node.require_encryption(true));
+    tries::<()>(node.wait_for_key_sync(Duration::from_secs(30)));
     tries::<()>(node.install_keys("keys"));
     tries::<()>(node.install_keys(String::new()));
     tries::<()>(node.use_key("fingerprint", false));
@@ -177,16 +180,16 @@ fn encrypt(node: &Node) {
     #[cfg(feature = "encryption")]
     tries::<()>(node.rotate_keys("key", Duration::from_secs(30)));
     #[cfg(feature = "encryption")]
-    gives::<io::Result<String>>(tidings::random_key());
+    gives::<io::Result<String>>(tidings::config::random_key());
     #[cfg(feature = "encryption")]
-    gives::<io::Result<Vec<String>>>(tidings::fingerprints("keys"));
+    gives::<io::Result<Vec<String>>>(tidings::config::fingerprints("keys"));
 }
 
 fn test(node: &Node, network: &Network, addresses: BTreeSet<SocketAddr>) {
     gives::<Network>(Network::new());
     gives::<SocketAddr>(network.address("ann"));
     let trouble = Trouble::default().loss(0.1_f64).delay(Duration::ZERO).cut(addresses.clone());
-    tries::<()>(node.trouble(&trouble.cut(Arc::new(addresses))));
+    tries::<()>(node.inject_faults(&trouble.cut(Arc::new(addresses))));
     tries::<Paused>(node.pause());
     network.cut(["ann"], ["bob", "cyd"]);
     network.cut(["ann"], [String::new()]);
@@ -202,7 +205,7 @@ fn spread(builder: Builder, rumors: RumorSpread) -> Builder {
 }
 
 fn both_names(mongering: RumorSpread) -> Mongering {
-    use tidings::Mongering::{Off, Random, Ring};
+    use tidings::config::RumorSpread::{Off, Random, Ring};
     match mongering {
         Off | Ring { eager: _ } | Random { partners: _, feedback: _, stop: _ } => mongering,
     }

@@ -10,13 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::{
-    About, Asker, Balancer, Bounded, By, Directory, Health, Instance, InvalidRegistration, Key, Label,
-    LabelError, Load, Member, Node, NodeName, Picked, Portion, Registration, Ring, Services, Share, Silence,
-    Taken, UnknownBy, Unnamed, Value, Version, Within,
+    Key, Member, Node, NodeName, Value, Version, membership::NodeDescription as About,
+    membership::UnresponsiveNodes as Silence, routing::Assignment as Taken,
+    routing::BoundedLoadRing as Bounded, routing::Ring, routing::RingMemberSpec as Share, services::Balancer,
+    services::BalancingStrategy as By, services::ClientKind as Asker, services::Directory, services::Health,
+    services::Instance, services::InvalidRegistration, services::Label, services::LabelError, services::Load,
+    services::LookupError as Unnamed, services::ParseStrategyError as UnknownBy,
+    services::PickedInstance as Picked, services::Registration, services::Services,
+    services::TrafficShare as Portion, services::ZonePreference as Within,
 };
 
 use super::{Caught, Stored, gives, tries};
-use tidings::{Drained, LiveService};
+use tidings::{services::DrainReport as Drained, services::LiveService};
 
 type NodeRing = Ring<NodeName>;
 type NodeLoads = Bounded<NodeName>;
@@ -117,7 +122,7 @@ released! {
     struct Taken { .. }
 }
 
-const MOST: (usize, usize) = (Label::MAX_LEN, Registration::MOST_TAGS);
+const MOST: (usize, usize) = (Label::MAX_LEN, Registration::MAX_TAGS);
 const PREFIX: &str = Registration::PREFIX;
 
 fn register(node: &Node, registration: &Registration, label: &Label, value: &Value) {
@@ -128,9 +133,9 @@ fn register(node: &Node, registration: &Registration, label: &Label, value: &Val
     gives::<Registration>(Registration::new(8080_u16));
     gives::<Result<(), InvalidRegistration>>(registration.check());
     gives::<Key>(Registration::key(label, label));
-    gives::<Option<(Label, Label)>>(Registration::labels("service/web/1"));
-    gives::<Value>(registration.value());
-    gives::<Option<Registration>>(Registration::read(value));
+    gives::<Option<(Label, Label)>>(Registration::parse_key("service/web/1"));
+    gives::<Value>(registration.to_value());
+    gives::<Option<Registration>>(Registration::from_value(value));
     gives::<Result<Label, LabelError>>(Label::new("web"));
     gives::<&str>(label.as_str());
 }
@@ -141,13 +146,13 @@ fn find(node: &Node, mut services: Services, label: Label, name: NodeName, addre
     tries::<Arc<[Instance]>>(services.changed());
     let instance: Instance = Instance::new(label.clone(), label, name, address);
     gives::<bool>(instance.has_tags(&[(String::new(), String::new())]));
-    gives::<bool>(instance.is_like(&instance));
+    gives::<bool>(instance.eq_ignoring_load(&instance));
     gives::<Load>(Load::new(7.0_f64, Version(1)));
 }
 
 fn choose(node: &Node, balancer: &Balancer) {
     tries::<Balancer>(node.balancer("web", By::default()));
-    tries::<Balancer>(node.balancer_among("web", By::Random, |web: &Instance| web.weight > 1));
+    tries::<Balancer>(node.balancer_with_filter("web", By::Random, |web: &Instance| web.weight > 1));
     tries::<Option<Picked>>(balancer.pick());
 }
 
@@ -163,52 +168,57 @@ fn read(node: &Node, services: Services, mut live: LiveService, balancer: Balanc
 fn route(directory: &Directory, label: &Label, instance: &Instance, live: &LiveService, balancer: Balancer) {
     gives::<&Arc<[Instance]>>(directory.instances());
     gives::<bool>(directory.has_joined());
-    gives::<Option<&str>>(directory.zone_of(instance));
-    gives::<Result<Vec<&Instance>, Unnamed>>(directory.named(Asker::Caller, Some(label), |_| true));
-    let portions: Result<Vec<Portion<'_>>, Unnamed> = directory.portions(label, &Within::Near, |_| true);
-    gives::<Option<&Portion<'_>>>(Portion::draw(&portions.unwrap_or_default(), 7_u64));
-    gives::<Result<Arc<[Instance]>, Unnamed>>(live.known());
+    gives::<Option<&str>>(directory.instance_zone(instance));
+    gives::<Result<Vec<&Instance>, Unnamed>>(directory.lookup(Asker::Caller, Some(label), |_| true));
+    let portions: Result<Vec<Portion<'_>>, Unnamed> =
+        directory.traffic_shares(label, &Within::Near, |_| true);
+    gives::<Option<&Portion<'_>>>(Portion::choose_weighted(&portions.unwrap_or_default(), 7_u64));
+    gives::<Result<Arc<[Instance]>, Unnamed>>(live.try_instances());
     tries::<Picked>(balancer.choose());
-    gives::<Balancer>(balancer.within(Within::Zone("a".to_owned())));
+    gives::<Balancer>(balancer.with_zone_preference(Within::Zone("a".to_owned())));
 }
 
 fn hear(services: &mut Services, bounded: &mut Bounded<Instance>, load: Load) {
     tries::<Arc<Directory>>(services.directory());
-    bounded.hear(|one| Some(load).filter(|_| one.is_same(one)));
+    bounded.update_loads(|one| Some(load).filter(|_| one.has_same_identity(one)));
 }
 
 fn describe(web: Registration, label: &Label) -> Registration {
     gives::<bool>("web" == *label && *"web" == *label);
     // With one type to compare with, a label says what to parse.
     gives::<bool>(*label == "web".parse().unwrap());
-    web.at([10, 0, 0, 7]).tagged("a", "b").weighing(2_u16).within("a").failing("no database")
+    web.with_address([10, 0, 0, 7])
+        .with_tag("a", "b")
+        .with_weight(2_u16)
+        .with_zone("a")
+        .failing("no database")
 }
 
 fn about(node: &Node, about: &About, value: &Value) {
-    tries::<BTreeMap<NodeName, About>>(node.about());
-    gives::<Value>(about.value());
-    gives::<About>(About::read(value));
+    tries::<BTreeMap<NodeName, About>>(node.descriptions());
+    gives::<Value>(about.to_value());
+    gives::<About>(About::from_value(value));
 }
 
 fn shard(node: &Node, members: &[Member], about: &BTreeMap<NodeName, About>, silence: &Silence) {
     tries::<Ring<NodeName>>(node.ring());
-    gives::<Ring<NodeName>>(Ring::of_nodes(members, about, silence));
-    let ann: Share = Share::named("ann").weighing(2_u16).within("a").within(String::new());
+    gives::<Ring<NodeName>>(Ring::from_nodes(members, about, silence));
+    let ann: Share = Share::from_name("ann").with_weight(2_u16).with_zone("a").with_zone_preference(String::new());
     let ring: Ring<&str> = Ring::new([("ann", ann)]);
     gives::<Vec<&&str>>(ring.owners("key", 3_usize));
     gives::<Vec<&&str>>(ring.owners(7_u64.to_be_bytes(), 3_usize));
     gives::<&[&str]>(ring.members());
     let mut bounded: Bounded<&str> = Bounded::new(ring);
-    let _: Option<Taken> = bounded.take(7_u64.to_be_bytes());
-    if let Some(taken) = bounded.take("key") {
+    let _: Option<Taken> = bounded.assign(7_u64.to_be_bytes());
+    if let Some(taken) = bounded.assign("key") {
         gives::<&&str>(bounded.member(&taken));
-        bounded.done(taken);
+        bounded.release(taken);
     }
 }
 
 fn shard_over_instances(instances: &[Instance]) {
-    gives::<Ring<Instance>>(Ring::of_instances(instances));
-    gives::<Ring<Instance>>(Ring::of_instances(instances.iter().filter(|one| one.weight > 1)));
+    gives::<Ring<Instance>>(Ring::from_instances(instances));
+    gives::<Ring<Instance>>(Ring::from_instances(instances.iter().filter(|one| one.weight > 1)));
 }
 
 fn follow_lookup_state(node: &Node, directory: &Directory, web: &Label) {

@@ -10,9 +10,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tidings::{
-    Forgotten, Found, Generation, Heartbeat, Key, KeyError, Lifetime, Member, MemberState, NOTHING,
-    NameError, Node, NodeName, NodeState, Outcome, Question, Removed, Request, RequestId, Revision, Shown,
-    Silence, Snapshot, Stamp, Standing, Suspected, Value, Version, WallClock,
+    Generation, Key, KeyError, KeyRecord as Found, Lifetime, Member, MemberState, MemberState as Standing,
+    NameError, Node, NodeName, NodeState, Revision, Revision as Stamp, Snapshot, Value, Version,
+    VersionedValue as Shown, membership::ForgottenNode as Forgotten, membership::Heartbeat,
+    membership::PhiBreakdown as Suspected, membership::RemovedNode as Removed,
+    membership::UnresponsiveNodes as Silence, requests::ABSENT_REVISION as NOTHING,
+    requests::IncomingRequest as Question, requests::Request, requests::RequestId,
+    requests::RequestOutcome as Outcome, topics::WallClock,
 };
 
 use super::{Caught, Stored, gives, tries};
@@ -119,8 +123,8 @@ released! {
 }
 
 const MOST: [usize; 3] = [NodeName::MAX_LEN, Key::MAX_LEN, Value::MAX_LEN];
-const RESERVED: &str = Key::RESERVED;
-const LIFETIMES: [Duration; 2] = [Lifetime::SHORTEST, Lifetime::LONGEST];
+const RESERVED: &str = Key::RESERVED_PREFIX;
+const LIFETIMES: [Duration; 2] = [Lifetime::MIN_TTL, Lifetime::MAX_TTL];
 
 fn names(name: &NodeName, key: &Key) {
     gives::<Result<NodeName, NameError>>(NodeName::new("api-1"));
@@ -139,7 +143,7 @@ fn values(value: &Value, found: &Found, at: WallClock) {
     gives::<Option<u16>>(value.parse::<u16>());
     gives::<[Value; 3]>([Value::from(String::new()), Value::from([7_u8]), "green".into()]);
     gives::<[Lifetime; 2]>([Lifetime::ttl(Duration::from_secs(60)), Lifetime::ephemeral()]);
-    gives::<Stamp>(found.stamp());
+    gives::<Stamp>(found.revision());
     gives::<Revision>(found.revision());
     gives::<Duration>(at.since(at));
 }
@@ -152,7 +156,7 @@ fn revisions(stamp: Stamp) -> Revision {
 }
 
 fn standings(standing: MemberState) -> Standing {
-    use tidings::Standing::{Departed, Live, Unreachable};
+    use tidings::MemberState::{Departed, Live, Unreachable};
     match standing {
         Live | Unreachable | Departed => standing,
     }
@@ -163,8 +167,8 @@ fn write(node: &Node, key: &Key, pairs: &BTreeMap<String, Vec<u8>>) {
     tries::<Version>(node.set(key, vec![7_u8]));
     tries::<Version>(node.set_many::<&str, &str>([]));
     tries::<Version>(node.set_many(pairs));
-    tries::<Version>(node.set_for::<&str, &str>([], Lifetime::default()));
-    tries::<Version>(node.set_for(pairs, Lifetime::default()));
+    tries::<Version>(node.set_with_lifetime::<&str, &str>([], Lifetime::default()));
+    tries::<Version>(node.set_with_lifetime(pairs, Lifetime::default()));
     tries::<Version>(node.delete("color"));
     tries::<Version>(node.delete(key));
 }
@@ -174,7 +178,6 @@ fn request(node: &Node, key: &Key, value: Option<Value>, expected: Option<Stamp>
     tries::<Stamp>(node.change(request.clone()));
     tries::<Outcome>(node.request("api-2", "color", value.clone(), expected));
     tries::<Outcome>(node.request("api-2", key, value, expected));
-    tries::<Outcome>(node.request_within(Duration::from_secs(1), "api-2", request));
 }
 
 fn copy(node: &Node, value: Value) -> Result<Request, Error> {
@@ -186,16 +189,16 @@ fn copy(node: &Node, value: Value) -> Result<Request, Error> {
     tries::<Outcome>(node.request_change("api-2", Request::delete("color")?, Duration::from_secs(1)));
     gives::<Result<Request, KeyError>>(Request::delete("color"));
     let key: Key = Key::new("color")?;
-    Ok(Request::set(key, value)?.lasting(Lifetime::ephemeral()).expecting(NOTHING))
+    Ok(Request::set(key, value)?.with_lifetime(Lifetime::ephemeral()).expecting(NOTHING))
 }
 
 fn read(node: &Node) {
     tries::<Option<Found>>(node.get("api-2", "color"));
     tries::<Vec<Member>>(node.members());
-    tries::<Silence>(node.silent());
-    tries::<Vec<Forgotten>>(node.forgotten());
+    tries::<Silence>(node.unresponsive_nodes());
+    tries::<Vec<Forgotten>>(node.forgotten_nodes());
     tries::<Removed>(node.remove("api-2"));
-    tries::<Option<NodeName>>(node.returned_through("api-2"));
+    tries::<Option<NodeName>>(node.recovery_reporter("api-2"));
     tries::<Option<NodeState>>(node.state("api-2"));
     tries::<Snapshot>(node.snapshot());
     tries::<Generation>(node.generation());

@@ -7,9 +7,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings::{
-    AddressDiagnosis, Arrival, BlockedStream, ClockDifference, Counters, Diagnosis, DiskHealth, Error,
-    Exchange, Generation, Mode, Node, NodeName, Request, SeedDiagnosis, Stamp, Standing, Status,
-    StreamDiagnosis, StreamEnd, Trace, Traffic, View, Views, WallClock, Way,
+    Error, Generation, MemberState as Standing, Node, NodeName, Revision as Stamp, config::Mode,
+    diagnostics::AddressDiagnosis, diagnostics::ArrivalPath as Way, diagnostics::BlockedStream,
+    diagnostics::ClockDifference, diagnostics::ClusterViews as Views, diagnostics::Counters,
+    diagnostics::Diagnosis, diagnostics::DiskHealth, diagnostics::Exchange, diagnostics::NodeView as View,
+    diagnostics::SeedDiagnosis, diagnostics::Status, diagnostics::StreamDiagnosis, diagnostics::StreamEnd,
+    diagnostics::Trace, diagnostics::TraceArrival as Arrival, diagnostics::Traffic, requests::Request,
+    topics::WallClock,
 };
 
 use super::{Caught, gives, tries};
@@ -119,13 +123,13 @@ released! {
     enum Way { Own, Rumor, Round, Stream, .. }
 }
 
-const MOST: Duration = ClockDifference::MOST;
+const MOST: Duration = ClockDifference::MAX_TOLERATED;
 
 fn ask(node: &Node, request: Request, clock: &ClockDifference) {
     tries::<Status>(node.status());
     tries::<Counters>(node.counters());
     tries::<Vec<Exchange>>(node.exchanges());
-    tries::<Views>(node.views(Duration::from_secs(1)));
+    tries::<Views>(node.query_views(Duration::from_secs(1)));
     tries::<Trace>(node.trace(request, Duration::from_secs(1)));
-    gives::<Duration>(clock.apart());
+    gives::<Duration>(clock.magnitude());
 }

@@ -6,8 +6,9 @@ use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 use tidings::{
-    Answer, Answers, Delivery, Gap, Node, NodeName, Publication, Published, Query, Subscription, Topic,
-    TopicError, Value, WallClock,
+    Node, NodeName, Value, topics::Answer, topics::Answers, topics::Delivery, topics::Gap,
+    topics::Publication, topics::PublisherSummary as Published, topics::Query, topics::Subscription,
+    topics::Topic, topics::TopicError, topics::WallClock,
 };
 
 use super::{Caught, Stored, awaits, gives, tries};
@@ -68,8 +69,8 @@ fn subscribe(node: &Node, mut subscription: Subscription) {
     tries::<Subscription>(node.subscribe(String::new()));
     tries::<Subscription>(node.subscribe_since("news", Duration::from_secs(60)));
     tries::<Subscription>(node.subscribe_since(String::new(), Duration::from_secs(60)));
-    tries::<Subscription>(node.resume("news", subscription.position()));
-    tries::<Subscription>(node.resume(String::new(), "position"));
+    tries::<Subscription>(node.resume_subscription("news", subscription.position()));
+    tries::<Subscription>(node.resume_subscription(String::new(), "position"));
     gives::<Vec<u8>>(subscription.position());
     gives::<&Topic>(subscription.topic());
     awaits::<Option<Delivery>>(subscription.next());
@@ -81,6 +82,6 @@ fn query(node: &Node, subscription: &Subscription, query: &Query) {
     tries::<Answers>(node.query(String::new(), vec![7_u8], Duration::from_secs(1)));
     tries::<bool>(query.answer("7"));
     tries::<bool>(query.answer(vec![7_u8]));
-    tries::<bool>(node.answer(&query.id, "7"));
-    tries::<bool>(node.answer(&query.id, vec![7_u8]));
+    tries::<bool>(node.answer_query(&query.id, "7"));
+    tries::<bool>(node.answer_query(&query.id, vec![7_u8]));
 }

@@ -95,7 +95,8 @@ async fn live_keys_and_live_nodes_report_each_change_once() {
     let mut watcher = node.live_nodes().await.unwrap();
     let mut added = Vec::new();
     for count in [0, 10, 1_500, 5_000] {
-        let has_all = |nodes: &tidings::LiveNodes| nodes.get("ann").unwrap().keys().count() == count;
+        let has_all =
+            |nodes: &tidings::membership::LiveNodes| nodes.get("ann").unwrap().keys().count() == count;
         assert_eq!(poll_once(watcher.clone().wait_for(has_all)).is_some(), count == 0);
         write_keys(&node, count).await;
         let diffs = read_cancelling(&node, async || view.next().await.unwrap()).await;

@@ -83,11 +83,11 @@ pub(crate) async fn get_key(
             "remove `live` to read the last known value",
         ));
     }
-    let etag_header = [(header::ETAG, ETag(record.stamp()).to_header_value())];
+    let etag_header = [(header::ETAG, ETag(record.revision()).to_header_value())];
     // The response for a key with a TTL differs every time, because it includes the remaining time. A
     // blocking query, however, only asks for a newer write.
     let may_be_not_modified = record.lifetime.ttl.is_none() || !wait.is_zero();
-    Ok(if may_be_not_modified && preconditions.is_not_modified(record.stamp()) {
+    Ok(if may_be_not_modified && preconditions.is_not_modified(record.revision()) {
         (StatusCode::NOT_MODIFIED, etag_header).into_response()
     } else if params.raw {
         // These headers keep a browser from rendering the value as a page of the agent.
@@ -161,7 +161,7 @@ async fn wait_for_key_change(
         let record = state.node.get(owner, key).await?;
         let is_hidden = params.live && !is_responsive(&state.node, owner).await?;
         let is_unchanged = match record.as_ref().filter(|_| !is_hidden) {
-            Some(record) => preconditions.is_not_modified(record.stamp()),
+            Some(record) => preconditions.is_not_modified(record.revision()),
             None => preconditions.lacks_if_none_match(),
         };
         if (!is_unchanged && progress == ReplicaProgress::UpToDate) || Instant::now() >= deadline {

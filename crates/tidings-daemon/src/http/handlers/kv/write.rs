@@ -225,16 +225,16 @@ impl AppState {
         request: Request,
     ) -> Result<RequestOutcome, Error> {
         if let Some(expected) = preconditions.single_expected_revision() {
-            return self.node.request_within(owner_timeout, owner, Request { expected, ..request }).await;
+            return self.node.request_change(owner, Request { expected, ..request }, owner_timeout).await;
         }
         let record = self.node.get(owner, request.key.as_str()).await?;
-        let mut current_revision = record.map_or(ABSENT_REVISION, |record| record.stamp());
+        let mut current_revision = record.map_or(ABSENT_REVISION, |record| record.revision());
         for _ in 0..MAX_CAS_ATTEMPTS {
             if !preconditions.are_satisfied_by(current_revision) {
                 break;
             }
             let request = Request { expected: Some(current_revision), ..request.clone() };
-            let outcome = self.node.request_within(owner_timeout, owner, request).await?;
+            let outcome = self.node.request_change(owner, request, owner_timeout).await?;
             let RequestOutcome::Conflict(actual) = outcome else { return Ok(outcome) };
             current_revision = actual.unwrap_or(ABSENT_REVISION);
         }

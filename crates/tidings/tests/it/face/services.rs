@@ -203,7 +203,7 @@ fn about(node: &Node, about: &About, value: &Value) {
 fn shard(node: &Node, members: &[Member], about: &BTreeMap<NodeName, About>, silence: &Silence) {
     tries::<Ring<NodeName>>(node.ring());
     gives::<Ring<NodeName>>(Ring::from_nodes(members, about, silence));
-    let ann: Share = Share::from_name("ann").with_weight(2_u16).with_zone("a").with_zone_preference(String::new());
+    let ann: Share = Share::from_name("ann").with_weight(2_u16).with_zone("a").with_zone(String::new());
     let ring: Ring<&str> = Ring::new([("ann", ann)]);
     gives::<Vec<&&str>>(ring.owners("key", 3_usize));
     gives::<Vec<&&str>>(ring.owners(7_u64.to_be_bytes(), 3_usize));
